@@ -11,6 +11,7 @@ from accel_dask.sql_text.tokens import tokens
 
 _NUMBER: Final = re.compile(r"[0-9]{1,9}")
 _NAME: Final = re.compile(r"[^\W\d]\w*")
+_MAY_HAVE_NAMES: Final = re.compile(r"\$[^\W\d]")
 
 
 class Placeholder(NamedTuple):
@@ -41,6 +42,17 @@ def placeholders(sql: str) -> list[Placeholder]:
             "one style."
         )
     return found
+
+
+def parameter_names(sql: str) -> list[str]:
+    """Return the names of the `$name` placeholders, in the order of their first use.
+
+    >>> parameter_names("SELECT $b, '$c', $A + $b")
+    ['b', 'a']
+    """
+    if not _MAY_HAVE_NAMES.search(sql):
+        return []
+    return list(dict.fromkeys(one.key for one in placeholders(sql) if isinstance(one.key, str)))
 
 
 def replaced(sql: str, replacements: Mapping[int | str, str]) -> str:

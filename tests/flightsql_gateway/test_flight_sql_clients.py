@@ -221,7 +221,7 @@ def test_setting_current_time_zone_is_accepted(connection: Any, zone: str) -> No
     statement = adbc_driver_manager.AdbcStatement(connection.adbc_connection)
     statement.set_sql_query(zone)
     assert statement.execute_update() in (0, -1)
-    statement.set_sql_query("SET timezone = 'America/New_York'")
+    statement.set_sql_query("SET integer_division = true")
     with pytest.raises(adbc_driver_manager.Error, match="READ_ONLY"):
         statement.execute_update()
     statement.close()

@@ -11,7 +11,7 @@ from waiting import wait_until
 
 from accel_dask.errors import InvalidQuery, ReadOnly
 from accel_dask.model.ids import TenantId
-from flightsql_gateway.protocols.sessions.commands import Command, command_of
+from flightsql_gateway.protocols.sessions.commands import Command, SetTimeZone, command_of
 
 ACME = TenantId("acme")
 LOGIN = "acme", "secret-of-acme"
@@ -40,10 +40,12 @@ def refresh(world: World) -> None:
         ("rollback work ; ", Command.ROLLBACK),
         ('USE "accel"."acme"', Command.NOTHING),
         ("SET search_path = 'acme'", Command.NOTHING),
-        ("SET timezone = 'UTC'", Command.NOTHING),
-        ("set session time zone 'utc'", Command.NOTHING),
-        ("SET TimeZone TO 'Etc/UTC';", Command.NOTHING),
+        ("SET timezone = 'UTC'", SetTimeZone("UTC")),
+        ("set session time zone 'utc'", SetTimeZone("UTC")),
+        ("SET TimeZone TO 'Etc/UTC';", SetTimeZone("UTC")),
         ("SET enable_progress_bar = false", Command.NOTHING),
+        ("SET timezone = 'europe/berlin'", SetTimeZone("Europe/Berlin")),
+        ("RESET TimeZone", SetTimeZone("")),
         ("RESET threads", Command.NOTHING),
         ("SET timezone = 'UTC'; DROP TABLE t", None),
         ("BEGIN; SELECT 1", None),
@@ -52,15 +54,16 @@ def refresh(world: World) -> None:
     ],
 )
 def test_commands_are_distinguished_from_other_statements(
-    sql: str, command: Command | None
+    sql: str, command: Command | SetTimeZone | None
 ) -> None:
-    assert command_of(sql, ACME) is command
+    assert command_of(sql, ACME) == command
 
 
 @pytest.mark.parametrize(
     "sql",
     [
-        "SET timezone = 'Europe/Berlin'",
+        "SET timezone = 'Europe/Nowhere'",
+        "SET timezone = '+02:00'",
         "SET memory_limit = '1GB'",
         "SET integer_division = true",
         "SET default_null_order = 'nulls_first'",

@@ -44,6 +44,7 @@ from accel_dask.model.serving.ticket import (
     verify_begun,
 )
 from accel_dask.model.tenant import Quota, Tenant, User
+from accel_dask.sql_text.placeholders import placeholders
 from accel_dask.wire.frames import FrameKind
 from flightsql_gateway.app import GatewayApp
 
@@ -120,8 +121,8 @@ class FakeExecutor:
         self.before(order)
         params = pa.ipc.open_stream(order.parameters).read_all() if order.parameters else None
         values = list(params.to_pylist()[0].values()) if params else None
-        if order.describe_only and "?" in order.sql:
-            values = [None] * order.sql.count("?")
+        if order.describe_only and (marks := placeholders(order.sql)):
+            values = [None] * len({mark.key for mark in marks})
         try:
             with self.database.cursor() as cursor:
                 relation = cursor.sql(order.sql, params=values)

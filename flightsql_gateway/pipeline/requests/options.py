@@ -53,6 +53,11 @@ AS_USER: Final = "x-accel-as"
 
 The user must have been created with `accel-dask user create` or `accel-dask apply`.
 """
+TIME_ZONE: Final = "x-accel-time-zone"
+"""The header that sets the time zone of a Flight SQL call, as in `Europe/Berlin`.
+
+`SET TimeZone` takes precedence. The default is UTC. The HTTP API does not use this header.
+"""
 _TRACEPARENT: Final = "traceparent"
 _MAX_TRACEPARENT: Final = 128
 _PIN: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})")

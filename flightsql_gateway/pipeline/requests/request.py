@@ -89,3 +89,5 @@ class Request(Generic[D_co]):
     parameter_count: int = 0
     options: Options = DEFAULTS
     transaction: Transaction | None = None
+    time_zone: str = "UTC"
+    """The session's time zone for DuckDB's dialect. The other dialects apply their own setting."""

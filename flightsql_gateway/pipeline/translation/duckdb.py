@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql_text.placeholders import parameter_names, replaced
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 
 
 class DuckDbDialect:
-    """The DuckDB dialect, which passes statements through unchanged.
+    """The DuckDB dialect, which only gives numbers to named parameters.
 
     It does not describe the result columns, because executors report them.
     """
@@ -16,6 +18,8 @@ class DuckDbDialect:
     name: Final = "duckdb"
 
     def translate(self, text: str, context: TranslationContext) -> Translation[None]:  # noqa: ARG002
+        if len(text) <= MAX_TEXT_BYTES and (names := parameter_names(text)):
+            text = replaced(text, {name: f"${number}" for number, name in enumerate(names, 1)})
         return Translation(text, None)
 
 

@@ -17,6 +17,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
 from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.translation.clock import ClockConstants, utc_now
+from flightsql_gateway.pipeline.translation.zones import with_zone
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
@@ -84,6 +85,8 @@ class TranslationStage:
             dialect=request.dialect.name,
             translate_ms=(time.monotonic() - started) * 1000,
         )
+        if request.time_zone != "UTC":
+            query = with_zone(query, request.time_zone, self._planner, context, is_cancelled)
         return self._clock.replace(query, context, is_cancelled), translation.description
 
     def with_clock(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:

@@ -93,7 +93,13 @@ def explain(body: bytes, call: FlightCall) -> bytes:
     if not isinstance(sql, str):
         raise InvalidQuery("The field 'sql' of the action body must be a string.")
     with call.recording_errors(sql):
-        request = Request(principal=call.principal, dialect=DUCKDB, text=sql, options=call.options)
+        request = Request(
+            principal=call.principal,
+            dialect=DUCKDB,
+            text=sql,
+            options=call.options,
+            time_zone=call.time_zone,
+        )
         query = call.pipeline.prepare(request, call.is_cancelled)
         plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
     return json.dumps(explanation(query, plan, call.pipeline.results)).encode()

@@ -37,6 +37,8 @@ class FlightCall:
     user_agent: str
     """The user agent of the client library."""
     options: Options
+    time_zone: str
+    """The zone that the session has set, or else the zone in the call's header, or else UTC."""
 
     @property
     def session(self) -> FlightSession:

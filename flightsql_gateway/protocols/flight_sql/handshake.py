@@ -13,9 +13,10 @@ from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
 from flightsql_gateway.observability.query_log.logins import LoginAudit
-from flightsql_gateway.pipeline.requests.options import AS_USER
+from flightsql_gateway.pipeline.requests.options import AS_USER, TIME_ZONE
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
+from flightsql_gateway.protocols.sessions.commands import checked_zone
 
 log = logging.getLogger(__name__)
 
@@ -55,6 +56,13 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
     @property
     def user_agent(self) -> str:
         return next(iter(self.headers.get("user-agent", ())), "")
+
+    @property
+    def time_zone(self) -> str:
+        """The zone in the `TIME_ZONE` header, or UTC. An unknown zone raises InvalidQuery."""
+        return (
+            checked_zone(",".join(self.headers[TIME_ZONE])) if TIME_ZONE in self.headers else "UTC"
+        )
 
     def sending_headers(self) -> dict[str, str]:
         """Return the response headers.

@@ -16,6 +16,7 @@ from pyarrow import flight
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql_text.placeholders import parameter_names
 from accel_dask.wire.arrow_types import arrow_type
 from flightsql_gateway.protocols.flight_sql import messages
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
@@ -40,20 +41,39 @@ def create(body: bytes, call: FlightCall) -> bytes:
         plan, schema_ = describe(handle, call)
         result.dataset_schema = schema_.serialize().to_pybytes()
         if plan.parameters:
-            result.parameter_schema = _parameter_schema(plan).serialize().to_pybytes()
+            parameters = _parameter_schema(plan, parameter_names(handle.sql))
+            result.parameter_schema = parameters.serialize().to_pybytes()
             handle = replace(handle, name=uuid.uuid4().hex)
     result.prepared_statement_handle = issue(handle, call.handle_keys[0])
     return messages.wrap(result)
 
 
-def _parameter_schema(plan: QueryPlan) -> pa.Schema:
+def _parameter_schema(plan: QueryPlan, names: list[str]) -> pa.Schema:
     """Return the schema of the parameters.
 
     A parameter that is compared with a column has the column's type. Any other parameter is
     declared as a string, and DuckDB casts it as needed.
     """
     types = [arrow_type(kind) if kind else pa.string() for kind in plan.parameters]
-    return pa.schema([(str(position), kind) for position, kind in enumerate(types)])
+    return pa.schema(zip(names or map(str, range(len(types))), types, strict=True))
+
+
+def _in_order(row: pa.RecordBatch, names: list[str]) -> pa.RecordBatch:
+    """Sort the values of named parameters into the order of `names`.
+
+    Raises:
+        InvalidQuery: If the fields of `row` do not have exactly these names.
+    """
+    if not names:
+        return row
+    given = [name.lower().removeprefix("$") for name in row.schema.names]
+    if sorted(given) != sorted(names):
+        raise InvalidQuery(
+            f"The statement has the parameters {', '.join(names)[:200]}, but the bound fields are "
+            f"{', '.join(given)[:200]}. Bind one field for each parameter, with the same name."
+        )
+    positions = {name: position for position, name in enumerate(given)}
+    return row.select([positions[name] for name in names]).rename_columns(names)
 
 
 def handle_of(command: Any, call: FlightCall) -> StatementHandle:
@@ -67,7 +87,7 @@ def bind(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchReade
     This implements DoPut for CommandPreparedStatementQuery.
     """
     handle = _redeemed(command.prepared_statement_handle, call)
-    row = _one_row(reader)
+    row = _in_order(_one_row(reader), parameter_names(handle.sql))
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, row.schema) as writer:
         writer.write_batch(row)

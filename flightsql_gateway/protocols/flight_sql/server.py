@@ -366,6 +366,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
                 session.login, session.principal
             ),
             user_agent=session.user_agent,
+            time_zone=stored.time_zone or session.time_zone,
             options=read_options(session.headers, tenant).restricted(
                 use_cache=stored.use_cache, use_rollups=stored.use_rollups
             ),

@@ -30,6 +30,10 @@ def shards(body: bytes, call: FlightCall) -> bytes:
     sql = _string_field(body, "sql")
     with call.recording_errors(sql):
         call.pipeline.count_step(call.principal)
+        if call.time_zone != "UTC":
+            raise InvalidQuery(
+                f"Shards cannot be listed in the time zone {call.time_zone}. Use a session in UTC."
+            )
         query = Query(sql=sql, principal=call.principal, options=call.options)
         query = call.pipeline.authorize(query, call.is_cancelled)
         if query.authorization is not None and query.authorization.is_rewritten:
@@ -62,6 +66,7 @@ def ticket(body: bytes, call: FlightCall) -> bytes:
         principal=call.principal,
         dialect=DUCKDB,
         text=_string_field(body, "sql"),
+        time_zone=call.time_zone,
         options=Options(
             limits=call.options.limits,
             pins=(*call.options.pins, *pin_of(requested)),

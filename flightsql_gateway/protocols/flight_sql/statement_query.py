@@ -57,4 +57,5 @@ def _request(handle: StatementHandle, call: FlightCall) -> Request[None]:
         parameter_count=handle.parameter_count,
         options=call.options,
         transaction=call.session.transaction,
+        time_zone=call.time_zone,
     )

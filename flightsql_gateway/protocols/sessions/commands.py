@@ -1,20 +1,21 @@
 """Recognizes DuckDB's session commands: transaction control, USE, SET and RESET.
 
-A setting is accepted only if it cannot change any result. For example, the time zone cannot be
-changed.
+Apart from the time zone, a setting is accepted only if it cannot change any result.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.errors import InvalidQuery, ReadOnly
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.query_planner.gate.lexemes import tokenize
 from accel_dask.query_planner.plan import CATALOG
+from accel_dask.sql_dialects.postgres.literals import zone_name
 
 
 class Command(Enum):
@@ -23,6 +24,11 @@ class Command(Enum):
     ROLLBACK = auto()
     NOTHING = auto()
     """A command that is accepted but has no effect."""
+
+
+class SetTimeZone(NamedTuple):
+    zone: str
+    """The name of the zone. It is empty if the command resets the setting."""
 
 
 _FIRST_WORD: Final = re.compile(
@@ -43,12 +49,12 @@ _WITHOUT_EFFECT: Final = frozenset([
 ])  # fmt: skip
 
 
-def command_of(sql: str, tenant: TenantId) -> Command | None:
+def command_of(sql: str, tenant: TenantId) -> Command | SetTimeZone | None:
     """Return the session command in `sql`, or None if it is another kind of statement.
 
     Raises:
         ReadOnly: If the command changes a setting that cannot be changed.
-        InvalidQuery: If the command selects a schema other than the tenant's.
+        InvalidQuery: If the command selects a schema other than the tenant's, or an unknown zone.
     """
     first = _FIRST_WORD.match(sql)
     if first is None:  # the common case
@@ -59,6 +65,8 @@ def command_of(sql: str, tenant: TenantId) -> Command | None:
     if text.startswith("use "):
         _check_schema(text.removeprefix("use "), tenant)
     elif setting := _SETTING.fullmatch(text):
+        if setting[1] in {"timezone", "time zone"}:
+            return SetTimeZone("" if setting[2] in {"", "default"} else checked_zone(setting[2]))
         _check_setting(setting[1], setting[2], tenant)
     else:
         return next((found for found, form in _TRANSACTIONS.items() if form.fullmatch(text)), None)
@@ -70,16 +78,23 @@ def _check_setting(name: str, value: str, tenant: TenantId) -> None:
         return
     if name in {"schema", "search_path"}:
         _check_schema(value, tenant)
-    elif name not in {"timezone", "time zone"}:
+    else:
         raise ReadOnly(
             f"SET {name[:60]} is not allowed, because all sessions of tenant {tenant} share the "
             "same DuckDB settings. To change resource limits, change the tenant's quota."
         )
-    elif value not in _UTC:
-        raise ReadOnly(
-            "The session time zone cannot be changed from UTC. To get local time, use an "
-            "expression such as sold_at AT TIME ZONE 'Europe/Berlin'."
-        )
+
+
+def checked_zone(name: str) -> str:
+    """Return the usual spelling of the time zone `name`, or raise InvalidQuery."""
+    if folded(name) in _UTC:
+        return "UTC"
+    if "/" in name:  # Databases disagree on the sign of an offset such as +02:00.
+        with suppress(ValueError):
+            return zone_name(name)
+    raise InvalidQuery(
+        f"{name[:60]!r} is not a supported time zone. Use UTC or a name such as Europe/Berlin."
+    )
 
 
 def _check_schema(name: str, tenant: TenantId) -> None:

@@ -1,0 +1,80 @@
+"""Applies the time zone of a Flight SQL session to its statements; see `session_zone`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pyarrow as pa
+
+from accel_dask.errors import StaleEpoch, UnknownTable
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.session_zone import TimeKind, in_zone, mentions_zones, not_in_zone
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
+from flightsql_gateway.pipeline.catalog.tables import visible_routes
+from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.request import TranslationContext
+
+
+def with_zone(
+    query: Query,
+    zone: str,
+    planner: Planner,
+    context: TranslationContext,
+    is_cancelled: Callable[[], bool],
+) -> Query:
+    """Return a query that has in UTC the result that `query` has in `zone`.
+
+    Raises:
+        QueryError: If the statement is invalid or cannot be rewritten.
+    """
+    parameters = _parameter_kinds(query.parameters)
+    if flavor_of(query) is not None:
+        if system_statement(query) or mentions_zones(query.sql) or TimeKind.INSTANT in parameters:
+            raise not_in_zone("A catalog query that can read times or settings", zone)
+        return query
+    statement = explained(query.sql) or query.sql
+    parsed = planner.statement(replace(query, sql=statement), is_cancelled)
+    names = sorted({table.table for table in parsed.tables})
+    columns = _columns(names, context)
+    with context.turn:
+        sql = query.sql.removesuffix(statement) + in_zone(parsed, zone, columns, parameters)
+
+    def verify(_: QueryPlan) -> None:
+        if [(c.name, c.type) for c in _columns(names, context)] != [
+            (c.name, c.type) for c in columns
+        ]:
+            raise StaleEpoch("The columns of a table have just changed. Run the query again.")
+
+    return replace(query, sql=sql, verify=verify)
+
+
+def _columns(names: list[str], context: TranslationContext) -> list[Column]:
+    """Return the columns that the user can see in the named tables."""
+    tenant = context.principal.tenant
+    routes = {folded(one.dataset_id.name): one for one in visible_routes(context.routing(), tenant)}
+    for name in names:
+        if folded(name) not in routes:
+            context.check_dataset(name)
+            raise UnknownTable(f"Tenant {tenant} has no table {name[:64]!r}.")
+    return [column for name in names for column in routes[folded(name)].columns]
+
+
+def _parameter_kinds(parameters: bytes) -> list[TimeKind]:
+    return list(map(_kind, pa.ipc.open_stream(parameters).schema.types)) if parameters else []
+
+
+def _kind(kind: pa.DataType) -> TimeKind:
+    if pa.types.is_timestamp(kind) and kind.tz:
+        return TimeKind.INSTANT
+    if pa.types.is_timestamp(kind):
+        return TimeKind.TIMESTAMP
+    if pa.types.is_date(kind):
+        return TimeKind.DATE
+    if pa.types.is_null(kind):
+        return TimeKind.UNKNOWN
+    return TimeKind.UNSUPPORTED if "tz=" in str(kind) else TimeKind.OTHER

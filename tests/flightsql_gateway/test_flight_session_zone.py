@@ -1,0 +1,167 @@
+"""`SET TimeZone` and named parameters over Flight SQL, compared with DuckDB itself."""
+
+from __future__ import annotations
+
+import datetime as dt
+
+import duckdb
+import pyarrow as pa
+import pytest
+from adbc_driver_flightsql import dbapi
+from gateway_world import World
+
+ZONES = ["Europe/Berlin", "Asia/Kathmandu", "America/Havana"]
+STARTS = ["2024-03-09", "2024-03-30", "2024-10-26", "2024-11-02", "2024-12-30"]
+MOMENTS = [
+    dt.datetime.fromisoformat(start) + dt.timedelta(minutes=50 * step)
+    for start in STARTS
+    for step in range(80)
+]
+EVENTS = pa.table(
+    {
+        "id": range(len(MOMENTS)),
+        "ts": pa.array(MOMENTS, pa.timestamp("us", "UTC")),
+        "wall": pa.array(MOMENTS, pa.timestamp("us")),
+        "d": [moment.date() for moment in MOMENTS],
+    }
+)
+SUPPORTED = [
+    "SELECT * FROM events",
+    "SELECT ts::DATE, CAST(ts AS TIMESTAMP), date(ts) AS a FROM events",
+    "SELECT wall::TIMESTAMPTZ, d::TIMESTAMPTZ, date_trunc('minute', ts) FROM events",
+    "SELECT year(ts), dayname(ts), extract(dow FROM ts), date_part('day', ts) FROM events",
+    "SELECT epoch(ts), epoch_ms(ts), strftime(ts, '%d %H:%M'), hour(to_timestamp(id)) FROM events",
+    "SELECT date_trunc('day', ts) AS a, count(*) FROM events GROUP BY date_trunc('day', ts)",
+    "SELECT date_trunc('hour', ts), date_trunc('week', ts), date_trunc('year', e.ts) FROM events e",
+    "SELECT id FROM events WHERE ts >= '2024-03-31' AND ts < '2024-10-27 02:30:00'",
+    "SELECT id FROM events WHERE ts BETWEEN DATE '2024-03-31' AND TIMESTAMPTZ '2024-10-27 01:00'",
+    "SELECT id FROM events WHERE ts > '2024-03-31 01:00:00+02' AND ts::DATE = d",
+    "SELECT id FROM events WHERE ts > '2024-12-31 01:00'::TIMESTAMPTZ",
+    "SELECT ts + INTERVAL 90 MINUTE AS a, ts - INTERVAL '1 month' AS b FROM events",
+    "SELECT hour(ts AT TIME ZONE 'Asia/Tokyo') a, hour(timezone('Asia/Tokyo', wall)) b FROM events",
+    "WITH m AS (SELECT d, max(ts) AS latest FROM events GROUP BY d) SELECT day(latest) FROM m",
+    "SELECT id FROM events WHERE ts = (SELECT max(ts) FROM events WHERE hour(ts) = 3)",
+    "SELECT hour(lag(ts) OVER (ORDER BY ts)) AS h, coalesce(ts, now()) AS c FROM events",
+    "SELECT count(DISTINCT ts) a, count(DISTINCT ts::DATE) b FROM events WHERE ts IS NOT NULL",
+    "SELECT ts FROM events WHERE id < 3 UNION ALL SELECT date_trunc('day', ts) FROM events",
+    "SELECT count(*) FROM events WHERE ts < now() + INTERVAL 90 YEAR AND ts > current_date - 90000",
+]
+REFUSED = [
+    "SELECT ts::VARCHAR FROM events",
+    "SELECT ts || '' FROM events",
+    "SELECT to_json(e) FROM events e",
+    "SELECT ts.hour() FROM events",
+    "SELECT hour(COLUMNS('ts')) FROM events",
+    "SELECT hour(b) FROM events AS e(a, b)",
+    "SELECT hour(wall) FROM (SELECT ts AS wall FROM events)",
+    "SELECT hour(ts) FROM (SELECT * REPLACE (wall AS ts) FROM events)",
+    'SELECT hour("max(ts)") FROM (SELECT max(ts) FROM events)',
+    "SELECT ts FROM events UNION SELECT wall FROM events",
+    "SELECT id FROM events WHERE ts IN ('2024-03-31', '2024-04-01')",
+    "SELECT id FROM events WHERE wall IN (SELECT ts FROM events)",
+    "SELECT id FROM events WHERE wall = ANY (SELECT ts FROM events)",
+    "SELECT CASE WHEN id > 1 THEN ts ELSE wall END FROM events",
+    "SELECT strftime(ts, '%z') FROM events",
+    "SELECT strptime('2024 +01', '%Y %z')",
+    "SELECT time_bucket(INTERVAL 1 DAY, ts) FROM events",
+    "SELECT date_part('timezone', ts) FROM events",
+    "SELECT ts - ts FROM events",
+    "SELECT count(*) OVER (ORDER BY ts RANGE INTERVAL 1 DAY PRECEDING) FROM events",
+    "SELECT make_timestamptz(2024, 1, 1, 0, 0, 0)",
+    "SELECT ['2024-01-01']::TIMESTAMPTZ[]",
+    "SELECT current_time",
+    "SELECT current_setting('TimeZone')",
+    "SUMMARIZE events",
+]
+
+
+@pytest.fixture(scope="module")
+def gateway():
+    world = World(result_cache=True)
+    world.tenant("acme")
+    executor = world.serve("acme", {"events": (1, [EVENTS.slice(0, 200), EVENTS.slice(200)])})
+    executor.database.execute("SET GLOBAL TimeZone = 'UTC'")
+    world.start()
+    yield world
+    world.close()
+
+
+@pytest.fixture
+def cursor(gateway):
+    with gateway.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
+        yield cursor
+
+
+def fetch(cursor, sql, parameters=None):
+    cursor.execute(sql, parameters)
+    return cursor.fetch_arrow_table()
+
+
+def contents(table):
+    columns = [
+        column.cast(pa.timestamp("us", "UTC")) if getattr(column.type, "tz", None) else column
+        for column in table.columns
+    ]
+    return table.column_names, sorted(map(str, zip(*(c.to_pylist() for c in columns), strict=True)))
+
+
+def outcome(cursor, sql):
+    try:
+        return contents(fetch(cursor, sql))
+    except dbapi.Error as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("zone", ZONES)
+def test_results_match_duckdb_in_the_same_zone(cursor, zone):
+    fetch(cursor, f"SET TimeZone = '{zone}'")
+    with duckdb.connect() as oracle:
+        oracle.from_arrow(EVENTS).create("events")
+        oracle.execute(f"SET TimeZone = '{zone}'")
+        ours = {sql: outcome(cursor, sql) for sql in SUPPORTED}
+        theirs = {sql: contents(oracle.sql(sql).to_arrow_table()) for sql in SUPPORTED}
+    wrong = [f"{sql}: {str(ours[sql])[:300]}" for sql in SUPPORTED if ours[sql] != theirs[sql]]
+    assert "\n".join(wrong) == ""
+
+
+def test_other_uses_of_instants_are_rejected(cursor):
+    fetch(cursor, "SET TimeZone = 'Europe/Berlin'")
+    assert [sql for sql in REFUSED if "session time zone" not in str(outcome(cursor, sql))] == []
+
+
+def test_zone_belongs_to_the_session_and_applies_to_the_clock(gateway, cursor, monkeypatch):
+    now = dt.datetime.fromisoformat("2024-12-31 23:30")
+    monkeypatch.setattr(gateway.app.pipeline.translation, "now", lambda: now)
+    sql = "SELECT year(current_date) AS y, hour(min(ts)) AS h FROM events"
+    utc, tokyo = [{"y": 2024, "h": 0}], [{"y": 2025, "h": 9}]
+    fetch(cursor, "SET TIME ZONE 'Asia/Tokyo'")
+    header = {"adbc.flight.sql.rpc.call_header.x-accel-time-zone": "Asia/Tokyo"}
+    for options, expected in (({}, utc), (header, tokyo)):
+        with (
+            gateway.connect("acme", "secret-of-acme", **options) as other,
+            other.cursor() as theirs,
+        ):
+            assert fetch(theirs, sql).to_pylist() == expected
+        assert fetch(cursor, sql).to_pylist() == tokyo
+    fetch(cursor, "RESET TimeZone")
+    assert fetch(cursor, sql).to_pylist() == utc
+
+
+def test_parameters_without_an_offset_are_local_times(cursor):
+    fetch(cursor, "SET TimeZone = 'Asia/Tokyo'")
+    local = dt.datetime.fromisoformat("2024-03-09 10:00")
+    sql = "SELECT count(*) AS n FROM events WHERE ts < ?"
+    assert fetch(cursor, sql, [local])["n"].to_pylist() == [2]
+    assert fetch(cursor, sql, [local.replace(tzinfo=dt.UTC)])["n"].to_pylist() == [12]
+
+
+def test_named_parameters_are_bound_by_field_name(cursor):
+    sql = "SELECT id, '$low' AS s FROM events WHERE id > $low AND id < $High AND id <> $low + 1"
+    assert cursor.adbc_prepare(sql).names == ["low", "high"]
+    found = fetch(cursor, sql, pa.record_batch({"HIGH": [5], "$low": [2]}))
+    assert found.to_pylist() == [{"id": 4, "s": "$low"}]
+    for wrong in ({"low": [2]}, {"low": [2], "hi": [5]}, {"0": [2], "1": [5]}):
+        with pytest.raises(dbapi.Error, match="one field for each"):
+            fetch(cursor, sql, pa.record_batch(wrong))
+    with pytest.raises(dbapi.Error, match="mixes"):
+        fetch(cursor, "SELECT $a, ?")
