@@ -30,7 +30,9 @@ from database_process import DatabaseProcess
 TARGET: Final = ROOT / "accel_dask/sql_dialects/mysql/mysql8.tsv"
 _RELATIONS: Final = """
 SELECT LOWER(CONCAT(table_schema, '.', table_name)), GROUP_CONCAT(
-    column_name, IF(numeric_precision, '#', IF(data_type IN ('datetime', 'timestamp'), '@', ''))
+    column_name,
+    IF(data_type REGEXP '^(tiny|small|medium|big)?int$|^decimal|^double|^float', '#', ''),
+    IF(data_type IN ('datetime', 'timestamp'), '@', '')
     ORDER BY ordinal_position SEPARATOR ' ')
 FROM information_schema.columns GROUP BY 1 ORDER BY 1
 """

@@ -91,6 +91,13 @@ def adbc(site: AccessSite, user: str) -> Any:
     return dbapi.connect(site.url, db_kwargs=login, autocommit=True)
 
 
+def test_session_time_zone_does_not_change_a_row_policy(site: AccessSite) -> None:
+    user = site.grantee(on_orders("tz < '2026-01-02'"))
+    sql = "SELECT count(*) AS n, min(hour(tz)) AS h FROM orders WHERE tz >= '2026-01-01 09:00'"
+    table = site.table(user, sql, {"x-accel-time-zone": "Asia/Tokyo"})
+    assert table.to_pylist() == [{"n": 75, "h": 1}]
+
+
 # Every protocol, kind of statement and kind of table reference
 
 REFERENCES = (

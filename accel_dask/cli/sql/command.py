@@ -24,7 +24,7 @@ from accel_dask.cli.terminal import INTERRUPTED, examples
 SQL_EXAMPLES = examples(
     "accel-dask sql",
     "accel-dask sql --gateway grpc://gateway.example.com:8815 --user acme --token -",
-    "accel-dask sql --csv < report.sql > report.csv",
+    "cat report.sql | accel-dask sql --csv > report.csv",
 )
 
 
