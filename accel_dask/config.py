@@ -163,9 +163,10 @@ class MasterSettings:
     files from expiry.
     """
     extract_dir: str = ""
-    """Location for data extracted from source databases: a directory, or an object store URL such
-    as `s3://bucket/extracts`. The master needs write access to this location, and all hosts need
-    read access. Do not share it between clusters. A local cluster sets this automatically.
+    """Location for data extracted from databases, CSV files and JSON lines: a directory, or an
+    object store URL such as `s3://bucket/extracts`. The master needs write access to this location,
+    and all hosts need read access. Do not share it between clusters. A local cluster sets this
+    automatically.
     """
 
     def __post_init__(self) -> None:

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from accel_dask.connectors.file_formats import format_hint
 from accel_dask.connectors.probe import Probe, ProbeStopped, Step
 from accel_dask.connectors.registry import connector_of
 from accel_dask.connectors.source_stores import objects_of
@@ -89,5 +90,5 @@ def _read_footer(dataset: Dataset, file: ObjectRef) -> None:
     if end != _PARQUET_MAGIC:
         raise NotAcceleratable(
             f"{path} is not a Parquet file. Check that the source's location contains only "
-            "Parquet files."
+            f"Parquet files.{format_hint([path])}"
         )

@@ -38,8 +38,9 @@ def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
             "Choose one with --connector."
         )
     raise ConfigError(
-        "Cannot determine the kind of source. Use --parquet, --delta, --catalog-uri or --engine, "
-        f"or --connector with --location. Installed connectors: {', '.join(connector_names())}."
+        "Cannot determine the kind of source. Use --parquet, --csv, --jsonl, --sqlite, --duckdb, "
+        "--delta, --catalog-uri or --engine, or --connector with --location. Installed "
+        f"connectors: {', '.join(connector_names())}."
     )
 
 

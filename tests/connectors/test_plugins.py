@@ -156,7 +156,7 @@ def test_plugin_options_are_validated(flags: str, named: str, run: Run) -> None:
 
 def test_unknown_connector_is_not_stored(store: MemoryStore) -> None:
     admin.create_tenant(store, "shop")
-    with pytest.raises(ConfigError, match=r"'orc'.*delta, engine, iceberg, parquet"):
+    with pytest.raises(ConfigError, match=r"'orc'.*csv, delta, .*, parquet"):
         admin.create_dataset(store, dataset("/data", "orc"))
     assert [
         (step.what, step.is_ok) for step in check_connectivity(dataset("/data", "orc")).steps
@@ -171,7 +171,7 @@ def test_broken_connector_does_not_affect_others(
     code: str, named: str, install: Install, run: Run
 ) -> None:
     install("broken", "broken:Plugin", code)
-    with pytest.raises(ConfigError, match=rf"{named}.*broken, delta, engine"):
+    with pytest.raises(ConfigError, match=rf"{named}.*broken, csv, delta"):
         registry.open_source(dataset("/data", "broken"))
     assert named in run("source", "connectors").output
     assert registry.capabilities_of("broken") == Capabilities()
@@ -197,7 +197,7 @@ def test_built_in_connectors_load_without_their_drivers() -> None:
         "print(*{'duckdb', 'pyarrow', 'pyiceberg', 'deltalake', 'pymysql'} & sys.modules.keys())"
     )
     output = subprocess.check_output([sys.executable, "-c", code], text=True)
-    assert output.splitlines() == ["delta engine iceberg parquet", ""]
+    assert output.splitlines() == ["csv delta duckdb engine iceberg jsonl parquet sqlite", ""]
 
 
 def test_ca_file_option_is_passed_as_a_path(tmp_path: Path) -> None:

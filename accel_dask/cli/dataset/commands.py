@@ -28,15 +28,19 @@ from accel_dask.cli.dataset.settings import (
 from accel_dask.cli.dataset.source_options import (
     CatalogOption,
     ConnectorOption,
+    CsvOption,
     DeltaOption,
+    DuckDbOption,
     EngineOption,
     FurtherOption,
+    JsonLinesOption,
     LocationOption,
     ParquetOption,
     PartitionOption,
     QueryOption,
     RefOption,
     SchemaOption,
+    SqliteOption,
     TableOption,
     WarehouseOption,
     source_of,
@@ -72,6 +76,8 @@ datasets = typer.Typer(
     epilog=examples(
         "accel-dask dataset create acme.orders --parquet /data/orders",
         "accel-dask dataset create acme.shops --parquet /data/shops --schema 'zip VARCHAR'",
+        "accel-dask dataset create acme.rides --csv rides.csv --option null_values=NA --publish",
+        "accel-dask dataset create acme.items --sqlite shop.db --table items",
         "accel-dask dataset create acme.visits --delta /data/visits",
         "accel-dask dataset create acme.sales --engine postgresql://reader@db/shop \\",
         "    --table public.sales --partition-by day --option password_env=ACCEL_SOURCE_SHOP",
@@ -90,6 +96,10 @@ def dataset_create(
     ref: RefOption = None,
     parquet: ParquetOption = None,
     schema: SchemaOption = None,
+    csv: CsvOption = None,
+    jsonl: JsonLinesOption = None,
+    sqlite: SqliteOption = None,
+    duckdb: DuckDbOption = None,
     delta: DeltaOption = None,
     engine: EngineOption = None,
     query: QueryOption = None,
@@ -183,7 +193,7 @@ def dataset_create(
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create a dataset from Parquet, Iceberg, Delta Lake or a database.
+    """Create a dataset from Parquet, CSV, JSON lines, Iceberg, Delta Lake or a database.
 
     To load the data, pass --publish, or run `accel-dask publish` later.
     """
@@ -200,6 +210,10 @@ def dataset_create(
             parquet=parquet,
             schema=schema,
             delta=delta,
+            csv=csv,
+            jsonl=jsonl,
+            sqlite=sqlite,
+            duckdb=duckdb,
             engine=engine,
             query=query,
             partition_by=partition_by,

@@ -9,7 +9,13 @@ from rich.table import Table
 
 from accel_dask import admin
 from accel_dask.cli import connection
-from accel_dask.cli.dataset.source_options import ConnectorOption, LocationOption, source_of
+from accel_dask.cli.dataset.source_options import (
+    ConnectorOption,
+    DuckDbOption,
+    LocationOption,
+    SqliteOption,
+    source_of,
+)
 from accel_dask.cli.dataset.sources import inspect_source
 from accel_dask.cli.options import ConfigOption
 from accel_dask.cli.terminal import console
@@ -37,6 +43,15 @@ def discover(
         str | None,
         typer.Option(help="List the tables of this database, such as postgresql://host/shop."),
     ] = None,
+    csv: Annotated[
+        str | None, typer.Option(help="List the CSV files and subdirectories of this directory.")
+    ] = None,
+    jsonl: Annotated[
+        str | None,
+        typer.Option(help="List the JSON lines files and subdirectories of this directory."),
+    ] = None,
+    sqlite: SqliteOption = None,
+    duckdb: DuckDbOption = None,
     connector: ConnectorOption = None,
     location: LocationOption = None,
     option: Annotated[
@@ -60,10 +75,11 @@ def discover(
     from accel_dask.connectors.discover import discover as tables_at
     from accel_dask.connectors.discover import pick
 
-    if sum(map(bool, (catalog_uri, below, engine, connector or location))) != 1:
+    places = (catalog_uri, below, engine, csv, jsonl, sqlite, duckdb, location or connector)
+    if sum(map(bool, places)) != 1:
         raise ConfigError(
-            "Specify exactly one place to search. Use --catalog-uri, --below, --engine, or "
-            "--connector together with --location."
+            "Specify exactly one place to search. Use --catalog-uri, --below, --engine, --csv, "
+            "--jsonl, --sqlite, --duckdb, or --connector together with --location."
         )
     source = source_of(
         connector=connector,
@@ -72,6 +88,10 @@ def discover(
         warehouse=warehouse,
         parquet=below,
         engine=engine,
+        csv=csv,
+        jsonl=jsonl,
+        sqlite=sqlite,
+        duckdb=duckdb,
         option=option,
         needs_table=False,
     )
@@ -81,7 +101,9 @@ def discover(
             skipped=lambda reason: console.print(f"Skipped: {reason}", style="yellow"),
         )
     if not found:
-        console.print(f"No tables were found at {below or engine or catalog_uri or location}")
+        console.print(f"No tables were found at {next(filter(None, places))}")
+        if below:
+            console.print("To search for CSV files or JSON lines, use --csv or --jsonl.")
         return
     picked = found if declare_all else pick(found, declare or ())
     if not picked:

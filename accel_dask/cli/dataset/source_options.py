@@ -35,11 +35,19 @@ ParquetOption = Annotated[
         "columns."
     ),
 ]
+CsvOption = Annotated[
+    str | None,
+    typer.Option(help="CSV file, directory or glob pattern. Files can be compressed with gzip."),
+]
+JsonLinesOption = Annotated[
+    str | None,
+    typer.Option(help="File, directory or glob pattern with one JSON object per line."),
+]
+SqliteOption = Annotated[str | None, typer.Option(help="SQLite database file.")]
+DuckDbOption = Annotated[str | None, typer.Option(help="DuckDB database file.")]
 SchemaOption = Annotated[
     str | None,
-    typer.Option(
-        help="Column types that cannot be inferred from the Parquet files, such as 'zip VARCHAR'."
-    ),
+    typer.Option(help="Column types to use instead of the inferred types, such as 'zip VARCHAR'."),
 ]
 DeltaOption = Annotated[str | None, typer.Option(help="Directory of a Delta Lake table.")]
 EngineOption = Annotated[
@@ -84,13 +92,17 @@ def source_of(
     parquet: str | None,
     engine: str | None,
     delta: str | None = None,
+    csv: str | None = None,
+    jsonl: str | None = None,
+    sqlite: str | None = None,
+    duckdb: str | None = None,
     option: Sequence[str] | None,
     needs_table: bool = True,
     **option_flags: str | None,
 ) -> SourceSpec:
     """Build a source from the flags of a command.
 
-    Each of `--parquet`, `--delta`, `--engine` and `--catalog-uri` is a shortcut that sets both
+    A flag such as `--parquet`, `--csv` or `--catalog-uri` is a shortcut that sets both
     `--connector` and `--location`. `option_flags` has the values of the other source flags, keyed
     by option name (such as `table`).
 
@@ -99,13 +111,15 @@ def source_of(
             connector.
     """
     shorthands = {"parquet": parquet, "delta": delta, "engine": engine, "iceberg": catalog_uri}
+    shorthands |= {"csv": csv, "jsonl": jsonl, "sqlite": sqlite, "duckdb": duckdb}
     sources = [(name, value) for name, value in shorthands.items() if value]
     if connector or location:
         sources.append((connector or "", location or ""))
     if len(sources) > 1:
         raise ConfigError(
-            "More than one source was given. Use only one of these: --parquet, --delta, "
-            "--catalog-uri, --engine, or --connector together with --location."
+            "More than one source was given. Use only one of these: --parquet, --delta, --csv, "
+            "--jsonl, --sqlite, --duckdb, --catalog-uri, --engine, or --connector together "
+            "with --location."
         )
     name, location = sources[0] if sources else ("", "")
     flags = {flag: value for flag, value in option_flags.items() if value}

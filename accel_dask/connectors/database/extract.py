@@ -1,4 +1,4 @@
-"""Extracts a database table to Parquet files in a child process.
+"""Extracts a table from a database or from files to Parquet files in a child process.
 
 Using a child process keeps the master responsive, and lets the master kill the extraction. The
 child reads an `ExtractOrder` from standard input, and writes its progress and result as JSON lines.
@@ -9,14 +9,15 @@ from __future__ import annotations
 import itertools
 import logging
 import os
+import pkgutil
 import shutil
 import sys
 import tempfile
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -27,8 +28,6 @@ from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.file_store import FileStore, file_store
 from accel_dask.connectors.database.tables import OpenTable, collation_notices, schema_of
 from accel_dask.connectors.database.write_files import Order, write_files
-from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.connectors.projection import left_out_notices, select_columns
 from accel_dask.errors import (
     AccelError,
@@ -48,11 +47,6 @@ logger = logging.getLogger(__name__)
 
 _COMMAND: Final = (sys.executable, "-m", "accel_dask.connectors.database.extract")
 _SMALL_SECONDS: Final = 5
-_UNVERIFIED: Final = frozenset({"mysql", "starrocks", "doris", "dremio"})
-_UNVERIFIED_NOTICE: Final = (
-    "Support for the {} dialect is based on its documentation and has never been tested "
-    "against a server. Compare the rows before you rely on them."
-)
 INCOMING: Final = "accel-incoming-"
 """The name prefix of directories that are still being written."""
 LEFT_SECONDS: Final = 24 * 3600.0
@@ -62,30 +56,21 @@ abandoned and can be deleted.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DatabaseTable:
-    """A table or query, together with its database."""
-
-    settings: EngineSettings
-    dialect: str
-    table: str = ""
-    query: str = ""
-    partition_by: str = ""
-
-    def __str__(self) -> str:
-        return f"{self.table or 'the query'} at {self.settings}"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ExtractOrder:
     """The table to extract and the location for its files."""
 
     dataset: Dataset
-    table: DatabaseTable
+    source_class: str
+    """The subclass of `ExtractedSource` that opens the table, as MODULE:NAME."""
+    table: str
+    """The table's name, for messages."""
     location: str
     seconds: float
     """The timeout for the extraction."""
     is_empty: bool = False
     """Whether to extract only the schema, without rows."""
+    inferred: tuple[tuple[str, str], ...] = ()
+    """The types that the previous extraction inferred. See `Pin.inferred`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +83,8 @@ class Extract:
     types: tuple[tuple[str, str], ...] = ()
     """The columns that are stored as strings in the files, as (name, type) pairs. See `Pin.types`.
     """
+    inferred: tuple[tuple[str, str], ...] = ()
+    """The types that were inferred from values. See `Pin.inferred`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,30 +108,29 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
     Raises:
         ConfigError, SourceUnavailable, SchemaUnsupported, NotAcceleratable: See `SnapshotSource`.
     """
-    dataset, store = order.dataset, store_of(order)
-    with translated(f"{dataset.dataset_id} ({order.table})"):
-        table = _with_dialect(order.table)
+    dataset, table, store = order.dataset, order.table, store_of(order)
+    source = pkgutil.resolve_name(order.source_class)(dataset)
     incoming = Path(tempfile.mkdtemp(prefix=f"{INCOMING}{os.getpid()}-", dir=store.workspace))
     try:
-        with translated(f"{dataset.dataset_id} ({table})"), _opened(table, order) as opened:
-            names = select_columns(dataset, tuple(opened.supported), opened.refused, str(table))
-            by = table.partition_by
+        opened: OpenTable
+        with (
+            translated(f"{dataset.dataset_id} ({table})"),
+            source.open_table(order, incoming) as opened,
+        ):
+            names = select_columns(dataset, tuple(opened.supported), opened.refused, table)
+            by = dataset.source.option("partition_by") or ""
             if by and by not in opened.supported:
                 missing = f"does not exist in {table}{did_you_mean(by, opened.supported)}"
                 raise ConfigError(
                     f"{dataset.dataset_id}: The partition_by column {by!r} "
                     f"{opened.refused.get(by, missing)}"
                 )
-            columns = [
-                opened.supported[name]
-                for name in dict.fromkeys((*names, table.partition_by))
-                if name
-            ]
+            columns = [opened.supported[name] for name in dict.fromkeys((*names, by)) if name]
             sort_by = tuple(name for name in dataset.sort_by if name in names)
             written = write_files(
                 schema_of(columns),
                 _counted(opened.read(columns, order.is_empty), monitor),
-                Order(table.partition_by, sort_by),
+                Order(by, sort_by),
                 incoming,
             )
         store.adopt(incoming, written)
@@ -152,23 +138,9 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
         shutil.rmtree(incoming, ignore_errors=True)
     notices = left_out_notices(dataset, opened.refused)
     notices += tuple(f"{column.name}: {column.notice}" for column in columns if column.notice)
-    notices += tuple(collation_notices(columns))
-    if table.dialect in _UNVERIFIED:
-        notices += (_UNVERIFIED_NOTICE.format(table.dialect),)
+    notices += (*collation_notices(columns), *opened.notices)
     types = tuple((column.name, column.served_type) for column in columns if column.served_type)
-    return Extract(files=written, notices=notices, types=types)
-
-
-def _with_dialect(table: DatabaseTable) -> DatabaseTable:
-    """Return `table` with its SQL dialect filled in.
-
-    For the MySQL protocol, a missing dialect is detected by querying the server.
-    """
-    if table.settings.kind != "mysql" or table.dialect:
-        return table
-    from accel_dask.connectors.olap.mysql import dialect_at
-
-    return replace(table, dialect=dialect_at(table.settings))
+    return Extract(files=written, notices=notices, types=types, inferred=opened.inferred)
 
 
 def store_of(order: ExtractOrder) -> FileStore:
@@ -182,28 +154,6 @@ def _counted(batches: Iterable[pa.RecordBatch], monitor: PlanMonitor) -> Iterato
         yield batch
         rows += batch.num_rows
         monitor.report_rows(rows)
-
-
-def _opened(table: DatabaseTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
-    from accel_dask.connectors.olap.adbc import FlightSqlEngine, PostgresEngine
-    from accel_dask.connectors.olap.mysql import MySqlEngine
-
-    engine, seconds = open_engine(table.settings, table.dialect), order.seconds
-    if isinstance(engine, PostgresEngine):
-        from accel_dask.connectors.database.postgres import open_postgres
-
-        return open_postgres(engine, table.table, table.query, seconds)
-    if isinstance(engine, MySqlEngine):
-        from accel_dask.connectors.database.mysql import open_mysql
-
-        return open_mysql(
-            engine, table.dialect, table.table, table.query, seconds, is_empty=order.is_empty
-        )
-    from accel_dask.connectors.database.flight_sql import open_flight_sql
-
-    assert isinstance(engine, FlightSqlEngine)
-    quote = '"' if table.dialect == "dremio" else "`"
-    return open_flight_sql(engine, table.table, table.query, seconds, quote)
 
 
 def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
@@ -222,8 +172,8 @@ def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
     def poll(line: bytes) -> None:
         if time.monotonic() >= ends_at:
             raise SourceUnavailable(
-                f"{where} could not be read within {order.seconds:g} s. Read fewer rows by "
-                "using --query, or increase the timeout with option.seconds."
+                f"{where} could not be read within {order.seconds:g} s. Increase the timeout "
+                "with option.seconds, or read fewer rows (from a database, with --query)."
             )
         if line and not (progress := decode(line, _Message)).is_last:
             monitor.report_rows(progress.rows)

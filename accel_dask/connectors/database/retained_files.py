@@ -34,6 +34,13 @@ class Pin:
     """The time at which the table was read."""
     types: tuple[tuple[str, str], ...] = ()
     """The columns that are stored as strings in the files, as (name, type) pairs."""
+    inferred: tuple[tuple[str, str], ...] = ()
+    """The columns whose types were inferred from their values, as (name, type) pairs.
+
+    The next extraction uses the same types, so a refresh cannot change the type of a column.
+    """
+    inferred_with: str = ""
+    """A hash of the options that the inferred types depend on."""
 
 
 class RetainedFiles:
@@ -49,6 +56,12 @@ class RetainedFiles:
         """Return the pin of `snapshot`, or None if it is not pinned."""
         labels = (label for label in self.labels() if label.endswith(f"-{snapshot}"))
         return next(map(self._read, labels), None)
+
+    def inferred(self, options_hash: str) -> tuple[tuple[str, str], ...]:
+        """Return the types that were last inferred with the options that have this hash."""
+        pins = (pin for pin in map(self._read, self.labels()) if pin is not None)
+        matching = [pin for pin in pins if pin.inferred_with == options_hash]
+        return max(matching, key=lambda pin: pin.read_ns).inferred if matching else ()
 
     def pin(self, label: str, pin: Pin) -> None:
         self._store.write(_PINS + label, encode(pin))

@@ -1,25 +1,26 @@
-"""Plans snapshots of a database table or query by extracting it to Parquet files."""
+"""Plans snapshots of a table by extracting it to Parquet files."""
 
 from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Collection
-from contextlib import closing
-from dataclasses import replace
+from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from accel_dask.connectors.base import PlanMonitor, SnapshotSource
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.extract import (
-    DatabaseTable,
     ExtractOrder,
     extract,
     run_extract,
     store_of,
 )
 from accel_dask.connectors.database.retained_files import Pin, RetainedFiles
+from accel_dask.connectors.database.tables import OpenTable
 from accel_dask.connectors.database.versions import (
     VERSIONED,
     no_version,
@@ -38,22 +39,170 @@ _SECONDS: Final = 3600.0
 _RECHECK_SECONDS: Final = 600.0
 _PREVIEW_SECONDS: Final = 30.0
 """The timeout for a preview. Without it, a locked table would keep the user waiting."""
+_UNVERIFIED: Final = frozenset({"mysql", "starrocks", "doris", "dremio"})
+_UNVERIFIED_NOTICE: Final = (
+    "Support for the {} dialect is based on its documentation and has never been tested "
+    "against a server. Compare the rows before you rely on them."
+)
 
 
-class DatabaseSource(SnapshotSource):
-    """A database table or query. See `SnapshotSource`."""
+class ExtractedSource(SnapshotSource):
+    """A table whose rows are copied to Parquet files. See `SnapshotSource`.
 
-    def __init__(self, dataset: Dataset) -> None:
+    A subclass implements `current_version` and `open_table`. Its constructor must take only the
+    dataset, because the extraction process creates an instance of its own.
+    """
+
+    def __init__(self, dataset: Dataset, name: str, options_hash: str = "") -> None:
         """Validate the options.
+
+        Args:
+            name: The table's name, for messages.
+            options_hash: A hash of the options that inferred types depend on. Empty if the source
+                does not infer types.
 
         Raises:
             ConfigError: If an option is invalid.
         """
         self.dataset = dataset
-        self._table = database_table(dataset)
+        self._name = name
+        self._options_hash = options_hash
         self._seconds = _seconds(dataset, "seconds", _SECONDS)
-        self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
         self._monitor = PlanMonitor()
+        self._inferred: tuple[tuple[str, str], ...] = ()
+        """The inferred types of the snapshot that was planned last."""
+
+    def open_table(self, order: ExtractOrder, scratch: Path) -> AbstractContextManager[OpenTable]:
+        """Open the table. `scratch` is a directory that is deleted after the extraction."""
+        raise NotImplementedError
+
+    def set_monitor(self, monitor: PlanMonitor) -> None:
+        self._monitor = monitor
+
+    def plan(self, snapshot: str | None) -> SourceSnapshot:
+        order = self._order(self._location())
+        if snapshot is not None:
+            pin = self._retained().pinned(snapshot)
+            if pin is None:
+                raise SnapshotGone(
+                    f"{self._where}: Snapshot {snapshot} is no longer retained, and the "
+                    "source cannot return earlier versions of a table. Publish the latest "
+                    "snapshot instead."
+                )
+            self._inferred = pin.inferred
+            return self._planned(order, pin)
+        if self._options_hash:
+            order = replace(order, inferred=self._retained().inferred(self._options_hash))
+        read_ns = time.time_ns()
+        done = run_extract(order, self._monitor)
+        self._inferred = done.inferred
+        pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
+        return self._planned(order, pin, done.notices)
+
+    def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - only the master can read pinned files
+        with tempfile.TemporaryDirectory(prefix="accel-preview-") as directory:
+            seconds = min(self._seconds, _PREVIEW_SECONDS)
+            order = replace(self._order(directory), is_empty=True, seconds=seconds)
+            done = extract(order)
+            pin = Pin(files=done.files, read_ns=0, types=done.types)
+            planned = self._planned(order, pin, done.notices)
+        return replace(planned, files=())
+
+    def pin(self, planned: SourceSnapshot, label: str) -> None:
+        store = store_of(self._order(self._location()))
+        files = tuple(store.name_of(file.path) for file in planned.files)
+        types = tuple(
+            (column.name, column.type)
+            for column in planned.columns
+            if column.type.startswith(("ENUM(", "INTERVAL", "UUID"))
+        )
+        pin = Pin(
+            files=files,
+            read_ns=planned.sequence * 1000,
+            types=types,
+            inferred=self._inferred,
+            inferred_with=self._options_hash,
+        )
+        self._retained().pin(label, pin)
+
+    def unpin(self, label: str) -> None:
+        self._retained().unpin([label])
+
+    def pinned_labels(self, prefix: str) -> tuple[str, ...]:
+        return tuple(label for label in self._retained().labels() if label.startswith(prefix))
+
+    def renew_pins(self, labels: Collection[str]) -> None:
+        self._retained().renew(labels)
+        root = self._location().rpartition("/")[0]
+        for dataset in self._retained(root).abandoned():
+            self._retained(f"{root}/{dataset}").renew(())
+
+    @property
+    def _where(self) -> str:
+        return f"{self.dataset.dataset_id} ({self._name})"
+
+    def _retained(self, location: str = "") -> RetainedFiles:
+        return RetainedFiles(store_of(self._order(location or self._location())))
+
+    def _location(self) -> str:
+        root = self.dataset.source.option("extract_dir")
+        if not root:
+            raise ConfigError(
+                f"{self.dataset.dataset_id}: This source requires extract_dir in the "
+                "[master] settings. Set it to a directory that the master can write and all "
+                "hosts can read, or to a location in an object store."
+            )
+        return f"{root.rstrip('/')}/{self.dataset.dataset_id}"
+
+    def _order(self, location: str) -> ExtractOrder:
+        return ExtractOrder(
+            dataset=self.dataset,
+            source_class=f"{type(self).__module__}:{type(self).__qualname__}",
+            table=self._name,
+            location=location,
+            seconds=self._seconds,
+        )
+
+    def _planned(
+        self, order: ExtractOrder, pin: Pin, notices: tuple[str, ...] = ()
+    ) -> SourceSnapshot:
+        """Build a snapshot from the extracted files that `pin` lists."""
+        options = (("hive", "false"), ("path", order.location))
+        source = ParquetSource(
+            replace(self.dataset, source=SourceSpec(connector="parquet", options=options)),
+            store_of(order).place(pin.files, pin.read_ns),
+            self._name,
+            dict(pin.types),
+        )
+        planned = source.plan(None)
+        by = self.dataset.source.option("partition_by")
+        return replace(
+            planned,
+            sort_by=tuple(column.name for column in planned.columns if column.name == by),
+            notices=(*notices, *(_without_files(text, planned) for text in planned.notices)),
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseTable:
+    """A table or query, together with its database."""
+
+    settings: EngineSettings
+    dialect: str
+    table: str = ""
+    query: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.table or 'the query'} at {self.settings}"
+
+
+class DatabaseSource(ExtractedSource):
+    """A table or query on a database server."""
+
+    def __init__(self, dataset: Dataset) -> None:
+        self._table = database_table(dataset)
+        super().__init__(dataset, str(self._table))
+        self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
 
     def current_version(self) -> str:
         period = recheck_period(str(self.dataset.dataset_id), self._recheck_seconds, time.time())
@@ -73,103 +222,56 @@ class DatabaseSource(SnapshotSource):
             with engine.cursor() as cursor:
                 return partition_versions(cursor, table.table)
 
-    def set_monitor(self, monitor: PlanMonitor) -> None:
-        self._monitor = monitor
-
-    def plan(self, snapshot: str | None) -> SourceSnapshot:
-        order = self._order(self._location())
-        if snapshot is not None:
-            pin = self._retained().pinned(snapshot)
-            if pin is None:
-                raise SnapshotGone(
-                    f"{self._where}: Snapshot {snapshot} is no longer retained, and the "
-                    "database cannot return earlier versions of a table. Publish the latest "
-                    "snapshot instead."
-                )
-            return self._planned(order, pin)
-        read_ns = time.time_ns()
-        done = run_extract(order, self._monitor)
-        pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
-        return self._planned(order, pin, done.notices)
-
-    def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - only the master can read pinned files
-        with tempfile.TemporaryDirectory(prefix="accel-preview-") as directory:
-            seconds = min(self._seconds, _PREVIEW_SECONDS)
-            order = replace(self._order(directory), is_empty=True, seconds=seconds)
-            done = extract(order)
-            pin = Pin(files=done.files, read_ns=0, types=done.types)
-            planned = self._planned(order, pin, done.notices)
-        return replace(planned, files=())
-
-    def pin(self, planned: SourceSnapshot, label: str) -> None:
-        store = store_of(self._order(self._location()))
-        files = tuple(store.name_of(file.path) for file in planned.files)
-        types = tuple(
-            (column.name, column.type)
-            for column in planned.columns
-            if column.type.startswith(("ENUM(", "INTERVAL"))
-        )
-        self._retained().pin(label, Pin(files=files, read_ns=planned.sequence * 1000, types=types))
-
-    def unpin(self, label: str) -> None:
-        self._retained().unpin([label])
-
-    def pinned_labels(self, prefix: str) -> tuple[str, ...]:
-        return tuple(label for label in self._retained().labels() if label.startswith(prefix))
-
-    def renew_pins(self, labels: Collection[str]) -> None:
-        self._retained().renew(labels)
-        root = self._location().rpartition("/")[0]
-        for dataset in self._retained(root).abandoned():
-            self._retained(f"{root}/{dataset}").renew(())
-
-    @property
-    def _where(self) -> str:
-        return f"{self.dataset.dataset_id} ({self._table})"
-
-    def _retained(self, location: str = "") -> RetainedFiles:
-        return RetainedFiles(store_of(self._order(location or self._location())))
-
-    def _location(self) -> str:
-        root = self.dataset.source.option("extract_dir")
-        if not root:
-            raise ConfigError(
-                f"{self.dataset.dataset_id}: A database source requires extract_dir in the "
-                "[master] settings. Set it to a directory that the master can write and all "
-                "hosts can read, or to a location in an object store."
-            )
-        return f"{root.rstrip('/')}/{self.dataset.dataset_id}"
-
-    def _order(self, location: str) -> ExtractOrder:
-        return ExtractOrder(
-            dataset=self.dataset,
-            table=self._table,
-            location=location,
-            seconds=self._seconds,
-        )
+    @contextmanager
+    def open_table(self, order: ExtractOrder, scratch: Path) -> Iterator[OpenTable]:  # noqa: ARG002
+        table = _with_dialect(self._table)
+        is_unverified = table.dialect in _UNVERIFIED
+        notices = (_UNVERIFIED_NOTICE.format(table.dialect),) if is_unverified else ()
+        with _opened(table, order) as opened:
+            yield replace(opened, notices=notices)
 
     def _planned(
         self, order: ExtractOrder, pin: Pin, notices: tuple[str, ...] = ()
     ) -> SourceSnapshot:
-        """Build a snapshot from the extracted files that `pin` lists."""
-        options = (("hive", "false"), ("path", order.location))
-        source = ParquetSource(
-            replace(self.dataset, source=SourceSpec(connector="parquet", options=options)),
-            store_of(order).place(pin.files, pin.read_ns),
-            str(self._table),
-            dict(pin.types),
+        planned = super()._planned(order, pin, notices)
+        if self._table.settings.kind != "mysql":
+            return planned
+        columns = tuple(replace(column, is_ordered=False) for column in planned.columns)
+        return replace(planned, columns=columns)
+
+
+def _with_dialect(table: DatabaseTable) -> DatabaseTable:
+    """Return `table` with its SQL dialect filled in.
+
+    For the MySQL protocol, a missing dialect is detected by querying the server.
+    """
+    if table.settings.kind != "mysql" or table.dialect:
+        return table
+    from accel_dask.connectors.olap.mysql import dialect_at
+
+    return replace(table, dialect=dialect_at(table.settings))
+
+
+def _opened(table: DatabaseTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
+    from accel_dask.connectors.olap.adbc import FlightSqlEngine, PostgresEngine
+    from accel_dask.connectors.olap.mysql import MySqlEngine
+
+    engine, seconds = open_engine(table.settings, table.dialect), order.seconds
+    if isinstance(engine, PostgresEngine):
+        from accel_dask.connectors.database.postgres import open_postgres
+
+        return open_postgres(engine, table.table, table.query, seconds)
+    if isinstance(engine, MySqlEngine):
+        from accel_dask.connectors.database.mysql import open_mysql
+
+        return open_mysql(
+            engine, table.dialect, table.table, table.query, seconds, is_empty=order.is_empty
         )
-        planned = source.plan(None)
-        by, is_mysql = self._table.partition_by, self._table.settings.kind == "mysql"
-        return replace(
-            planned,
-            columns=tuple(
-                replace(column, is_ordered=column.is_ordered and not is_mysql)
-                for column in planned.columns
-            ),
-            sort_by=tuple(column.name for column in planned.columns if column.name == by),
-            notices=(*notices, *(_without_files(text, planned) for text in planned.notices)),
-        )
+    from accel_dask.connectors.database.flight_sql import open_flight_sql
+
+    assert isinstance(engine, FlightSqlEngine)
+    quote = '"' if table.dialect == "dremio" else "`"
+    return open_flight_sql(engine, table.table, table.query, seconds, quote)
 
 
 def _without_files(notice: str, planned: SourceSnapshot) -> str:
@@ -196,7 +298,6 @@ def database_table(dataset: Dataset) -> DatabaseTable:
         dialect=option("dialect") or "",
         table=table,
         query=query,
-        partition_by=option("partition_by") or "",
     )
 
 

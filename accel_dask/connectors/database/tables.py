@@ -1,4 +1,4 @@
-"""Types and helpers that are shared by the PostgreSQL, MySQL and Flight SQL readers."""
+"""Types and helpers that are shared by the readers of databases and files."""
 
 from __future__ import annotations
 
@@ -59,6 +59,10 @@ class OpenTable:
 
     Call it only once. If `is_empty` is true, no rows are read.
     """
+    notices: tuple[str, ...] = ()
+    """Messages for users about the table as a whole."""
+    inferred: tuple[tuple[str, str], ...] = ()
+    """The columns whose types were inferred from their values, as (name, type) pairs."""
 
     @property
     def refused(self) -> Mapping[str, str]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from accel_dask.connectors.base import SnapshotSource
 from accel_dask.connectors.connector import Connector, Option, SourceTable
+from accel_dask.connectors.file_formats import format_hint
 from accel_dask.connectors.probe import SourceFile
 from accel_dask.connectors.secret_options import with_secrets
 from accel_dask.errors import ConfigError
@@ -74,7 +75,10 @@ class ParquetConnector(Connector):
 
         self.open_source(dataset).close()  # validates the options
         options = dict(with_secrets(dataset).source.options)
-        files = place_of(options["path"], options).list().files
-        if not files:
-            raise ConfigError(f"No Parquet files were found at {options['path']}. Check the path.")
-        return files
+        listing = place_of(options["path"], options).list()
+        if not listing.files:
+            raise ConfigError(
+                f"No Parquet files were found at {options['path']}. Check the path."
+                f"{format_hint(listing.others)}"
+            )
+        return listing.files

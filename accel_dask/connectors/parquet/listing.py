@@ -9,6 +9,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
+from typing import Final
+
+PARQUET_SUFFIXES: Final = (".parquet",)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,19 +43,24 @@ class Listing:
     others: tuple[str, ...] = ()
     """The paths of the skipped entries in the listed directories.
 
-    An entry is skipped if it is hidden, does not end in `.parquet`, or does not match the pattern.
+    An entry is skipped if it is hidden, has another suffix, or does not match the pattern.
     """
 
 
-def list_files(root: Path, pattern: str | None) -> Listing:
-    """List the files below `root`. If `pattern` is given, list the matching files instead.
+def list_files(
+    root: Path, pattern: str | None, suffixes: tuple[str, ...] = PARQUET_SUFFIXES
+) -> Listing:
+    """List the files below `root` that end in one of `suffixes`.
+
+    If `pattern` is given, list the matching files instead.
 
     Raises:
         OSError: If a directory cannot be read.
     """
     times, others = [0], list[str]()
     if pattern is None:
-        found = dict(_walk(str(root), times, others)) if root.is_dir() else {str(root): root.stat()}
+        below = _walk(str(root), suffixes, times, others)
+        found = dict(below) if root.is_dir() else {str(root): root.stat()}
     else:
         found = dict(_matching(pattern, root, times, others))
     listed = [listed_file(path, entry) for path, entry in sorted(found.items())]
@@ -77,9 +85,9 @@ def listed_file(path: str, status: os.stat_result) -> ListedFile:
 
 
 def _walk(
-    directory: str, times: list[int], others: list[str]
+    directory: str, suffixes: tuple[str, ...], times: list[int], others: list[str]
 ) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the `.parquet` files below `directory`.
+    """Yield the files below `directory` that end in one of `suffixes`.
 
     Each directory's modification time is appended to `times`. These times reveal that files were
     added or removed.
@@ -93,8 +101,8 @@ def _walk(
     for entry in entries:
         is_visible = not is_hidden(entry.name)
         if is_visible and entry.is_dir(follow_symlinks=False):
-            yield from _walk(entry.path, times, others)
-        elif is_visible and entry.name.endswith(".parquet"):
+            yield from _walk(entry.path, suffixes, times, others)
+        elif is_visible and entry.name.endswith(suffixes):
             yield from _stat(entry.path)
         else:
             others.append(entry.path)

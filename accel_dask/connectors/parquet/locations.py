@@ -16,6 +16,7 @@ from typing import IO, Final, Protocol
 from fsspec.utils import glob_translate
 
 from accel_dask.connectors.parquet.listing import (
+    PARQUET_SUFFIXES,
     ListedFile,
     Listing,
     entries_of,
@@ -81,8 +82,9 @@ class Place(Protocol):
 class LocalPlace:
     """A directory, file or glob pattern on a mounted file system."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, suffixes: tuple[str, ...] = PARQUET_SUFFIXES) -> None:
         """Raise `ConfigError` if `path` does not exist. Glob patterns are not checked."""
+        self._suffixes = suffixes
         self._path = Path(path).absolute()
         self._is_pattern = glob.has_magic(path)
         if not self._is_pattern and not self._path.exists():
@@ -98,7 +100,7 @@ class LocalPlace:
         try:
             if self._is_pattern:
                 return list_files(self.root, str(self._path))
-            return list_files(self._path, None)
+            return list_files(self._path, None, self._suffixes)
         except OSError as error:
             raise SourceUnavailable(f"Cannot list {self._path}: {error}") from error
 
@@ -126,7 +128,10 @@ class LocalPlace:
 class ObjectPlace:
     """A prefix, object or glob pattern in an object store."""
 
-    def __init__(self, location: str, objects: Objects) -> None:
+    def __init__(
+        self, location: str, objects: Objects, suffixes: tuple[str, ...] = PARQUET_SUFFIXES
+    ) -> None:
+        self._suffixes = suffixes
         self._location = location.rstrip("/")
         self._objects = objects
         self._pattern = None
@@ -137,7 +142,7 @@ class ObjectPlace:
     def root(self) -> PurePosixPath:
         if self._pattern is not None:
             return PurePosixPath(fixed_part(self._location))
-        is_file = self._location.endswith(".parquet")
+        is_file = self._location.endswith(self._suffixes)
         whole = PurePosixPath(self._location)
         return whole.parent if is_file else whole
 
@@ -189,7 +194,7 @@ class ObjectPlace:
             return False
         if self._pattern is not None:
             return self._pattern.fullmatch(location) is not None
-        return location.endswith(".parquet")
+        return location.endswith(self._suffixes)
 
     @contextmanager
     def opened(self, files: Sequence[ListedFile]) -> Iterator[Mapping[str, str]]:
@@ -212,14 +217,17 @@ def fixed_part(pattern: str) -> str:
     return _PATTERN.split(pattern, maxsplit=1)[0].rpartition("/")[0] or "/"
 
 
-def place_of(path: str, options: Mapping[str, str]) -> Place:
+def place_of(
+    path: str, options: Mapping[str, str], suffixes: tuple[str, ...] = PARQUET_SUFFIXES
+) -> Place:
     """Return the `Place` that lists and reads the files at `path`.
 
-    If `path` is in an object store, `options` are used to connect to it.
+    If `path` is in an object store, `options` are used to connect to it. In a directory, only
+    the files that end in one of `suffixes` are listed.
 
     Raises:
         ConfigError: If a local path does not exist.
     """
     if is_remote(path):
-        return ObjectPlace(path, Objects(options))
-    return LocalPlace(path.removeprefix("file://"))
+        return ObjectPlace(path, Objects(options), suffixes)
+    return LocalPlace(path.removeprefix("file://"), suffixes)

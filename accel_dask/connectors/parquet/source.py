@@ -14,6 +14,7 @@ from typing import Final
 import duckdb
 
 from accel_dask.connectors.base import SnapshotSource, errors_prefixed
+from accel_dask.connectors.file_formats import format_hint
 from accel_dask.connectors.parquet.categories import order_remedy
 from accel_dask.connectors.parquet.commits import uncommitted_files
 from accel_dask.connectors.parquet.files import FileFacts, read_facts
@@ -150,7 +151,7 @@ class ParquetSource(SnapshotSource):
                 raise SchemaUnsupported(
                     f"{self._where}: No Parquet files were found{empty}. At least one file is "
                     "needed to determine the columns. If the file names do not end in "
-                    ".parquet, use a glob pattern."
+                    f".parquet, use a glob pattern.{format_hint(listing.others)}"
                 )
             outcome = self._read(listing)
             before, listing = listing, self._list()
@@ -231,6 +232,8 @@ class ParquetSource(SnapshotSource):
         except duckdb.IOException as error:
             return SnapshotGone(f"{self._where}: Cannot read a file: {error}")
         except duckdb.Error as error:
+            if hint := format_hint(file.path for file in listing.files):
+                return NotAcceleratable(f"{self._where}: A file is not valid Parquet.{hint}")
             return NotAcceleratable(
                 f"{self._where}: A file is not valid Parquet or is still being written. Publish "
                 "again when it is complete. To avoid this error, write each file under a "

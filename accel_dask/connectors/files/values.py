@@ -1,0 +1,207 @@
+"""Converts the untyped values of CSV files, JSON lines and SQLite to typed Arrow arrays."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from types import MappingProxyType
+from typing import Final
+
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from accel_dask.errors import ConfigError
+from accel_dask.model.datasets.text_values import pattern_of
+from accel_dask.model.names import quoted_text
+from accel_dask.model.type_names import FLOATS, enum_labels
+
+_INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
+_SHOWN_CHARACTERS: Final = 60
+
+
+class Form(IntEnum):
+    """What the source itself records about the type of a value."""
+
+    FIELD = 0
+    """A field of a CSV file, which can be of any type."""
+    STRING = 1
+    LITERAL = 2
+    """A number or Boolean, in its original notation."""
+    FLOAT = 3
+    """A binary floating-point number."""
+    NESTED = 4
+    """A JSON object or array."""
+    BYTES = 5
+    """A binary string, in hexadecimal notation."""
+
+
+_SCALARS: Final = (Form.FIELD, Form.STRING, Form.LITERAL, Form.FLOAT)
+INFERRED_TYPES: Final[Mapping[str, tuple[Form, ...]]] = MappingProxyType(
+    {
+        **dict.fromkeys(["BOOLEAN", "BIGINT"], (Form.FIELD, Form.LITERAL)),
+        "DOUBLE": (Form.FIELD, Form.LITERAL, Form.FLOAT),
+        **dict.fromkeys(
+            ["DATE", "TIME", "TIMESTAMP", "TIMESTAMP_NS", _INSTANT], (Form.FIELD, Form.STRING)
+        ),
+        "VARCHAR": _SCALARS,
+        "JSON": (Form.STRING, Form.LITERAL, Form.NESTED),
+        "BLOB": (Form.BYTES,),
+    }
+)
+"""The types that can be inferred, in order of preference, each with the forms that it accepts."""
+_INFERRED_PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
+    {
+        # A leading zero or plus sign indicates a code, such as a postal code or phone number.
+        "BIGINT": "-?(0|[1-9][0-9]*)",
+        # DOUBLE would round an integer with more than 15 digits. 12E3 is more likely a code than a
+        # number, so an exponent needs a sign or a fraction.
+        "DOUBLE": r"-?((0|[1-9][0-9]{0,14})(\.|[eE][+-][0-9]+)?"
+        r"|(0|[1-9][0-9]{0,14})?\.[0-9]+([eE][+-]?[0-9]+)?|inf|Infinity)|NaN|nan",
+        # 12:30 could be minutes and seconds.
+        "TIME": r"[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,6}0*)?",
+    }
+)
+"""The formats that are stricter for an inferred type than for a declared type."""
+_DECLARED_BOOLEAN: Final = "(?i:true|false|t|f|yes|no|y|n|1|0)"
+
+
+@dataclass(frozen=True, slots=True)
+class Values:
+    """The values of one column in a batch of rows."""
+
+    texts: pa.Array
+    """Each value as a string, or NULL."""
+    forms: pa.Array
+    """The `Form` of each value."""
+
+    @classmethod
+    def fields(cls, texts: pa.Array) -> Values:
+        """Wrap an array of strings as fields of a CSV file."""
+        return cls(texts, pa.repeat(pa.scalar(int(Form.FIELD), pa.int8()), len(texts)))
+
+    @classmethod
+    def of(cls, cells: Sequence[tuple[str | None, Form]]) -> Values:
+        texts, forms = [text for text, _ in cells], [form for _, form in cells]
+        return cls(pa.array(texts, pa.string()), pa.array(forms, pa.int8()))
+
+    def first_rejected(self, converted: pa.Array) -> int | None:
+        """Return the index of the first value that is missing in `converted`, if there is one."""
+        if converted.null_count == self.texts.null_count:
+            return None
+        return int(pc.index(pc.and_(self.texts.is_valid(), converted.is_null()), True).as_py())
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """A batch of rows from one file."""
+
+    unit: str
+    """The text before a position in messages, such as `/data/a.csv, line`."""
+    positions: Sequence[int]
+    columns: Mapping[str, Values]
+
+    def values(self, name: str) -> Values:
+        """Return the values of a column. They are NULL if this batch lacks the column."""
+        return self.columns.get(name) or Values.fields(pa.nulls(len(self.positions), pa.string()))
+
+    def describe(self, name: str, index: int) -> str:
+        """Return a value and its position, for a message."""
+        text = self.columns[name].texts[index].as_py()
+        shown = repr(text[:_SHOWN_CHARACTERS]) + ("..." if len(text) > _SHOWN_CHARACTERS else "")
+        form = Form(self.columns[name].forms[index].as_py())
+        noun = {Form.STRING: "the string ", Form.BYTES: "the bytes "}.get(form, "")
+        return f"{noun}{shown} ({self.unit} {self.positions[index]})"
+
+
+def is_stored_as_string(kind: str) -> bool:
+    """Return whether extracted files store the type `kind` as strings, which loaders convert."""
+    return kind.startswith(("ENUM(", "INTERVAL", "UUID"))
+
+
+class Converter:
+    """Converts values strictly. DuckDB's casts alone would turn '1.5' into the integer 2."""
+
+    def __init__(self, date_format: str, timestamp_format: str) -> None:
+        """Raise `ConfigError` if a format is invalid. An empty format means ISO 8601."""
+        self._engine = duckdb.connect(config={"threads": 1, "python_enable_replacements": False})
+        self._engine.execute("SET TimeZone = 'UTC'")
+        self._types: dict[str, pa.DataType] = {"JSON": pa.json_()}
+        has_zone = "%z" in timestamp_format.lower()
+        self._formats = {
+            "DATE": date_format,
+            _INSTANT if has_zone else "TIMESTAMP": timestamp_format,
+        }
+        for text in filter(None, self._formats.values()):
+            try:
+                self._engine.execute(f"SELECT try_strptime('', {quoted_text(text)})").fetchall()
+            except duckdb.Error as error:
+                self.close()
+                raise ConfigError(
+                    f"{text!r} is not a valid format. Use a format such as %d/%m/%Y. Cause: "
+                    f"{str(error).splitlines()[0]}"
+                ) from error
+
+    def close(self) -> None:
+        self._engine.close()
+
+    def arrow_type(self, kind: str) -> pa.DataType:
+        """Return the type of the arrays that `convert` returns for the SQL type `kind`."""
+        if kind not in self._types:
+            stored = "VARCHAR" if is_stored_as_string(kind) else kind
+            empty = self._engine.sql(f"SELECT CAST(NULL AS {stored})").to_arrow_table()
+            self._types[kind] = empty.schema.types[0]
+        return self._types[kind]
+
+    def convert(self, values: Values, kind: str, *, is_declared: bool) -> pa.Array:
+        """Convert `values` to the type `kind`. A value that does not fit becomes NULL.
+
+        Args:
+            is_declared: Whether the user chose the type. If so, any notation of a value is
+                accepted, such as 007 for the integer 7.
+        """
+        forms = (*_SCALARS, Form.NESTED) if is_declared else INFERRED_TYPES[kind]
+        fits = _has_form(values, forms)
+        pattern = None if self._formats.get(kind) else _pattern(kind, is_declared=is_declared)
+        if labels := enum_labels(kind):
+            fits = pc.and_(fits, pc.is_in(values.texts, pa.array(labels)))
+        elif pattern:
+            matches = pc.match_substring_regex(values.texts, f"^(?:{pattern})$")
+            if kind == "DOUBLE":
+                matches = pc.or_(matches, _has_form(values, [Form.FLOAT]))
+            fits = pc.and_(fits, matches)
+        texts = pc.if_else(fits, values.texts, None)
+        if kind == "VARCHAR" or is_stored_as_string(kind):
+            return texts
+        if texts.null_count == len(texts):
+            return pa.nulls(len(texts), self.arrow_type(kind))
+        self._engine.register("cells", pa.table({"v": texts, "form": values.forms}))
+        result = self._engine.sql(f"SELECT {self._cast(kind)} FROM cells").to_arrow_table()  # noqa: S608 - known types
+        return result.column(0).combine_chunks().cast(self.arrow_type(kind))
+
+    def _cast(self, kind: str) -> str:
+        """Return the SQL that converts the string `v` to `kind`, or to NULL if that is lossy."""
+        if text := self._formats.get(kind):
+            parsed = f"try_strptime(v, {quoted_text(text)})"
+            cast = f"TRY_CAST({parsed} AS {kind})"
+            # %Y also accepts two digits, and would read 25 as a year of the first century.
+            return f"CASE WHEN {cast} = {parsed} AND year({parsed}) >= 1000 THEN {cast} END"
+        cast = f"TRY_CAST(v AS {kind})"
+        if kind in FLOATS:
+            return f"CASE WHEN isfinite({cast}) OR NOT regexp_matches(v, '[0-9]') THEN {cast} END"
+        return {
+            "TIME": f"CASE WHEN v < '24' THEN {cast} END",
+            "JSON": f"CASE form WHEN {Form.STRING:d} THEN CAST(to_json(v) AS VARCHAR) ELSE v END",
+            "BLOB": "unhex(v)",
+        }.get(kind, cast)
+
+
+def _has_form(values: Values, forms: Iterable[Form]) -> pa.Array:
+    return pc.is_in(values.forms, pa.array(list(forms), pa.int8()))
+
+
+def _pattern(kind: str, *, is_declared: bool) -> str | None:
+    if is_declared:
+        return _DECLARED_BOOLEAN if kind == "BOOLEAN" else pattern_of(kind)
+    return _INFERRED_PATTERNS.get(kind) or pattern_of(kind)
