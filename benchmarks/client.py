@@ -130,7 +130,7 @@ def end_to_end(scale: float) -> None:
         publish_all(
             cluster, [one for one in tpch_datasets("tpch", scale) if one.name == "lineitem"]
         )
-        with connect(cluster.gateway_urls[0], user="tpch", token=token) as session:
+        with connect(cluster.gateway_urls[0], user="tpch", token=token, strict=True) as session:
             lineitem = session.table("lineitem")
             workloads["client, on the cluster"] = lambda: group(lineitem)
             run_interleaved(workloads, 20)

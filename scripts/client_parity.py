@@ -11,6 +11,8 @@ from typing import Any
 ROOT = Path(__file__).parent.parent
 COUNTS = ROOT / ".parity-counts.jsonl"
 """The counts that `make parity` collects. Without this file, the fallback table is omitted."""
+NOTEBOOKS = ROOT / "scripts" / "client_parity_notebooks.txt"
+"""The section on public notebooks. Its table is copied from `scripts/run_notebooks.py`."""
 sys.path.insert(0, str(ROOT / "tests" / "support"))
 
 import dask  # noqa: E402
@@ -54,7 +56,10 @@ def main() -> None:
         written = probe.replace("|", "\\|")
         lines.append(f"| `{written}` | {ours} | {other} |")
     out = ROOT / "docs" / "reference" / "pandas-parity.md"
-    out.write_text(_page(lines, totals) + _engines(COUNTS), encoding="utf-8")
+    out.write_text(
+        _page(lines, totals) + NOTEBOOKS.read_text(encoding="utf-8") + _engines(COUNTS),
+        encoding="utf-8",
+    )
     sys.stdout.write(f"{totals}\n")
 
 
@@ -102,6 +107,7 @@ def _page(lines: list[str], totals: dict[str, Counter[str]]) -> str:
         "This page compares the client and `dask.dataframe` with pandas.",
         "Each expression (probe) runs on the same 60 rows, which include missing strings, NaN,",
         "nullable integers and ties.",
+        "The client runs in strict mode, so every result comes from SQL.",
         "`scripts/client_parity.py` generates the page.",
         "",
         "- `ok`: The result has the same values and kinds of dtype as in pandas.",

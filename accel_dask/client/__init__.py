@@ -1,12 +1,13 @@
 """A lazy, pandas-like client. Each frame compiles to one SQL query with a row limit.
 
 The examples in the client's docstrings use the two small datasets below. Both are sorted here,
-because rows have no order by default.
+because rows have no order in SQL. The session is strict, so every result comes from one query.
+Without `strict`, the rows of such small datasets would keep their labels, as they do in pandas.
 
 Examples:
     >>> import accel_dask.client.pandas as pd
     >>> from accel_dask.client import connect
-    >>> session = connect()
+    >>> session = connect(strict=True)
     >>> orders = session.table("orders").sort_values("id")
     >>> orders.compute()
        id  city  amount              placed

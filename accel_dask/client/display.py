@@ -46,6 +46,13 @@ def preview_html(frame: Lazy) -> str:
     return f"{shown.head(count).to_html()}<p style='{_FOOTER}'>{footer}</p>"
 
 
+def fetched_html(result: Any) -> str:
+    """Return pandas' own HTML for a result that was computed from fetched rows."""
+    frame = result if result.ndim == 2 else result.to_frame()
+    table = frame._repr_html_() or f"<pre>{html.escape(repr(frame))}</pre>"
+    return f"{table}<p style='{_FOOTER}'>computed in pandas · {len(frame):,} rows</p>"
+
+
 def notice(text: str) -> None:
     """Show a notice as a box in a notebook, or as a warning elsewhere."""
     if _is_notebook():

@@ -23,6 +23,10 @@ class Options:
 
     max_rows: int = 10_000
     """The maximum number of rows in a result. A larger result raises `ResultTooLarge`."""
+    max_local_rows: int = 200_000
+    """The maximum number of rows that the client fetches in order to run a step in pandas."""
+    strict: bool = False
+    """Whether to run only SQL. If True, a step without a SQL form raises an error."""
     timeout_ms: int = 30_000
     """The timeout of each query. The tenant's own timeout also applies."""
     fallback: Fallback = Fallback.WARN

@@ -7,25 +7,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import PurePath
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from accel_dask.client.display import notice
 from accel_dask.client.frames.arguments import pandas_compatible_function
 from accel_dask.client.frames.conversions import exact_times, times_of
-from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.local_rows import as_lazy
-from accel_dask.client.frames.series import Series, column_in
-from accel_dask.client.groups.cutting import cut, qcut
+from accel_dask.client.frames.series import column_in
+from accel_dask.client.groups import cutting
+from accel_dask.client.hybrid.dispatch import hybrid, hybrid_function
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import call, literal
 from accel_dask.client.lowering.nodes import described
 from accel_dask.client.session import Session, connect, newest_session
-from accel_dask.client.unsupported import pandas_owner, refuse, unsupported_attribute
+from accel_dask.client.unsupported import pandas_owner, refuse
 
 if TYPE_CHECKING:
     from pandas import DateOffset, Grouper, NamedAgg, Timedelta, Timestamp, date_range
+
+    from accel_dask.client.frames.frame import DataFrame
+    from accel_dask.client.frames.series import Series
 
 __all__ = [
     "DataFrame", "DateOffset", "Grouper", "NamedAgg", "Series", "Timedelta", "Timestamp",
@@ -34,28 +38,19 @@ __all__ = [
     "to_numeric", "use_session",
 ]  # fmt: skip
 
-_OF_PANDAS = frozenset([
-    "BooleanDtype", "CategoricalDtype", "DateOffset", "Float64Dtype", "Grouper", "NamedAgg",
-    "Index", "IndexSlice",
-    "Int64Dtype", "Interval", "MultiIndex", "NA", "NaT", "Period", "StringDtype", "Timedelta",
-    "Timestamp", "api", "bdate_range", "date_range", "errors", "get_option", "offsets",
-    "option_context", "options", "period_range", "plotting", "reset_option", "set_option",
-    "testing", "timedelta_range", "to_timedelta", "tseries",
-])  # fmt: skip
 _DEFAULT: dict[str, Session] = {}
+
+cut, qcut = hybrid(cutting.cut), hybrid(cutting.qcut)
 
 
 def __getattr__(name: str) -> Any:
-    """Return pandas' own types and helpers, such as `Timestamp`, as attributes of this module."""
-    if name in _OF_PANDAS:
-        import pandas as pd
-
-        return getattr(pd, name)
-    if name.startswith("read_") and unsupported_attribute(name, "module") is not None:
+    """Return pandas' own attribute `name`. A function also accepts lazy frames."""
+    if name.startswith("_") and name != "__version__" or not hasattr(pandas_owner("module"), name):  # noqa: RUF021
+        raise AttributeError(f"Module accel_dask.client.pandas has no attribute {name!r}.")
+    if name.startswith("read_"):
         return _file_reader(name)
-    if not name.startswith("_") and (error := unsupported_attribute(name, "module")) is not None:
-        raise error
-    raise AttributeError(f"Module accel_dask.client.pandas has no attribute {name!r}.")
+    theirs = getattr(pandas_owner("module"), name)
+    return hybrid_function(name) if isinstance(theirs, FunctionType) else theirs
 
 
 def _file_reader(name: str) -> Callable[..., NoReturn]:
@@ -169,6 +164,7 @@ def read_sql_table(
     return table if columns is None else table[list(columns)]
 
 
+@hybrid
 @pandas_compatible_function("module", "concat")
 def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) -> Any:
     """Concatenate frames or series by rows, or by columns if `axis` is 1.
@@ -196,6 +192,7 @@ def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) ->
     return concat_frames(list(objs), keeps_index=not ignore_index)
 
 
+@hybrid
 @pandas_compatible_function("module", "merge")
 def merge(left: Any, right: Any, how: str = "inner", on: Any = None,
           **options: Any) -> DataFrame:  # fmt: skip
@@ -214,6 +211,7 @@ def merge(left: Any, right: Any, how: str = "inner", on: Any = None,
     return result
 
 
+@hybrid
 def melt(frame: DataFrame, *arguments: Any, **options: Any) -> DataFrame:
     """Unpivot columns into rows. See `DataFrame.melt`.
 
@@ -227,6 +225,7 @@ def melt(frame: DataFrame, *arguments: Any, **options: Any) -> DataFrame:
     return frame.melt(*arguments, **options)
 
 
+@hybrid
 def pivot_table(data: DataFrame, *arguments: Any, **options: Any) -> DataFrame:
     """Aggregate a frame into a pivot table. See `DataFrame.pivot_table`.
 
@@ -241,6 +240,7 @@ def pivot_table(data: DataFrame, *arguments: Any, **options: Any) -> DataFrame:
     return data.pivot_table(*arguments, **options)
 
 
+@hybrid
 @pandas_compatible_function("module", "crosstab")
 def crosstab(
     index: Series, columns: Series, *, normalize: Any = False, margins: bool = False,
@@ -263,6 +263,7 @@ def crosstab(
     return crosstab_of(index, columns, normalize, margins_name if margins else None)
 
 
+@hybrid
 def isna(obj: Any) -> Any:
     """Return whether values are missing. Local objects are passed to pandas.
 
@@ -270,9 +271,10 @@ def isna(obj: Any) -> Any:
         >>> pd.isna(orders.amount).sum()
         np.int64(1)
     """
-    return obj.isna() if hasattr(obj, "_view") else pandas_owner("module").isna(obj)
+    return obj.isna()
 
 
+@hybrid
 def notna(obj: Any) -> Any:
     """Return whether values are not missing. Local objects are passed to pandas.
 
@@ -280,12 +282,13 @@ def notna(obj: Any) -> Any:
         >>> pd.notna(orders.amount).sum()
         np.int64(4)
     """
-    return obj.notna() if hasattr(obj, "_view") else pandas_owner("module").notna(obj)
+    return obj.notna()
 
 
 isnull, notnull = isna, notna
 
 
+@hybrid
 def unique(values: Any) -> Any:
     """Run a query and return the distinct values of a series. See `Series.unique`.
 
@@ -293,9 +296,10 @@ def unique(values: Any) -> Any:
         >>> list(pd.unique(orders.city))
         ['Oslo', 'Rome']
     """
-    return values.unique() if hasattr(values, "_view") else pandas_owner("module").unique(values)
+    return values.unique()
 
 
+@hybrid
 @pandas_compatible_function("module", "to_datetime")
 def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> Any:  # noqa: A002 - pandas' name
     """Convert a series of strings or dates to timestamps. Local objects are passed to pandas.
@@ -311,10 +315,6 @@ def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> An
         1   2025-01-31
         Name: placed, dtype: datetime64[us]
     """
-    if not isinstance(arg, Lazy):
-        import pandas as pd
-
-        return pd.to_datetime(arg, format=format, utc=utc)
     column = column_in(arg, "to_datetime")
     kind = column._expr.dtype.kind
     if kind is Kind.TIMESTAMPTZ:
@@ -342,6 +342,7 @@ def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> An
     return result.dt.tz_localize("UTC") if utc else result
 
 
+@hybrid
 @pandas_compatible_function("module", "to_numeric")
 def to_numeric(arg: Series) -> Series:
     """Convert a series of strings to floats. A numeric series is returned unchanged.

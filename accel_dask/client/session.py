@@ -17,6 +17,7 @@ import pyarrow as pa
 from accel_dask.client import display
 from accel_dask.client.connection_file import find_current
 from accel_dask.client.frames.frame import DataFrame
+from accel_dask.client.hybrid.steps import Step, dataset_step
 from accel_dask.client.lowering import dtypes, nodes
 from accel_dask.client.lowering.nodes import Field, Scan, Text
 from accel_dask.client.lowering.rows import Compiled
@@ -213,7 +214,11 @@ class Session:
         """The provenance of the most recent result."""
         self.fallbacks = 0
         """The number of results that came from a fallback engine."""
+        self.pandas_steps = 0
+        """The number of steps that ran in pandas on fetched rows."""
         self._scans: dict[str, Scan] = {}
+        self._datasets: dict[str, Step] = {}
+        """The row count of each dataset, and its rows if they were fetched."""
         self._seen: dict[tuple[bool, str], tuple[object, tuple[Field, ...]]] = {}
         """The epochs and columns from the last schema check, for each dataset or SQL query.
 
@@ -272,7 +277,9 @@ class Session:
         # Reuse the scan if it is unchanged, so that two frames of one dataset can be aligned.
         if known is None or not _is_same(known, scan):
             known = self._scans[name] = scan
-        return self._frame(known)
+        frame = self._frame(known)
+        self._datasets[name] = dataset_step(frame, self._datasets.get(name))
+        return frame
 
     def sql(self, text: str) -> DataFrame:
         """Return a lazy frame for a query written in DuckDB's SQL dialect.
@@ -299,6 +306,7 @@ class Session:
             >>> session.refresh()
         """
         self._scans.clear()
+        self._datasets.clear()
         self._seen.clear()
 
     def _scan(self, name: str) -> Scan:

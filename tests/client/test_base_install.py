@@ -40,7 +40,7 @@ def test_notebook_client_needs_only_base_packages(gateway_env: dict[str, str]) -
     code = """
 from accel_dask.client import connect
 
-with connect() as session, session.snapshot():
+with connect(strict=True) as session, session.snapshot():
     df = session.table("flights")
     late = df[df.delay >= 1].groupby("carrier").agg(n=("id", "count")).compute()
     print(late["n"].to_dict(), df.to_arrow().num_rows, df.head(2)._repr_html_().count("<tr"))

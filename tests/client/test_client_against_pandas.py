@@ -50,7 +50,7 @@ class World:
     def __init__(self, route: str, transport: LocalTransport, examples: int) -> None:
         self.route = route
         self.transport = transport
-        self.session = Session(transport, Options(fallback=Fallback.ALLOW))
+        self.session = Session(transport, Options(fallback=Fallback.ALLOW, strict=True))
         self.examples = examples
         self.answered: Counter[str] = Counter()
         self.refused: dict[str, Counter[str]] = {}

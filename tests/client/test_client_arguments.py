@@ -111,6 +111,7 @@ ABOUT_THE_INDEX = frozenset(["ignore_index", "level", "drop", "index", "left_ind
 NOT_COMPARED = frozenset(["plot", "read_sql", "read_sql_query", "read_sql_table", "read_table"])
 """Methods that return a pandas object, or that read a file or database in pandas."""
 INTERNAL = (
+    "hybrid",
     "connection_file",
     "drivers",
     "results",
@@ -197,7 +198,7 @@ def _methods(sides: Sides, subject: str) -> Iterator[Method]:
     for name in _public(theirs):
         original = inspect.getattr_static(theirs, name, None)
         own = getattr(ours, name, None) if inspect.isfunction(original) else None
-        if own is None or own is original or _only_refuses(own):
+        if own is None or inspect.unwrap(own) is inspect.unwrap(original) or _only_refuses(own):
             continue
         pair = original, inspect.unwrap(own).__code__
         if pair not in seen:  # Otherwise it is an alias on both sides.

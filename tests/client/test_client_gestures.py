@@ -186,7 +186,7 @@ def test_sql_cells_use_the_open_session_and_display_plain_text(world: World) -> 
     shell = InteractiveShell.instance()
     cell = f"""
 from accel_dask.client import connect
-session = connect({world.url!r}, user="acme", token="secret-of-acme")
+session = connect({world.url!r}, user="acme", token="secret-of-acme", strict=True)
 df = session.table("flights")
 """
     try:

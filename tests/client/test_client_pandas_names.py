@@ -65,9 +65,11 @@ def test_every_pandas_attribute_exists_or_is_rejected_with_advice(owner: str, fr
 def test_every_pandas_argument_is_accepted_or_rejected_by_name(owner: str, frame: Any) -> None:
     ours = OWNERS[owner](frame)
     unclear = {}
+    # A function without a lazy argument is passed on to pandas.
+    value = frame if owner == "module" else object()
     for name, argument in _arguments(pandas_owner(owner), ours):
         method = getattr(ours, name)
-        error = _error_of(lambda method=method, argument=argument: method(**{argument: object()}))
+        error = _error_of(lambda method=method, argument=argument: method(**{argument: value}))
         if not (isinstance(error, UnsupportedOperation) and argument in str(error)):
             unclear[f"{name}({argument}=...)"] = repr(error)
     assert unclear == {}
@@ -81,7 +83,7 @@ def test_every_pandas_argument_is_accepted_or_rejected_by_name(owner: str, frame
         ("df.iloc", r"^DataFrame\.iloc .*not numbered"),
         ("df.to_csv", r"^DataFrame\.to_csv .*local memory.*\.compute\(\)\.to_csv\("),
         ("df.k.str.title", r"^Series\.str\.title is not implemented\. .*s\.map\("),
-        ("pd.merge_asof", r"^pd\.merge_asof is not implemented\."),
+        ("pd.merge_asof(df, df)", r"^pd\.merge_asof is not implemented\."),
     ],
 )
 def test_missing_attribute_reports_its_own_reason(
@@ -176,8 +178,6 @@ def test_positional_arguments_follow_pandas(frame: Any) -> None:
         lambda df: df[pd.Series([True, False, True])],
         lambda df: df.groupby(pd.Series(["a", "b", "a"])),
         lambda df: df["i"].where(pd.Series([True, False, True])),
-        lambda _: apd.DataFrame({"i": [1]}),
-        lambda _: apd.Series([1]),
         lambda _: apd.read_csv("rows.csv"),
         lambda df: df[::2],
         lambda df: df.iloc[0],

@@ -35,7 +35,7 @@ def test_every_probe_gives_what_pandas_gives_through_a_gateway() -> None:
         world.wait_applied()
         frame = rows.to_pandas()
         frame["k"] = frame["k"].astype("str")
-        with connect(world.url, user="acme", token=token) as session:
+        with connect(world.url, user="acme", token=token, strict=True) as session:
 
             def run(probe: str) -> Any:
                 return eval(probe, {"df": session.table("t"), "pd": apd, "len": len})

@@ -102,7 +102,7 @@ def session() -> Iterator[Session]:
     transport.put("unknown", ROWS, ("day", "n"))
     transport.put("flights", ROWS, ("day", "n"), loaded=True)
     transport.put("dim", DIM)
-    with Session(transport, Options(max_rows=CAP)) as made:
+    with Session(transport, Options(max_rows=CAP, strict=True)) as made:
         yield made
 
 

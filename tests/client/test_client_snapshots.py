@@ -51,7 +51,7 @@ def transport() -> Epochs:
 
 @pytest.fixture
 def session(transport: Epochs) -> Session:
-    return Session(transport, Options())
+    return Session(transport, Options(strict=True))
 
 
 def test_nested_snapshot_does_not_reuse_outer_results(transport: Epochs, session: Session) -> None:

@@ -58,7 +58,7 @@ def session() -> Iterator[Session]:
     )
     world.start()
     world.wait_applied()
-    with connect(world.url, user="acme", token=token) as made:
+    with connect(world.url, user="acme", token=token, strict=True) as made:
         yield made
     world.close()
 

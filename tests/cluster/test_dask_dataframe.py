@@ -104,7 +104,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     with LocalAccelCluster(LocalOptions(workers=2)) as cluster:
         token = cluster.create_tenant("acme", quota)
         cluster.create_tenant("other", quota)
-        session = connect(cluster.gateway_urls[0], user="acme", token=token, max_rows=100_000)
+        session = connect(
+            cluster.gateway_urls[0], user="acme", token=token, max_rows=100_000, strict=True
+        )
         with session, cluster.dask_client(set_as_default=False) as client:
             made = Site(cluster, session, client, source, token)
             made.write(1)

@@ -39,7 +39,7 @@ def two_hosts() -> Iterator[TpchSite]:
 
 @pytest.fixture(scope="module")
 def session(two_hosts: TpchSite) -> Iterator[Session]:
-    with connect(two_hosts.url, user="tpch", token=two_hosts.token) as session:
+    with connect(two_hosts.url, user="tpch", token=two_hosts.token, strict=True) as session:
         yield session
 
 

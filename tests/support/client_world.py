@@ -138,8 +138,9 @@ def _zoned(field: pa.Field, column: pa.ChunkedArray) -> pa.Field:
 
 
 def local_session(**options: Any) -> tuple[Session, LocalTransport]:
+    """Return a session, which is strict by default so that every result comes from SQL."""
     transport = LocalTransport()
-    return Session(transport, Options(**options)), transport
+    return Session(transport, Options(**{"strict": True, **options})), transport
 
 
 def same(ours: Any, theirs: Any, *, ordered: bool = True, index: bool = True) -> None:

@@ -31,5 +31,5 @@ def world() -> Iterator[World]:
 @pytest.fixture
 def session(world: World) -> Iterator[Session]:
     """Connect as `acme` to the `world` fixture, which a test module may override."""
-    with connect(world.url, user="acme", token="secret-of-acme") as made:
+    with connect(world.url, user="acme", token="secret-of-acme", strict=True) as made:
         yield made

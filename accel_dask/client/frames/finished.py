@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from accel_dask.client.frames.labels import is_label
 from accel_dask.client.frames.lazy import Lazy
+from accel_dask.client.hybrid.dispatch import intercept
 from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.view import Finish, View, refused_after
 from accel_dask.client.results.arrow_forms import as_narwhals
@@ -373,3 +374,6 @@ def _operator(name: str) -> Callable[..., Any]:
 
 for _one in _OPERATORS:
     setattr(Finished, f"__{_one}__", _operator(f"__{_one}__"))
+
+
+intercept(Finished)

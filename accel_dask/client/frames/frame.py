@@ -46,6 +46,7 @@ from accel_dask.client.groups.moving import (
     rolling_span,
     time_column,
 )
+from accel_dask.client.hybrid.dispatch import intercept
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import function_name
 from accel_dask.client.lowering.dtypes import Kind
@@ -1273,3 +1274,6 @@ def _directions(ascending: Any, count: int) -> list[bool]:
     ):
         raise ValueError(f"ascending must be a bool or a list of {count} bools, not {ascending!r}.")
     return [bool(is_ascending) for is_ascending in directions]
+
+
+intercept(DataFrame)

@@ -155,7 +155,7 @@ class Lazy(DaskCollection):
             {'city': ['Oslo', 'Rome'], 'amount': [25.0, 65.0]}
         """
         if self._view.finish is not None:
-            return _table_of(self.compute(), self._view.finish.what)
+            return table_of(self.compute(), self._view.finish.what)
         table, _ = self._fetch()
         return as_arrow(table, [item.expr.dtype for item in self._view.items])
 
@@ -330,7 +330,7 @@ def _labels(view: View) -> list[str]:
     return [_name(item.label) for item in view.items]
 
 
-def _table_of(result: Any, what: str) -> pa.Table:
+def table_of(result: Any, what: str) -> pa.Table:
     """Convert a pandas result to an Arrow table.
 
     Raises:

@@ -18,6 +18,7 @@ from accel_dask.client.groups.moving import (
     rolling_span,
     time_column,
 )
+from accel_dask.client.hybrid.dispatch import intercept
 from accel_dask.client.lowering import dtypes, operations
 from accel_dask.client.lowering.aggregates import aggregate, function_name
 from accel_dask.client.lowering.dtypes import Kind
@@ -1195,3 +1196,6 @@ _UFUNCS = {
     "logical_or": "or",
 }  # fmt: skip
 _REFLECTED = {"lt": "gt", "le": "ge", "gt": "lt", "ge": "le", "eq": "eq", "ne": "ne"}
+
+
+intercept(Series)

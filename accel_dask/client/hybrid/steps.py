@@ -1,0 +1,217 @@
+"""Records the calls that built a lazy frame, and replays them in pandas.
+
+The replay starts from the earliest frames that are within `options.max_local_rows`. For a small
+dataset, that frame is the dataset itself, so row labels and ties come out as they do in pandas.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from accel_dask.client.frames.lazy import Lazy
+from accel_dask.client.lowering.aggregates import count_rows
+from accel_dask.client.lowering.dtypes import WITHOUT_ORDER
+from accel_dask.client.lowering.expressions import Key
+from accel_dask.client.lowering.nodes import Limit, Scan, Text, order_of, source_of
+from accel_dask.errors import FallbackForbidden, ScanLimit
+
+RECOUNT_SECONDS = 0.1
+"""How long a row count is reused. A loop over cells would otherwise send one query per cell."""
+
+IN_SQL: Final = ContextVar("IN_SQL", default=False)
+"""Whether the client is building or running SQL. Its own calls on frames are not intercepted."""
+
+
+@contextmanager
+def in_sql() -> Iterator[None]:
+    """Turn off hybrid execution for the calls inside the `with` block."""
+    token = IN_SQL.set(True)
+    try:
+        yield
+    finally:
+        IN_SQL.reset(token)
+
+
+@dataclass(slots=True)
+class Size:
+    """The most recent row count of a frame. Steps that have the same rows share this object."""
+
+    rows: int = -1
+    shards: int = 0
+    version: object = None
+    """A value that changes whenever the rows might have changed."""
+    counted_at: float = 0.0
+    pins: object = None
+
+
+@dataclass(slots=True, eq=False)
+class Step:
+    """A recorded call, or a source of rows if `function` is None."""
+
+    name: str
+    frame: Any
+    """A private copy of the lazy result. It is None for an intermediate such as a `groupby`."""
+    function: Callable[..., Any] | None = None
+    arguments: tuple[tuple[Any, ...], dict[str, Any]] = ((), {})
+    """The arguments of the call, with a `Step` in place of each lazy object."""
+    inputs: tuple[Step, ...] = ()
+    sources: tuple[Step, ...] = ()
+    is_faithful: bool = True
+    is_dataset: bool = False
+    size: Size = field(default_factory=Size)
+    cached: tuple[frozenset[object], Any] | None = None
+    """The step's pandas value, preceded by the version of the data that it was computed from."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the step as None, so that a pickled frame never contains fetched rows."""
+        return type(None), ()
+
+
+def private_copy(frame: Lazy) -> Any:
+    """Return a copy of `frame` that later assignments to `frame` do not affect."""
+    copied = object.__new__(type(frame))
+    vars(copied).update(vars(frame), _step=None, _lent=None, _fetched=None)
+    return copied
+
+
+def step_of(frame: Lazy) -> Step:
+    """Return the step that produced `frame`. A frame without a recorded step is a source."""
+    step: Step | None = vars(frame).get("_step")
+    if step is None or step.frame._view is not frame._view:
+        step = Step("source", private_copy(frame))
+        step.sources = (step,)
+        vars(frame)["_step"] = step
+    return step
+
+
+def dataset_step(frame: Lazy, known: Step | None) -> Step:
+    """Mark `frame` as a whole dataset. Reuse the step `known` if it has the same scan."""
+    if known is None or known.frame._view.rows is not frame._view.rows:
+        known = step_of(frame)
+        known.is_dataset = True
+    vars(frame).update(_view=known.frame._view, _step=known)
+    return known
+
+
+def substitute(value: Any, change: Callable[[Any], Any]) -> Any:
+    """Apply `change` to `value`, or to its elements if it is a list, tuple, dict or slice."""
+    if type(value) in {list, tuple}:
+        return type(value)([substitute(one, change) for one in value])
+    if type(value) is dict:
+        return {key: substitute(one, change) for key, one in value.items()}
+    if type(value) is slice:
+        return slice(*substitute((value.start, value.stop, value.step), change))
+    return change(value)
+
+
+def fits(step: Step) -> bool:
+    """Return whether the rows of `step` can be fetched. This can run a query that counts them."""
+    if step.frame is None:
+        return all(map(fits, step.inputs))
+    session, size = step.frame._session, step.size
+    limit, pins = session.options.max_local_rows, session._snapshots.current()
+    is_recent = time.monotonic() - size.counted_at < RECOUNT_SECONDS and size.pins == pins
+    # A large frame is not counted again, so that its later queries have no extra cost.
+    if size.rows < 0 or (size.rows <= limit and not is_recent):
+        before = session.last_query
+        with in_sql():
+            size.rows = int(step.frame._scalar(count_rows(), step.frame._view.rows))
+        counted, session.last_query = session.last_query, before
+        size.shards = sum(dataset.total_shards for dataset in counted.datasets)
+        size.counted_at, size.pins = time.monotonic(), pins
+        is_versioned = counted.epochs and counted.route != "olap"
+        size.version = (counted.epochs, size.rows) if is_versioned else object()
+    return bool(size.rows <= limit)
+
+
+def is_small(steps: Sequence[Step]) -> bool:
+    """Return whether `steps` read only datasets, and all of these datasets can be fetched."""
+    sources = {source: None for step in steps for source in step.sources}
+    if not all(source.is_dataset for source in sources):
+        return False
+    for source in sources:
+        try:
+            if not fits(source):
+                return False
+        except (ScanLimit, FallbackForbidden):  # Queries on parts of the dataset can still run.
+            source.is_dataset = False
+            return False
+    return True
+
+
+def replay_plan(steps: Sequence[Step]) -> dict[Step, bool]:
+    """Return the steps that `steps` depend on, inputs first. True marks a step to fetch."""
+    replays_all = is_small(steps)
+    plan: dict[Step, bool] = {}
+    pending = list(steps)
+    while pending:  # A loop can build a chain that is too long for recursion.
+        step = pending[-1]
+        is_fetched = step.function is None or not (replays_all or all(map(fits, step.inputs)))
+        missing = [] if is_fetched else [one for one in step.inputs if one not in plan]
+        if missing:
+            pending += missing
+        else:
+            plan[pending.pop()] = is_fetched
+    return plan
+
+
+def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
+    """Run `plan`, and return a function that replaces a step with its pandas value."""
+    from accel_dask.client.hybrid.local import as_local
+
+    values: dict[Step, tuple[frozenset[object], Any]] = {}
+
+    def value_of(given: Any) -> Any:
+        return detached(values[given][1] if isinstance(given, Step) else given)
+
+    for step, is_fetched in plan.items():
+        version = (
+            frozenset([(step, step.size.version)])
+            if is_fetched
+            else frozenset().union(*(values[one][0] for one in step.inputs))
+        )
+        cached = step.cached
+        if cached is None or cached[0] != version:
+            if is_fetched:
+                value = _fetch(step)
+            else:
+                assert step.function is not None
+                args, kwargs = substitute(step.arguments, value_of)
+                value = step.function(*args, **kwargs)
+            cached = step.cached = version, as_local(value)
+        values[step] = cached
+    return value_of
+
+
+def detached(value: Any) -> Any:
+    """Return a copy of a pandas object that shares its data until either one is modified."""
+    import pandas as pd
+
+    is_pandas = issubclass(type(value), pd.DataFrame | pd.Series)
+    return value.copy(deep=False) if is_pandas else value
+
+
+def fetched_frame(step: Step) -> Any:
+    """Return the lazy frame that fetches the rows of `step` in their defined order."""
+    frame, view = private_copy(step.frame), step.frame._view
+    source = source_of(view.rows)
+    is_stored = step.is_dataset and step.size.shards <= 1
+    has_own_order = view.finish or isinstance(source, Text) or isinstance(view.rows, Limit)
+    if not (has_own_order or (is_stored and isinstance(source, Scan) and not source.sort_by)):
+        ties = [Key(one.expr) for one in view.items if one.expr.dtype.kind not in WITHOUT_ORDER]
+        if keys := [*order_of(view.rows), *ties]:
+            frame._view = view.sorted(keys)
+    frame._max_rows = frame._session.options.max_local_rows
+    return frame
+
+
+def _fetch(step: Step) -> Any:
+    with in_sql():
+        value = fetched_frame(step).compute()
+    value.attrs.clear()
+    return value

@@ -1,0 +1,214 @@
+"""Steps without a SQL form run in pandas, with pandas' labels and order, or are refused."""
+
+from __future__ import annotations
+
+import io
+import pickle
+import warnings
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pytest
+from client_world import local_session
+from gateway_world import World
+from matplotlib import pyplot as plt
+
+import accel_dask.client.pandas as apd
+from accel_dask.client import Session, connect
+from accel_dask.client.frames.lazy import Lazy
+from accel_dask.client.hybrid import steps
+from accel_dask.errors import AlignmentError, OrderRequired, ResultTooLarge, UnknownColumn
+
+pytestmark = pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+
+ROWS = pd.DataFrame(
+    {
+        "k": ["c", "a", "b", "a", "c", "b", "d", "a"],
+        "i": [5, 3, 8, 3, 1, 9, 2, 7],
+        "f": [0.5, None, 2.5, 1.0, 4.0, None, 3.0, 1.5],
+        "t": pd.date_range("2024-01-29", periods=8, unit="us"),
+    }
+)
+
+
+def opened(**options: Any) -> Session:
+    session, transport = local_session(strict=False, **options)
+    transport.put("t", pa.Table.from_pandas(ROWS), loaded=True)
+    return session
+
+
+@pytest.fixture(scope="module")
+def small() -> Iterator[Session]:
+    with opened() as session:
+        yield session
+
+
+@pytest.fixture
+def large() -> Iterator[Any]:
+    """Yield a frame that has more rows than the session may fetch."""
+    with opened(max_local_rows=5) as session:
+        yield session.table("t")
+
+
+def outcome(script: str, df: Any, module: Any) -> Any:
+    variables = {"df": df, "pd": module, "np": np}
+    *statements, last = script.split("; ")
+    exec("\n".join(statements), variables)
+    result = eval(last, variables)
+    return result.compute() if hasattr(result, "compute") else result
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "df[df.i > 3]",
+        "df.sort_values('i').head(3)",
+        "df[df.i > 3].tail(2)",
+        "df[df.i > 3].reset_index()",
+        "df[df.i > 3].reset_index()['index']",
+        "df.k.value_counts(sort=False)",
+        "df.groupby('k', sort=False).i.sum()",
+        "df.groupby('k').i.apply(list)",
+        "df.sort_values('t', ascending=False).groupby('k').agg('first')",
+        "df.k.str.title()",
+        "df.groupby(df.t.dt.dayofweek).i.sum()",
+        "df.i.apply(pd.Series).astype(np.float64)",
+        "df.rename(columns={'k': 'index'}).index.to_series()",
+        "df.loc[2:4, 'i']",
+        "df.iloc[::2, 1:3]",
+        "df.describe().T",
+        "df.sample(3, random_state=1)",
+        "df[df.i > 3].i + df[df.i < 8].f",
+        "df['x'] = df[df.i > 3].i.apply(str); df",
+        "df['x'] = range(8); df[df.x > 5]",
+        "other = df; df.loc[3, 'i'] = 0; other",
+        "before = df[['i']]; df.iloc[0, 1] = 0; before",
+        "df.dropna(inplace=True); df",
+        "df.drop(index=[0], inplace=True); df",
+        "df.columns = list('wxyz'); df.tail(1)",
+        "df.index.name = 'row'; df",
+        "df.columns.name = 'field'; df.head(2)",
+        "df.i += np.arange(8); df",
+        "df.pop('k'); df.tail(2)",
+        "n = 2; x = df.assign(y=lambda d: d.i * n); n = 3; x.tail()",
+        "n = 3; x = df.query('i > @n'); n = 8; x",
+        "keys = ['a']; x = df[df.k.isin(keys)]; keys.append('b'); x",
+        "x = pd.DataFrame({'a': range(8)}); x['i'] = df.sort_values('i').i; x",
+        "x = pd.Series(range(8)); x[df.i > 3]",
+        "pd.concat([df.tail(2), df.head(2)])",
+        "pd.get_dummies(df.k)",
+        "pd.to_numeric(df.k, errors='coerce')",
+        "pd.Series(np.where(df.i > 3, 'high', 'low'))",
+        "pd.Series(df.set_index('k').index)",
+        "pd.Series([str(df[df.i > 7]), df.k.tolist(), df.f.idxmax()])",
+    ],
+)
+def test_small_dataset_behaves_like_pandas(small: Session, script: str) -> None:
+    ours, theirs = outcome(script, small.table("t"), apd), outcome(script, ROWS.copy(), pd)
+    check = pd.testing.assert_series_equal if theirs.ndim == 1 else pd.testing.assert_frame_equal
+    check(ours, theirs)
+
+
+def test_exact_results_come_from_sql() -> None:
+    with opened() as session:
+        df = session.table("t")
+        df.rename(columns={"i": "n"}, inplace=True)
+        assert df[df.n > 3].groupby("k").n.sum().compute().to_dict() == {"a": 7, "b": 17, "c": 5}
+        assert (len(df), df.n.max(), len(df.head(2).compute())) == (8, 9, 2)
+        assert session.pandas_steps == 0
+
+
+def test_notice_appears_once_and_explain_names_the_step() -> None:
+    with opened() as session, warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        df = session.table("t")
+        assert df.tail(2).explain().startswith("pandas   tail")
+        assert "fetches  8 rows: SELECT" in df[df.i > 3].explain()
+        df.i.cumsum()
+    assert len(caught) == 1
+
+
+def test_strict_mode_fetches_nothing() -> None:
+    with opened() as session:
+        session.options.strict = True
+        with pytest.raises(OrderRequired):
+            session.table("t").tail()
+        assert session.last_query is None
+
+
+def test_limits_and_suggestions_still_apply(small: Session) -> None:
+    df = small.table("t")
+    with pytest.raises(ResultTooLarge):
+        df[df.i > 1].limit_rows(2).compute()
+    with pytest.raises(UnknownColumn, match="Did you mean"):
+        df["kk"]
+
+
+def test_long_chain_of_assignments_is_replayed(small: Session) -> None:
+    df = small.table("t")[["i"]]
+    for number in range(400):
+        df["x"] = number
+    assert df.tail(1).to_dict("index") == {7: {"i": 7, "x": 399}}
+
+
+def test_large_input_is_refused_with_its_size(large: Any) -> None:
+    with pytest.raises(OrderRequired, match=r"8 rows.*max_local_rows=5.*to_dask_dataframe"):
+        large.tail()
+    assert large._session.pandas_steps == 0
+
+
+def test_small_part_of_a_large_dataset_continues_in_pandas(large: Any) -> None:
+    assert large.groupby("k").i.sum().to_dict() == {"a": 13, "b": 17, "c": 6, "d": 2}
+    part = large[large.i > 3]
+    part["twice"] = part.i.apply(lambda value: 2 * value)
+    assert part.i.tolist() == [7, 8, 9, 5]  # The rows are sorted by all columns.
+    assert part.twice.tolist() == [14, 16, 18, 10]
+
+
+def test_renumbered_rows_are_never_aligned(large: Any) -> None:
+    part = large[large.i > 3]
+    with pytest.raises(AlignmentError):
+        part.i + large[large.i < 3].i
+    with pytest.raises(AlignmentError):
+        part["x"] = part.sort_values("i").compute().i
+
+
+def test_summaries_of_a_large_dataset_run_in_sql(large: Any) -> None:
+    text = io.StringIO()
+    large.info(buf=text)
+    assert "8 entries" in text.getvalue()
+    assert "6 non-null" in text.getvalue()
+    assert large.k.describe().equals(ROWS.k.describe())
+    assert large.describe(include="all").loc["top", "k"] == "a"
+    bars = large.f.hist(bins=3, ax=plt.figure().gca()).patches
+    assert [bar.get_height() for bar in bars] == list(np.histogram(ROWS.f.dropna(), 3)[0])
+    plt.close("all")
+    assert sum(bar.get_height() for bar in large.i.limit_rows(5).plot.hist().patches) == 8
+    plt.close("all")
+    assert list(large.iloc[:, 1:3].columns) == ["i", "f"]
+    large["size"] = np.where(large.f > 2, "high", "low")
+    assert (large["size"] == "high").sum() == 3
+    large.set_index("t", inplace=True)
+    assert large.index.max() == ROWS.t.max()
+    assert len(large[large.index.month == 1]) == len(large[large.index < "2024-02-01"]) == 3
+    assert isinstance(large, Lazy)
+    assert large._session.pandas_steps == 0
+
+
+def test_fetched_rows_follow_a_publish_and_are_not_pickled(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(steps, "RECOUNT_SECONDS", 0)
+    with connect(world.url, user="acme", token="secret-of-acme") as session:
+        carriers: Any = session.table("carriers")
+        assert carriers["name"].tolist() == ["Ann", "Ben", "Cat"]
+        assert b"Ben" not in pickle.dumps(carriers)
+        assert len(pickle.loads(pickle.dumps(carriers))) == 3
+        carriers["short"] = carriers["name"].str[0]
+        assert list(carriers.compute().short) == ["A", "B", "C"]
+        renamed = pa.table({"carrier": ["C0", "C1", "C2"], "name": ["Dan", "Eve", "Fay"]})
+        world.serve("acme", {"carriers": (2, [renamed])}, generation=2)
+        assert carriers["name"].tolist() == ["Dan", "Eve", "Fay"]
