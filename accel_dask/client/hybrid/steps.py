@@ -171,7 +171,7 @@ def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
 
     for step, is_fetched in plan.items():
         version = (
-            frozenset([(step, step.size.version)])
+            frozenset([(step, step.size.version, _pins(step))])
             if is_fetched
             else frozenset().union(*(values[one][0] for one in step.inputs))
         )
@@ -186,6 +186,11 @@ def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
             cached = step.cached = version, as_local(value)
         values[step] = cached
     return value_of
+
+
+def _pins(step: Step) -> object:
+    """Return this thread's snapshot. Threads that share a step can read different epochs."""
+    return frozenset((step.frame._session._snapshots.current() or {}).items())
 
 
 def detached(value: Any) -> Any:
