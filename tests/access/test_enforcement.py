@@ -244,6 +244,15 @@ def test_revoke_counts_at_once_for_prepared_statements(site: AccessSite) -> None
             over_postgres()
 
 
+def test_copy_applies_policies_and_masks(site: AccessSite) -> None:
+    user = site.grantee(on_orders("id = 7", masks=NO_EMAIL))
+    cursor = site.connection(user, "postgres").cursor()
+    with cursor.copy("COPY orders (id, email) TO STDOUT") as copy:
+        assert list(copy.rows()) == [("7", None)]
+    roles = "SELECT rolname FROM pg_roles ORDER BY oid"
+    assert site.rows(user, roles, "postgres") == [(TENANT,), (user,)]
+
+
 @pytest.mark.parametrize("protocol", ["postgres", "mysql"])
 def test_revoke_counts_at_once_in_an_open_transaction(site: AccessSite, protocol: str) -> None:
     user = site.grantee(on_orders())

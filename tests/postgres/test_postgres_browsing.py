@@ -64,6 +64,20 @@ FIRST_COLUMNS = {
     WHERE NOT a.attisdropped AND a.attrelid = 'flights'::regclass ORDER BY a.attnum""": COLUMNS,
     "SELECT oid::regclass FROM pg_class WHERE oid > 16384 ORDER BY relname DESC": TABLES[::-1],
     "SELECT to_regclass('other.hidden')": [None],
+    "SELECT tablename FROM pg_tables WHERE schemaname = 'public' ORDER BY 1": TABLES,
+    "SELECT tablename FROM pg_tables WHERE schemaname = 'acme' ORDER BY 1": TABLES,
+    "SELECT nspname FROM pg_namespace WHERE nspname IN ('public', 'acme')": ["public"],
+    "SELECT nspname FROM pg_namespace WHERE nspname IN ('acme', 'public')": ["acme"],
+    "SELECT EXISTS (SELECT FROM pg_am WHERE 23 = ANY ('{int,text}'::regtype[]))": [True],
+    "SELECT count(*) FROM pg_locks": [0],
+    "SELECT tableoid::regclass FROM pg_database": ["pg_database"],
+    "SELECT c.tableoid FROM pg_database LEFT JOIN pg_cast c ON true": [None],
+    "SELECT grantee FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))": [],
+    "SELECT setting FROM pg_show_all_settings() WHERE name = 'block_size'": ["8192"],
+    "SELECT name FROM pg_timezone_names WHERE name = 'Asia/Tokyo'": ["Asia/Tokyo"],
+    "SELECT ARRAY[23, 25]::regtype[]::text[]": [["integer", "text"]],
+    """SELECT data_type FROM information_schema.element_types WHERE object_name = 'kinds'
+    ORDER BY 1""": ["integer", "text"],
 }
 
 

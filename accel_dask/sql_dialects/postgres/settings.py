@@ -1,20 +1,25 @@
-"""PostgreSQL's session settings. SET fails for a value that the gateway does not support."""
+"""PostgreSQL's session settings.
+
+SET accepts a setting that cannot change a result. For any other setting, SET fails unless the
+gateway implements the value.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.postgres.literals import zone_name
+from accel_dask.sql_dialects.postgres.reference import records
 from accel_dask.sql_dialects.postgres.sqlstate import State
 from accel_dask.sql_dialects.postgres.syntax.statements import ISOLATIONS
 
 SERVER_VERSION: Final = "15.0"
 """The PostgreSQL version whose SQL and catalog are emulated."""
 Settings = Mapping[str, str]
-"""Setting values by lowercase name."""
+"""Setting values by lowercase name. A setting without an effect is present only if it was set."""
 
 REPORTED: Final = (
     "application_name", "client_encoding", "DateStyle", "integer_datetimes", "IntervalStyle",
@@ -44,9 +49,7 @@ _FIXED: Final = {
     "bytea_output": ("hex", "hex"),
     "client_encoding": ("UTF8", "'?utf-?8'?|unicode"),
     "datestyle": ("ISO, MDY", "iso(, *(mdy|dmy|ymd))?"),  # only ISO dates are parsed
-    "default_table_access_method": ("heap", "heap"),
     "default_transaction_read_only": ("on", _SWITCH),  # writes are rejected regardless
-    "idle_in_transaction_session_timeout": ("0", "0"),
     "integer_datetimes": ("on", "on"),
     "intervalstyle": ("postgres", "postgres"),
     "is_superuser": ("off", "off"),
@@ -66,6 +69,29 @@ _FIXED: Final = {
 Each maps to its value and a regular expression. If SET is given a matching value, it succeeds but
 has no effect.
 """
+_NUMBER: Final = r"-?[\d.]+(e-?\d+)? *([kMGT]?B|[um]?s|min|h|d|)"
+_VALID: Final = {"bool": f"{_SWITCH}|yes|no", "integer": _NUMBER, "real": _NUMBER, "string": ".*"}
+_SYNONYMS: Final = {"on": "on|true|yes|1", "off": "off|false|no|0"}
+
+
+def _without_effect() -> Iterator[tuple[str, tuple[str, str]]]:
+    for name, default, kind, choices, effect in records("setting"):
+        if effect == "harmless":
+            words = "|".join(_SYNONYMS.get(word, word) for word in choices.split("|"))
+            yield name, (default, _VALID.get(kind, words))
+        else:
+            yield name, (default, _SYNONYMS.get(default, re.escape(default)))
+
+
+_WITHOUT_EFFECT: Final = {
+    name: rule
+    for name, rule in _without_effect()
+    if name not in (*_CHANGEABLE, *_FIXED, "timezone")
+}
+"""The other settings of PostgreSQL, each with its default and the values that SET accepts.
+
+A setting that could change a result accepts only its default.
+"""
 _MAX_VALUE: Final = 256
 
 
@@ -78,18 +104,29 @@ def initial_settings(principal: Principal) -> Settings:
     }
 
 
+def all_settings(settings: Settings) -> Settings:
+    """Return the value of every setting, ordered by name."""
+    defaults = {name: value for name, (value, _) in _WITHOUT_EFFECT.items()}
+    return dict(sorted({**defaults, **settings}.items()))
+
+
+def is_setting(settings: Settings, name: str) -> bool:
+    return name.lower() in settings or name.lower() in _WITHOUT_EFFECT
+
+
 def setting(settings: Settings, name: str) -> str:
     """Return the value of a setting.
 
     Raises:
         InvalidQuery: If the setting does not exist.
     """
-    if name.lower() not in settings:
+    if not is_setting(settings, name):
         raise State.UNDEFINED_OBJECT.error(
             f'Unrecognized configuration parameter "{name}". SHOW ALL lists the supported '
             "parameters."
         )
-    return settings[name.lower()]
+    name = name.lower()
+    return settings[name] if name in settings else _WITHOUT_EFFECT[name][0]
 
 
 def with_setting(settings: Settings, name: str, value: str) -> Settings:
@@ -120,7 +157,9 @@ def _accepted(name: str, value: str) -> str:
         )
     if name in _FIXED and re.fullmatch(_FIXED[name][1], value, re.IGNORECASE):
         return _FIXED[name][0]
-    known = _FIXED.get(name) or _CHANGEABLE.get(name)
+    if name in _WITHOUT_EFFECT and re.fullmatch(_WITHOUT_EFFECT[name][1], value, re.IGNORECASE):
+        return value
+    known = _FIXED.get(name) or _CHANGEABLE.get(name) or _WITHOUT_EFFECT.get(name)
     raise ValueError(
         f"use a supported value, such as {known[0]}" if known else "log in as that user instead"
     )

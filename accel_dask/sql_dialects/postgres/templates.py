@@ -40,7 +40,7 @@ from accel_dask.sql_dialects.postgres.types import PgType
 from accel_dask.sql_text.forms import Form, LiteralType
 
 NOT_INPUTS: Final = frozenset(
-    ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "check"]
+    ["parameters", "datasets", "reads_catalog", "asks_for_public", "new_alias", "spend", "check"]
 )
 """The `Context` attributes that are not checked on a cache hit.
 
@@ -137,6 +137,7 @@ def _new_context(
         principal=context.principal,
         settings=context.settings,
         process_id=context.process_id,
+        asks_for_public=context.asks_for_public,
         columns_of=context.columns_of,
         parameters=parameters,
         datasets=dict(datasets),

@@ -23,6 +23,7 @@ from accel_dask.sql_dialects.postgres.templates import (
     translate_template,
     with_metadata,
 )
+from accel_dask.sql_dialects.postgres.translate.catalog_tables import asks_for_public
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.queries import (
     Translation,
@@ -104,8 +105,10 @@ class PostgresTranslator:
         form, parameters = self._form(text), context.parameters
         kinds, text_values = tuple(parameters.kinds), parameters.text_values
         values = [*POSTGRES.values(form), *(text_values or ())]
+        context.asks_for_public = asks_for_public(text, context)
         key = (
             form.key,
+            context.asks_for_public,
             text_values is None,
             len(values),
             *[(kind.name, kind.engine) for kind in kinds],

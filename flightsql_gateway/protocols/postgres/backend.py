@@ -19,14 +19,15 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
-from accel_dask.sql_dialects.postgres.syntax.tree import QueryText
+from accel_dask.sql_dialects.postgres.syntax.tree import Copy, QueryText
 from accel_dask.sql_dialects.postgres.translate.context import Parameters
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres import messages
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
 from flightsql_gateway.protocols.postgres.messages import Body
-from flightsql_gateway.protocols.postgres.portals import Portal, Prepared
+from flightsql_gateway.protocols.postgres.portals import Batches, Portal, Prepared, Rows
 from flightsql_gateway.protocols.postgres.runner import Runner
+from flightsql_gateway.protocols.postgres.values.copy_data import CopyEncoder
 from flightsql_gateway.protocols.postgres.values.data_rows import data_rows
 from flightsql_gateway.protocols.postgres.values.parameters import text_of_binary
 from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts
@@ -232,16 +233,38 @@ class Backend:
             self._send(messages.EMPTY_QUERY)
             return
         self._transaction.check(portal.command)
-        count = 0
-        for batch in portal.rows.take(limit) if portal.rows else ():
-            if self._key.is_cancelled():
-                raise QueryCancelled("canceling statement due to user request")
-            self._send(data_rows(batch, portal.columns, self._transaction.settings["timezone"]))
-            count += batch.num_rows
+        count, zone = 0, self._transaction.settings["timezone"]
+        if isinstance(portal.command, Copy):  # COPY cannot be suspended.
+            encoder = CopyEncoder(portal.command.options, portal.copied, zone)
+            count, limit = self._copy(encoder, self._batches(portal.rows, None)), None
+        else:
+            for batch in self._batches(portal.rows, limit):
+                self._send(data_rows(batch, portal.columns, zone))
+                count += batch.num_rows
         if count == limit:
             self._send(messages.PORTAL_SUSPENDED)
         else:
             self._send(messages.command_complete(self._runner.complete(portal, count)))
+
+    def _batches(self, rows: Rows | None, limit: int | None) -> Batches:
+        for batch in rows.take(limit) if rows else ():
+            if self._key.is_cancelled():
+                raise QueryCancelled("canceling statement due to user request")
+            yield batch
+
+    def _copy(self, encoder: CopyEncoder, batches: Batches) -> int:
+        """Send the result of COPY, and return the number of rows.
+
+        After a failure, the client receives an error instead of the end of the data.
+        """
+        # A query that is rejected fails before the client receives a header.
+        count, batch = 0, next(batches, None)
+        self._send(encoder.start())
+        while batch is not None:
+            self._send(encoder.rows(batch))
+            count, batch = count + batch.num_rows, next(batches, None)
+        self._send(encoder.end())
+        return count
 
     def _send(self, data: bytes | memoryview) -> None:
         self._output += data

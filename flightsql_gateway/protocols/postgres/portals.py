@@ -94,6 +94,8 @@ class Portal:
     rows: Rows | None = None
     declared: Portal | None = None
     """For DECLARE, the cursor that the statement opens."""
+    copied: tuple[Field, ...] = ()
+    """For COPY, the columns of `rows`. `columns` is empty, because COPY has no RowDescription."""
     held_from: int | None = None
     """The sequence number of the transaction that declared the cursor. It is set only for a cursor
     WITH HOLD.

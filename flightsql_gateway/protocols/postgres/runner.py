@@ -12,9 +12,17 @@ import pyarrow as pa
 from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.access.roles import NO_DEFINITIONS
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, is_on, setting, timeout_ms
+from accel_dask.sql_dialects.postgres.settings import (
+    REPORTED,
+    Settings,
+    all_settings,
+    is_on,
+    setting,
+    timeout_ms,
+)
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Copy,
     Declare,
     Explain,
     Fetch,
@@ -116,7 +124,7 @@ class Runner:
         """
         self.refresh()
         self.transaction.check(statement)
-        if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare):
+        if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare | Copy):
             raise InvalidQuery("AS OF can only be used with a query.")
         match statement:
             case QueryText(text):
@@ -125,6 +133,9 @@ class Runner:
                 return self._call(statement, parameters)
             case Explain(query):
                 return self._explain(statement, query.text + as_of, parameters)
+            case Copy(query):
+                source = self._query(query.text + as_of, Parameters([], ()))
+                return Portal(statement, rows=source.rows, copied=source.columns)
             case Declare(_, query):
                 return Portal(statement, declared=self.bind(query, parameters, as_of))
             case Fetch("FETCH", cursor):
@@ -179,7 +190,7 @@ class Runner:
             case Show() | Explain():
                 return "SHOW" if isinstance(command, Show) else "EXPLAIN"
             case _:
-                return f"SELECT {rows}"
+                return f"{'COPY' if isinstance(command, Copy) else 'SELECT'} {rows}"
 
     def end_portals(self, *, is_rolled_back: bool = False) -> None:
         """Close the portals at the end of a transaction.
@@ -279,11 +290,11 @@ class Runner:
     def _shown(self, name: str) -> dict[str, list[str]]:
         settings = self.transaction.settings
         if name == "all":
-            names = sorted(settings)
+            values = all_settings(settings)
             return {
-                "name": names,
-                "setting": [settings[key] for key in names],
-                "description": [""] * len(names),
+                "name": list(values),
+                "setting": list(values.values()),
+                "description": [""] * len(values),
             }
         title = next((known for known in REPORTED if known.lower() == name), name)
         return {title: [setting(settings, name)]}

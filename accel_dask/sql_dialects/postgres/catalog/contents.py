@@ -14,8 +14,8 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.type_names import FLOATS
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.catalog.relations import RELATIONS
-from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
+from accel_dask.sql_dialects.postgres.catalog.relations import KEYWORDS, RELATIONS
+from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, all_settings
 from accel_dask.sql_dialects.postgres.syntax.tokens import RESERVED
 from accel_dask.sql_dialects.postgres.types import PgType
 
@@ -24,18 +24,30 @@ Row = Mapping[str, object]
 DATABASE: Final = '"PostgreSQL catalog"'
 """The name of the DuckDB database that contains the catalog tables. No tenant can have this name.
 """
-_OWNER, _PG_CATALOG, _FIRST_SYSTEM_TABLE = 10, 11, 5000
+_OWNER, _PG_CATALOG, _HEAP = 10, 11, 2
 INFORMATION_SCHEMA: Final = 13_000
 TENANT_SCHEMA: Final = 16_384
 """The OID of the tenant's schema.
 
 Each schema's tables get OIDs from the range that follows the schema's own OID.
 """
+_DATABASE_OID: Final = 16_384
+"""pgAdmin hides a database with a lower OID, as a part of the system."""
 _IO_FUNCTION_SUFFIXES: Final = {
     "typinput": "in",
     "typoutput": "out",
     "typreceive": "recv",
     "typsend": "send",
+}
+_PSEUDO_TYPES: Final = {
+    "record": 2249, "void": 2278, "trigger": 2279, "internal": 2281, "event_trigger": 3838,
+}  # fmt: skip
+"""The types that tools compare with a function's result type."""
+_NAMES: Final = {
+    "kind": types.TEXT,
+    "oid": types.OID,
+    "name": types.TEXT,
+    "spellings": types.array_of(types.TEXT),
 }
 _BITS: Final = {types.INT2: 16, types.INT4: 32, types.INT8: 64, types.FLOAT4: 24, types.FLOAT8: 53}
 
@@ -50,41 +62,49 @@ class _Table(NamedTuple):
 
 
 def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
-    """Yield the statements that create and fill the catalog. See `CatalogFlavor.setup`."""
+    """Yield the statements that create and fill the catalog. See `CatalogFlavor.setup`.
+
+    Only the relations in `FILLED` are created. The translator writes the others into the query.
+    """
     rows: dict[str, list[Row]] = {}
     for relation, row in _rows(tenant, routes):
         rows.setdefault(relation, []).append(row)
     yield f"ATTACH ':memory:' AS {DATABASE}"
-    names = {
-        "kind": types.TEXT,
-        "oid": types.OID,
-        "name": types.TEXT,
-        "spellings": types.array_of(types.TEXT),
-    }
-    for relation, columns in {**RELATIONS, "names": names}.items():
-        table = f"{DATABASE}.{quoted(relation)}"
-        declared = ", ".join(f"{quoted(name)} {kind.engine}" for name, kind in columns.items())
-        yield f"CREATE TABLE {table} ({declared})"
-        if found := rows.get(relation.removeprefix("pg_catalog.")):
-            defaults = _zeros(columns) if relation.startswith("pg_") else {}
-            query = rows_query(columns, [{**defaults, **row} for row in found])
-            yield f"INSERT INTO {table} {query}"
+    tables = {name: RELATIONS[name].columns for name in sorted(FILLED)}
+    for relation, columns in {**tables, "pg_get_keywords": KEYWORDS, "names": _NAMES}.items():
+        defaults = _zeros(columns) if relation.startswith("pg_") else {}
+        query = rows_query(columns, rows.get(relation.removeprefix("pg_catalog."), ()), defaults)
+        yield f"CREATE TABLE {DATABASE}.{quoted(relation)} AS {query}"
 
 
-def rows_query(columns: Mapping[str, PgType], rows: Sequence[Row]) -> str:
-    """Return a SELECT that produces `rows`, with NULL for missing columns.
+def rows_query(
+    columns: Mapping[str, PgType], rows: Sequence[Row], defaults: Row | None = None
+) -> str:
+    """Return a SELECT that produces `rows`. A missing column has its default, or else is NULL.
 
-    The rows are passed as JSON, which DuckDB parses much faster than VALUES.
+    Each column is passed as one JSON array, which DuckDB parses much faster than VALUES. A column
+    with a single value is passed as a constant.
     """
-    shape = json.dumps([{name: kind.engine for name, kind in columns.items()}])
-    return f"SELECT unnest(from_json({quoted_text(json.dumps(rows))}, '{shape}'), max_depth := 2)"
+    given, items = set[str]().union(*rows), []
+    for name, kind in columns.items():
+        default = defaults.get(name) if defaults else None
+        values = [row.get(name, default) for row in rows] if name in given else [default]
+        if (kind.element and name in given) or values.count(values[0]) < len(values):
+            array = quoted_text(json.dumps(values, separators=(",", ":")))
+            sql = f"unnest(from_json({array}, '[\"{kind.engine}\"]'))"
+        else:
+            text = "NULL" if values[0] is None else quoted_text(str(values[0]))
+            sql = f"CAST({text} AS {kind.engine})"
+        items.append(f"{sql} AS {quoted(name)}")
+    varies = any(item.startswith("unnest") for item in items)
+    return f"SELECT {', '.join(items)}" + ("" if varies else f" FROM range({len(rows)})")
 
 
 def setting_rows(settings: Settings) -> list[Row]:
     spelled = {name.lower(): name for name in REPORTED}
     return [
         {"name": spelled.get(name, name), "setting": value}
-        for name, value in sorted(settings.items())
+        for name, value in all_settings(settings).items()
     ]
 
 
@@ -99,13 +119,15 @@ def _zeros(columns: Mapping[str, PgType]) -> Row:
 # fmt: off
 def _rows(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[tuple[str, Row]]:
     yield "pg_database", {
-        "oid": 1, "datname": CATALOG, "datdba": _OWNER, "encoding": 6, "datlocprovider": "c",
+        "oid": _DATABASE_OID, "datname": CATALOG, "datdba": _OWNER, "encoding": 6,
         "datallowconn": True, "datconnlimit": -1, "datcollate": "C", "datctype": "C.UTF-8",
-        "dattablespace": 1663,
+        "dattablespace": 1663, "datlocprovider": "c",
     }
     yield "information_schema.character_sets", {
         "character_set_name": "UTF8", "character_repertoire": "UCS", "form_of_use": "UTF8",
     }
+    yield "information_schema.information_schema_catalog_name", {"catalog_name": CATALOG}
+    yield "pg_am", {"oid": _HEAP, "amname": "heap", "amtype": "t"}
     yield "pg_tablespace", {"oid": 1663, "spcname": "pg_default", "spcowner": _OWNER}
     yield "pg_roles", {"oid": _OWNER, "rolname": tenant, "rolcanlogin": True, "rolconnlimit": -1}
     yield "pg_user", {"usesysid": _OWNER, "usename": tenant}
@@ -119,7 +141,7 @@ def _rows(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[tuple[str, Ro
         yield "information_schema.schemata", {
             "catalog_name": CATALOG, "schema_name": name, "schema_owner": tenant,
         }
-        yield _lookup_row("regnamespace", oid, name)
+        yield _lookup_row("regnamespace", oid, name, others=["public"] * (name == tenant))
     yield from _type_rows()
     for table in _tables(tenant, routes):
         yield from _table_rows(table, tenant, schemas[table.schema])
@@ -141,20 +163,27 @@ def _type_rows() -> Iterator[tuple[str, Row]]:
                 for column, verb in _IO_FUNCTION_SUFFIXES.items()
             },
         }
-        _, row = _lookup_row("regtype", kind.oid, kind.name, ["pg_catalog"], [str(kind)])
+        aliases = [name for name, other in types.BY_NAME.items() if other.oid == kind.oid]
+        _, row = _lookup_row("regtype", kind.oid, kind.name, ["pg_catalog"], aliases)
         yield "names", {**row, "name": str(kind)}
+    for name, oid in _PSEUDO_TYPES.items():
+        yield _lookup_row("regtype", oid, name, ["pg_catalog"])
     for name, oid in routines.items():
         yield "pg_proc", {"oid": oid, "proname": name, "pronamespace": _PG_CATALOG, "prokind": "f"}
         yield _lookup_row("regproc", oid, name, ["pg_catalog"])
 
 
 def _table_rows(table: _Table, tenant: str, schema_oid: int) -> Iterator[tuple[str, Row]]:
-    is_view = table.is_view or schema_oid == INFORMATION_SCHEMA
+    is_view = table.is_view
     place = {"table_catalog": CATALOG, "table_schema": table.schema, "table_name": table.name}
-    if schema_oid != INFORMATION_SCHEMA:
+    if schema_oid == INFORMATION_SCHEMA:  # This schema is not on the search path.
+        name = f"{table.schema}.{table.name}"
+        yield "names", {"kind": "regclass", "oid": table.oid, "name": name, "spellings": [name]}
+    else:
         schemas = [tenant, "public"] if table.schema == tenant else [table.schema]
         yield _lookup_row("regclass", table.oid, table.name, schemas)
-    if table.is_view:  # The definition is omitted, because it can name hidden tables.
+    # A view's definition is omitted, because it can name hidden tables.
+    if is_view and table.schema == tenant:
         yield "pg_views", {"schemaname": table.schema, "viewname": table.name, "viewowner": tenant}
         yield "information_schema.views", {
             **place, "check_option": "NONE", "is_updatable": "NO", "is_insertable_into": "NO",
@@ -187,7 +216,15 @@ def _table_rows(table: _Table, tenant: str, schema_oid: int) -> Iterator[tuple[s
             "data_type": "ARRAY" if kind.element else str(kind), "udt_catalog": CATALOG,
             "udt_schema": "pg_catalog", "udt_name": kind.name, "is_identity": "NO",
             "is_generated": "NEVER", "is_updatable": "NO", "is_self_referencing": "NO",
+            "dtd_identifier": str(at),
         }
+        if kind.element:
+            yield "information_schema.element_types", {
+                "object_catalog": CATALOG, "object_schema": table.schema, "object_name": table.name,
+                "object_type": "TABLE", "collection_type_identifier": str(at),
+                "data_type": str(kind.element), "udt_catalog": CATALOG, "udt_schema": "pg_catalog",
+                "udt_name": kind.element.name, "dtd_identifier": f"a{at}",
+            }
 # fmt: on
 
 
@@ -204,14 +241,9 @@ def _precision(kind: PgType) -> Row:
 
 
 def _tables(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[_Table]:
-    for at, (relation, columns) in enumerate(RELATIONS.items(), 1):
+    for relation, (oid, is_view, kinds) in RELATIONS.items():
         schema, name = relation.split(".")
-        yield _Table(
-            at + (_FIRST_SYSTEM_TABLE if schema == "pg_catalog" else INFORMATION_SCHEMA),
-            schema,
-            name,
-            columns,
-        )
+        yield _Table(oid, schema, name, kinds, is_view=is_view)
     taken = set()
     for route in routes:
         # The OID is derived from the name. Tools cache OIDs, so a table's OID must not change when
@@ -247,10 +279,17 @@ def _spellings(name: str) -> list[str]:
     return [name, quoted(name)] if re.fullmatch(r"[a-z_][a-z0-9_]*", name) else [quoted(name)]
 
 
-FILLED: Final = frozenset(
-    name if "." in name else f"pg_catalog.{name}"
-    for name, _ in [*_rows("", ()), ("pg_settings", {})]
-) | {"pg_catalog.pg_views", "information_schema.views"}
-"""The catalog tables that have rows. The others are empty, because datasets have no indexes,
-constraints, triggers or comments.
+FILLED: Final = frozenset([
+    *(f"pg_catalog.pg_{name}" for name in (
+        "am", "attribute", "class", "database", "namespace", "proc", "roles", "tables",
+        "tablespace", "type", "user", "views",
+    )),
+    *(f"information_schema.{name}" for name in (
+        "character_sets", "columns", "element_types", "information_schema_catalog_name",
+        "schemata", "tables", "views",
+    )),
+])  # fmt: skip
+"""The system relations that `_rows` fills.
+
+Nearly all others are empty, because datasets have no indexes, constraints, triggers or comments.
 """

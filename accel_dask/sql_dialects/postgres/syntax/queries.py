@@ -117,11 +117,13 @@ class QueryParser:
     def _select(self) -> Select:
         tokens = self._tokens
         distinct = None
+        # EXISTS needs no select list, as in `EXISTS (SELECT FROM t)`.
+        has_no_list = tokens.key() == "from" and tokens.key(-3) == "exists"
         if tokens.take("distinct", "all") == "distinct":
             distinct = tokens.enclosed(self._expression) if tokens.take("on") else ()
         return Select(
             distinct=distinct,
-            targets=tokens.listed(self._target),
+            targets=(Target(Constant(None)),) if has_no_list else tokens.listed(self._target),
             tables=tokens.listed(self._joined) if tokens.take("from") else (),
             where=self._expression() if tokens.take("where") else None,
             groups=tokens.listed(self._group) if tokens.take("group by") else (),

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from accel_dask.errors import ReadOnly, TextLimit
 from accel_dask.sql_dialects.postgres.sqlstate import not_supported
+from accel_dask.sql_dialects.postgres.syntax.copy import parse_copy
 from accel_dask.sql_dialects.postgres.syntax.expressions import QUERY_WORDS
 from accel_dask.sql_dialects.postgres.syntax.queries import QueryParser
 from accel_dask.sql_dialects.postgres.syntax.tokens import Kind, Tokens
@@ -32,7 +33,6 @@ _WRITING: Final = frozenset([
     "comment", "vacuum", "analyze", "reindex", "cluster", "refresh", "lock",
 ])  # fmt: skip
 _REMEDIES: Final = {
-    "copy": "run the SELECT directly; in psql, use --csv for CSV output",
     "prepare": "use the driver's prepared statements",
     "execute": "use the driver's prepared statements",
     "listen": "the server never sends notifications",
@@ -94,6 +94,13 @@ def parse(sql: str) -> Script:
 
 def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
     word = tokens.key()
+    if tokens.take("copy"):
+        return parse_copy(tokens, query)
+    if tokens.take("lock table", "lock"):
+        tokens.listed(tokens.dotted)
+        # pg_dump takes this lock, which only blocks changes to a table's definition.
+        if tokens.take("in access share mode nowait", "in access share mode"):
+            return Set("LOCK TABLE", "")
     if word in _WRITING:
         raise ReadOnly(
             f"Cannot execute {word.upper()} because datasets are read-only. Change the data at "
@@ -171,6 +178,8 @@ def _setting(tokens: Tokens) -> Show | Set | None:
     is_local = tokens.key(1) != "authorization" and tokens.take("local", "session") == "local"
     name = _setting_name(tokens)
     tokens.take("to", "=")
+    if tokens.peek().kind is Kind.PARAMETER:
+        raise tokens.unexpected()
     if tokens.take("default", "local"):
         return Set("SET", name, None, is_local)
     return Set(

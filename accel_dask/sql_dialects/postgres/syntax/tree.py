@@ -206,6 +206,27 @@ class Explain:
     """Whether the query also runs, as with EXPLAIN ANALYZE."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopyOptions:
+    format: str
+    """`text`, `csv` or `binary`."""
+    delimiter: str
+    null: str
+    has_header: bool
+    quote: str
+    escape: str
+    force_quote: tuple[str, ...] | None
+    """The columns whose values are always quoted, or None for all columns."""
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """`COPY ... TO STDOUT`. If the statement names a table, `query` selects the table's rows."""
+
+    query: QueryText
+    options: CopyOptions
+
+
 @dataclass(frozen=True, slots=True)
 class Show:
     setting: str
@@ -269,5 +290,14 @@ Expression = (
     | Deferred
 )
 Statement = (
-    QueryText | SessionCall | Explain | Show | Set | TransactionControl | Declare | Fetch | Release
+    QueryText
+    | SessionCall
+    | Explain
+    | Copy
+    | Show
+    | Set
+    | TransactionControl
+    | Declare
+    | Fetch
+    | Release
 )

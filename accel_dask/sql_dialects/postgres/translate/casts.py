@@ -14,7 +14,12 @@ from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import TypeName
 from accel_dask.sql_dialects.postgres.translate.context import Context
-from accel_dask.sql_dialects.postgres.translate.system import NAMED_BY, name_of_oid, oid_of_name
+from accel_dask.sql_dialects.postgres.translate.system import (
+    NAMED_BY,
+    name_of_oid,
+    names_of_types,
+    oid_of_name,
+)
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
     array,
@@ -221,6 +226,8 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
         context.parameters.kinds[value.parameter - 1] = types.NUMERIC if to == types.INEXACT else to
     if to.name in NAMED_BY and source.category in "SX" and not (value.text or "").isdecimal():
         return oid_of_name(context, value, to)
+    if to.element and to.element.name in NAMED_BY and source == types.UNKNOWN and value.text:
+        return _to_array(context, constant(value.text, types.array_of(types.TEXT)), to.element)
     if source == types.UNKNOWN or (
         value.is_constant and _has_same_text_format(context, source, to)
     ):
@@ -363,6 +370,8 @@ def _to_array(context: Context, value: Value, element: PgType) -> Value:
     source = value.type.element
     if source == element:
         return value
+    if source == types.REGTYPE and element == types.TEXT:
+        return names_of_types(value)
     plain = (*types.INTEGERS, *types.OIDS)
     if source and (
         (source in plain and element.category == "N") or source.category == element.category == "S"

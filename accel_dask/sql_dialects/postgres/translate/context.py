@@ -44,6 +44,8 @@ class Context:
     parameters: Parameters
     check: Callable[[], None] = lambda: None
     """Raises AccelError if the translation must stop."""
+    asks_for_public: bool = False
+    """Whether the catalog shows the tenant's schema under its alias `public`."""
     datasets: dict[str, Sequence[Column]] = field(default_factory=dict)
     """The columns of each dataset that the statement reads, by dataset name."""
     reads_catalog: bool = False

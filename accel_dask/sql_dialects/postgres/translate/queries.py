@@ -121,6 +121,10 @@ def session_function(query: QueryTree) -> tuple[Call, Field] | None:
             "=", (Name(("pid",)), process)
         ):
             return Call(name, (process,)), column  # the form in which Superset cancels a query
+        case (Name(("name",)), value, is_local), (Table(Name((*_, "pg_settings"))),), Operation(
+            "=", (Name(("name",)), key)
+        ):
+            return Call(name, (key, value, is_local)), column  # the form that pg_dump uses
         case _:
             return None
 

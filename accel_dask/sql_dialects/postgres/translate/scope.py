@@ -90,6 +90,8 @@ class Source:
     The field is set only if FROM consists of one sorted subquery.
     """
     presence: Mapping[str, Presence] = field(default_factory=dict)
+    table_oids: Mapping[str, Value] = field(default_factory=dict)
+    """The hidden column `tableoid` of each system catalog in `tables`."""
 
 
 @dataclass(slots=True)
@@ -168,6 +170,9 @@ class Scope:
             raise State.AMBIGUOUS_COLUMN.error(f'column reference "{name}" is ambiguous')
         if found:
             return found[0]
+        oids = self.source.table_oids
+        if name == "tableoid" and len(tables := parts[-2:-1] or [*oids]) == 1 and tables[0] in oids:
+            return oids[tables[0]]
         hint = case_hint(name, (own for own, _ in columns))
         raise State.UNDEFINED_COLUMN.error(f'column "{".".join(parts)}" does not exist{hint}')
 

@@ -39,6 +39,7 @@ from accel_dask.sql_dialects.postgres.translate.scope import (
     column_name,
     select_list,
 )
+from accel_dask.sql_dialects.postgres.translate.system import expands_nothing
 from accel_dask.sql_dialects.postgres.translate.values import Value, composed, null, raising
 
 _TABLE_COLUMN: Final = re.compile(r'(_t\d+)\."(?:[^"]|"")*"')
@@ -61,7 +62,9 @@ class SelectWriter:
         # Tools use many unsupported constructs when they query the catalog for indexes and
         # triggers. If FROM has no rows, these constructs are never evaluated, so translation errors
         # are ignored.
-        self._is_empty = self._source.is_empty and not _has_total(node)
+        self._is_empty = (self._source.is_empty and not _has_total(node)) or any(
+            expands_nothing(target.value) for target in node.targets
+        )
         self._outputs: list[Output] = []
         self._keys: list[str] = []
         self._positions: dict[Expression, int] = {}

@@ -14,6 +14,7 @@ from accel_dask.sql_dialects.postgres.syntax.tokens import RESERVED, Kind, Token
 from accel_dask.sql_dialects.postgres.translate.casts import convert, unified
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.signatures import declare
+from accel_dask.sql_dialects.postgres.translate.system import character_of_name
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
     array,
@@ -406,6 +407,7 @@ STRING_FUNCTIONS: Final = (
         "list_slice({0}, CASE WHEN {1} < 1 THEN 1 ELSE {1} END, CASE WHEN {2} < 0 THEN 0 ELSE {2} "
         "END)",
     ),
+    *declare("[]", "any int8", character_of_name),
     *declare("->", "json text; json int4", partial(_json_member, types.JSON)),
     *declare("->", "jsonb text; jsonb int4", partial(_json_member, types.JSONB)),
     *declare("->>", "T text; T int4", partial(_json_member, types.TEXT), "json jsonb"),

@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from accel_dask.model.names import quoted_text
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.catalog.contents import (
@@ -13,8 +14,10 @@ from accel_dask.sql_dialects.postgres.catalog.contents import (
     INFORMATION_SCHEMA,
     TENANT_SCHEMA,
 )
-from accel_dask.sql_dialects.postgres.settings import SERVER_VERSION, searches, setting
-from accel_dask.sql_dialects.postgres.sqlstate import not_supported
+from accel_dask.sql_dialects.postgres.catalog.relations import EXPANDING_FUNCTIONS
+from accel_dask.sql_dialects.postgres.settings import SERVER_VERSION, is_setting, searches, setting
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
+from accel_dask.sql_dialects.postgres.syntax.tree import Call, Expression, Name
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
@@ -46,6 +49,8 @@ col_description obj_description shobj_description pg_get_constraintdef pg_get_ex
 pg_get_function_arguments pg_get_function_identity_arguments pg_get_function_result
 pg_get_function_sqlbody pg_get_functiondef pg_get_indexdef pg_get_partkeydef pg_get_ruledef
 pg_get_serial_sequence pg_get_triggerdef pg_get_viewdef pg_tablespace_location pg_size_pretty
+pg_get_function_arg_default pg_get_partition_constraintdef pg_get_statisticsobjdef
+pg_get_statisticsobjdef_columns pg_relation_filepath inet_client_addr inet_server_addr
 """
 _PRIVILEGE_OBJECTS: Final = {
     "has_table_privilege": ("regclass", -2),
@@ -58,7 +63,8 @@ _PRIVILEGE_OBJECTS: Final = {
 The index is negative: it counts from the end of the argument list.
 """
 _SIZES: Final = (
-    "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
+    "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size "
+    "pg_tablespace_size"
 )
 _FIXED: Final[dict[str, tuple[str | None, PgType]]] = {
     **dict.fromkeys(_NULL_FUNCTIONS.split(), (None, types.TEXT)),
@@ -69,9 +75,16 @@ _FIXED: Final[dict[str, tuple[str | None, PgType]]] = {
         ("pg_encoding_to_char", "getdatabaseencoding", "pg_client_encoding"), ("UTF8", types.NAME)
     ),
     **dict.fromkeys(
-        ("pg_is_in_recovery", "pg_is_other_temp_schema", "pg_relation_is_publishable"),
+        (
+            "pg_is_in_recovery",
+            "pg_is_other_temp_schema",
+            "pg_relation_is_publishable",
+            "pg_is_wal_replay_paused",
+        ),
         ("false", types.BOOL),
     ),
+    **dict.fromkeys(("inet_client_port", "inet_server_port"), (None, types.INT4)),
+    "acldefault": (None, types.array_of(types.TEXT)),
     "pg_my_temp_schema": ("0", types.OID),
     "pg_advisory_unlock_all": ("", types.TEXT),
     "version": (f"PostgreSQL {SERVER_VERSION} (accel-dask)", types.TEXT),
@@ -103,6 +116,43 @@ def name_of_oid(context: Context, oid: Value) -> Value:
     )
 
 
+def names_of_types(oids: Value) -> Value:
+    """Translate a cast of `regtype[]` to `text[]`."""
+    cases = (f"WHEN {oid} THEN {quoted_text(str(kind))}" for oid, kind in types.BY_OID.items())
+    return composed(
+        "list_transform({0}, lambda _o: CASE _o {cases} ELSE CAST(_o AS VARCHAR) END)",
+        types.array_of(types.TEXT),
+        oids,
+        cases=" ".join(cases),
+    )
+
+
+def character_of_name(_: Context, name: Value, index: Value) -> Value:
+    """Translate `typname[0]`, with which pg_dump recognizes array types."""
+    if name.type != types.NAME or index.text != "0":
+        raise State.DATATYPE_MISMATCH.error(f"A value of type {name.type} cannot be subscripted.")
+    return composed("left({0}, 1)", types.CHAR, name)
+
+
+def expands_nothing(node: Expression) -> bool:
+    """Return whether `node` expands a catalog's list of privileges or options, which is NULL."""
+
+    def is_from_catalog(argument: Expression) -> bool:
+        match argument:
+            case Name((*_, column)):
+                return column.endswith(("acl", "options", "privs"))
+            case Call("coalesce", arguments):
+                return all(map(is_from_catalog, arguments))
+            case _:
+                return isinstance(argument, Call) and argument.name == "acldefault"
+
+    return (
+        isinstance(node, Call)
+        and node.name in EXPANDING_FUNCTIONS
+        and all(map(is_from_catalog, node.arguments))
+    )
+
+
 def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
     """Translate a call of a system information function, such as `current_user`.
 
@@ -112,7 +162,10 @@ def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Valu
         return None
     if name in _FIXED:
         return constant(*_FIXED[name])
-    if re.fullmatch(r"has_(table|schema|database|column|any_column)_privilege", name) and arguments:
+    if (
+        re.fullmatch(r"has_(table|schema|database|column|any_column|type|function)_privilege", name)
+        and arguments
+    ):
         return _has_privilege(context, name, arguments)
     return _session_function(context, name, arguments) or _catalog_function(
         context, name, arguments
@@ -127,7 +180,9 @@ def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> V
     take such names from the catalog.
     """
     privileges = (arguments[-1].known("a privilege name") or "").lower().split(",")
-    is_granted = any(word.strip() in ("select", "usage", "connect") for word in privileges)
+    is_granted = any(
+        word.strip() in ("select", "usage", "connect", "execute") for word in privileges
+    )
     granted = constant(str(is_granted), types.BOOL)
     kind, at = _PRIVILEGE_OBJECTS.get(name, ("", 0))
     if not kind or len(arguments) < -at:
@@ -141,24 +196,25 @@ def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> V
 
 def _session_function(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
     settings, tenant = context.settings, context.principal.tenant
+    schema = "public" if context.asks_for_public else str(tenant)
     match name, arguments:
         case "current_user" | "current_role" | "session_user" | "user", []:
             return constant(context.principal.user, types.NAME)
         case "current_schema", []:
-            return constant(tenant if searches(settings, tenant) else None, types.NAME)
+            return constant(schema if searches(settings, tenant) else None, types.NAME)
         case "current_schemas", [with_implicit]:
             includes_implicit = (
                 constant(with_implicit.known("an argument of current_schemas"), types.BOOL).text
                 == "true"
             )
-            path = ["pg_catalog"] * includes_implicit + [str(tenant)] * searches(settings, tenant)
-            return array([constant(schema, types.NAME) for schema in path], types.NAME)
+            path = ["pg_catalog"] * includes_implicit + [schema] * searches(settings, tenant)
+            return array([constant(one, types.NAME) for one in path], types.NAME)
         case "pg_backend_pid", []:
             return constant(str(context.process_id), types.INT4)
         case "current_setting", [key, *missing_ok]:
             text = key.known("a setting name")
             if text is None or (
-                missing_ok and missing_ok[0].text == "true" and text.lower() not in settings
+                missing_ok and missing_ok[0].text == "true" and not is_setting(settings, text)
             ):
                 return null(types.TEXT)
             return constant(setting(settings, text), types.TEXT)
@@ -184,9 +240,26 @@ def _catalog_function(context: Context, name: str, arguments: Sequence[Value]) -
                 types.BOOL,
                 oid,
             )
+        case "pg_has_role", [*_, role, _]:  # The catalog lists only roles that the user has.
+            own = context.principal.user, context.principal.tenant
+            is_named = role.text is not None and role.type.category != "N"
+            return constant(str(not is_named or role.text in own), types.BOOL)
         case "pg_get_userbyid", [_]:
             return constant(context.principal.tenant, types.NAME)
         case "pg_typeof", [value]:
             return constant(str(types.BY_OID[value.type.oid]), types.TEXT)
+        case _:
+            return _array_function(name, arguments) if context.reads_catalog else None
+
+
+def _array_function(name: str, arguments: Sequence[Value]) -> Value | None:
+    """Translate the array functions that tools apply to the columns of the catalog."""
+    match name, arguments:
+        case "array_remove", [items, item] if items.type.element == types.TEXT and item.is_constant:
+            kept = "list_filter({0}, lambda _e: _e IS DISTINCT FROM {1})"
+            return composed(kept, items.type, items, constant(item.text, types.TEXT))
+        case "generate_subscripts", [items, axis] if axis.text == "1":
+            subscripts = "CAST(unnest(generate_series(1, len({0}))) AS INTEGER)"
+            return composed(subscripts, types.INT4, items) if items.type.element else None
         case _:
             return None

@@ -11,17 +11,17 @@ from accel_dask.model.names import quoted
 from accel_dask.model.system_tables import system_table
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.catalog.contents import (
-    DATABASE,
-    FILLED,
-    rows_query,
-    setting_rows,
+from accel_dask.sql_dialects.postgres.catalog.contents import DATABASE, rows_query
+from accel_dask.sql_dialects.postgres.catalog.relations import (
+    EXPANDING_FUNCTIONS,
+    KEYWORDS,
+    RELATIONS,
 )
-from accel_dask.sql_dialects.postgres.catalog.relations import RELATIONS
 from accel_dask.sql_dialects.postgres.settings import searches
 from accel_dask.sql_dialects.postgres.syntax.tree import Call, Expression, Join, Name, Table
 from accel_dask.sql_dialects.postgres.translate.calls import invoke, operate
 from accel_dask.sql_dialects.postgres.translate.casts import coerce, unified
+from accel_dask.sql_dialects.postgres.translate.catalog_tables import relation_sql
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.expressions import Expressions, Subqueries
 from accel_dask.sql_dialects.postgres.translate.scope import (
@@ -33,6 +33,7 @@ from accel_dask.sql_dialects.postgres.translate.scope import (
     Source,
     renamed,
 )
+from accel_dask.sql_dialects.postgres.translate.system import expands_nothing
 from accel_dask.sql_dialects.postgres.translate.values import Value
 from accel_dask.sql_dialects.postgres.types import PgType
 
@@ -68,6 +69,7 @@ class Tables:
             left.is_empty or right.is_empty,
             left.qualifiable | right.qualifiable,
             presence={**left.presence, **right.presence},
+            table_oids={**left.table_oids, **right.table_oids},
         )
 
     def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
@@ -110,6 +112,7 @@ class Tables:
             tables={node.alias or name: columns},
             qualifiable=qualifiable,
             presence={node.alias or name: presence},
+            table_oids=dict(zip([node.alias or name], found.table_oids.values(), strict=False)),
         )
 
     def _percentage(self, node: Expression) -> str:
@@ -143,15 +146,25 @@ class Tables:
         return replace(table, qualifiable=frozenset([name]))
 
     def _catalog_table(self, key: str, alias: str) -> Source:
+        relation = RELATIONS[key]
+        table = self._catalog_rows(relation_sql(self._context, key), alias, relation.columns)
+        # The value is NULL in the rows that an outer join adds. No first column is ever NULL.
+        first = table.columns[0].value.sql
+        oid = Value(f"CASE WHEN {first} IS NOT NULL THEN {relation.oid} END", types.OID)
+        return table if relation.is_view else replace(table, table_oids={key: oid})
+
+    def _catalog_rows(self, sql: str | None, alias: str, kinds: Mapping[str, PgType]) -> Source:
         self._context.reads_catalog = True
-        sql = f"{DATABASE}.{quoted(key)}"
-        if key == "pg_catalog.pg_settings":
-            sql = f"({rows_query(RELATIONS[key], setting_rows(self._context.settings))})"
-        return replace(_table(sql, alias, RELATIONS[key]), is_empty=key not in FILLED)
+        table = _table(sql or f"({rows_query(kinds, ())})", alias, kinds)
+        return replace(table, is_empty=sql is None)
 
     def _function(self, call: Call, node: Table, alias: str, scope: Scope) -> Source:
         if call.name == "pg_get_keywords":
-            return self._catalog_table("pg_catalog.pg_get_keywords", alias)
+            return self._catalog_rows(f"{DATABASE}.pg_get_keywords", alias, KEYWORDS)
+        if call.name == "pg_show_all_settings":
+            return self._catalog_table("pg_catalog.pg_settings", alias)
+        if expands_nothing(call):
+            return self._catalog_rows(None, alias, EXPANDING_FUNCTIONS[call.name])
         value = Expressions(self._context, scope, self._subquery).value(call)
         sql = value.sql if call.name == "unnest" else f"(SELECT {value.sql})"
         if value.sql.startswith("unnest(generate_series("):

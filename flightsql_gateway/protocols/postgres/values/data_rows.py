@@ -38,45 +38,42 @@ _ARROW: Final = {
 
 
 def data_rows(
-    batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str
+    batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str, tag: bytes = b"D"
 ) -> bytes | memoryview:
     """Return one DataRow message for each row of `batch`. The batch must not be empty.
+
+    `tag` is the type of the messages.
 
     Raises:
         UnsupportedQuery: If a value cannot be converted to the declared type of its column.
     """
     cells: list[pa.Array | list[bytes | None]] = []
     is_by_value = is_small(batch)
-    for values, (name, kind, is_binary) in zip(batch.columns, columns, strict=True):
-        try:
-            column = _conformed(values, kind)
-        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
-            raise not_supported(
-                f"sending column {name} of type {values.type} as {kind}", f"cast it with ::{kind}"
-            ) from error
+    for values, field in zip(batch.columns, columns, strict=True):
+        column, (_, kind, is_binary) = conformed(values, field), field
         if is_by_value and not is_binary and (strings := python_text(column)) is not None:
             cells.append(strings)
             continue
         encoded = binary_cells(column, kind) if is_binary else text_cells(column, kind, zone)
         cells.append(encoded.view(pa.binary()).to_pylist() if is_by_value else encoded)
-    return _framed_by_value(cells) if is_by_value else _framed(cells)
+    return _framed_by_value(cells, tag) if is_by_value else _framed(cells, tag)
 
 
-def _framed_by_value(columns: Sequence[Sequence[bytes | None]]) -> bytes:
+def _framed_by_value(columns: Sequence[Sequence[bytes | None]], tag: bytes) -> bytes:
     count, rows = len(columns).to_bytes(2), []
     for row in zip(*columns, strict=True):
         body = b"".join([_NULL if cell is None else len(cell).to_bytes(4) + cell for cell in row])
-        rows.append(b"D" + (len(body) + 6).to_bytes(4) + count + body)
+        rows.append(tag + (len(body) + 6).to_bytes(4) + count + body)
     return b"".join(rows)
 
 
-def _framed(cells: Sequence[pa.Array]) -> memoryview:
+def _framed(cells: Sequence[pa.Array], tag: bytes) -> memoryview:
     """Build the DataRow messages from the encoded cells.
 
     Each cell must be preceded by its length. The cells are joined with four-byte gaps, and the
     lengths are then written into the gaps. This halves the number of pieces that must be joined.
     """
-    head = pa.scalar(b"D\0\0\0\0" + len(cells).to_bytes(2), pa.binary())
+    head = pa.scalar(tag + bytes(4) + len(cells).to_bytes(2), pa.binary())
     columns = (column.view(pa.binary()) for column in cells)
     rows = pc.binary_join_element_wise(head, *columns, _GAP, null_handling="replace")
     data = contiguous(rows)
@@ -95,11 +92,24 @@ def _framed(cells: Sequence[pa.Array]) -> memoryview:
     return data
 
 
-def _conformed(column: pa.Array, kind: PgType) -> pa.Array:
+def conformed(column: pa.Array, field: types.Field) -> pa.Array:
     """Cast `column` to the type that was reported to the client.
 
     The cast is lossless, except that nanoseconds are truncated to microseconds.
+
+    Raises:
+        UnsupportedQuery: If a value cannot be converted.
     """
+    name, kind, _ = field
+    try:
+        return _cast(column, kind)
+    except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+        raise not_supported(
+            f"sending column {name} of type {column.type} as {kind}", f"cast it with ::{kind}"
+        ) from error
+
+
+def _cast(column: pa.Array, kind: PgType) -> pa.Array:
     target = _arrow_type(kind)
     if column.type == target:
         return column
