@@ -6,6 +6,7 @@
              with --before, with another checkout that has its own `.venv`
     roapi    twelve TPC-H dashboard queries compared with RoAPI's Flight SQL, at 1, 8 and 32 clients
     rows     100,000 rows of 7 columns compared with PostgreSQL and MariaDB, with the same clients
+    copy     1,000,000 rows of 7 columns by COPY compared with PostgreSQL, through psql and ADBC
     idle     memory of 1,000 idle sessions
     slow     latency of other clients while 100 MB is read at 1 MB/s over each protocol
     huge     latency of other clients while the same 100 MB is read at full speed
@@ -45,6 +46,7 @@ import psycopg
 import pyarrow as pa
 import pymysql
 from adbc_driver_flightsql import dbapi
+from adbc_driver_postgresql import dbapi as postgres_dbapi
 from compare_gateways import served_by
 from executor_builders import make_shard
 from free_ports import free_port
@@ -251,6 +253,38 @@ def rows(site: Site) -> Measurements:
             )
 
 
+def copy_with_psql(kind: str, url: str, sql: str) -> None:
+    command = f"COPY ({sql}) TO STDOUT (FORMAT {kind})"
+    subprocess.run(["psql", "-Xq", url, "-c", command], stdout=subprocess.DEVNULL, check=True)
+
+
+def copy_with_adbc(url: str, sql: str) -> None:
+    with postgres_dbapi.connect(url, autocommit=True) as connection:
+        assert fetch_all(connection, sql).num_rows == 1_000_000
+
+
+def copy(site: Site) -> Measurements:
+    sql = f"SELECT {', '.join(ROW_COLUMNS)} FROM lineitem LIMIT 1000000"
+    port = site.cluster.protocol_urls["postgres"].rpartition(":")[2]
+    with closing(PostgresServer()) as postgres:
+        postgres.load("lineitem", site.plain.sql(sql).to_arrow_table())
+        postgres.execute("VACUUM ANALYZE lineitem")
+        urls = {
+            "own": f"postgresql://{TENANT}:{site.token}@127.0.0.1:{port}/accel",
+            "real": f"{postgres.uri}?user=accel",
+        }
+        readers: list[tuple[str, Callable[[str, str], None], float | None]] = [
+            ("binary, ADBC", copy_with_adbc, 1.5),
+            ("binary, psql", partial(copy_with_psql, "binary"), 1.5),
+            ("text, psql", partial(copy_with_psql, "text"), None),
+            ("CSV, psql", partial(copy_with_psql, "csv"), None),
+        ]
+        for label, read, limit in readers:
+            targets = {name: partial(read, url) for name, url in urls.items()}
+            ours, theirs = interleaved_medians(targets, [sql] * 5).values()
+            yield f"{label}: {ours:.0f} ms vs {theirs:.0f} ms on PostgreSQL", ours / theirs, limit
+
+
 def idle(site: Site) -> Measurements:
     for protocol in PROTOCOLS:
         gateway = psutil.Process(site.cluster.pids()["gateway-0"])
@@ -323,7 +357,7 @@ def huge(site: Site) -> Measurements:
             yield f"{protocol}: p99 ms of concurrent lookups", percentile(times, 0.99), None
 
 
-PARTS: Final = {part.__name__: part for part in (idle, rows, roapi, slow, huge)}
+PARTS: Final = {part.__name__: part for part in (idle, rows, copy, roapi, slow, huge)}
 
 
 def measure(
