@@ -37,7 +37,8 @@ FIRST_COLUMNS = {
         FROM (SELECT schemaname, tablename AS name FROM pg_tables
             UNION SELECT schemaname, viewname FROM pg_views
             UNION SELECT schemaname, matviewname FROM pg_matviews) t
-        WHERE t.schemaname !~ '^pg_' AND has_schema_privilege(current_user, t.schemaname, 'usage'))
+        WHERE t.schemaname !~ '^pg_' AND t.schemaname <> 'information_schema'
+            AND has_schema_privilege(current_user, t.schemaname, 'usage'))
     SELECT r.* FROM rights r WHERE r.select ORDER BY 1""": TABLES,
     """SELECT c.column_name, c.ordinal_position - 1, pk.column_name IS NOT NULL,
         COL_DESCRIPTION(CAST(CAST(FORMAT('%I.%I', CAST(c.table_schema AS TEXT),
