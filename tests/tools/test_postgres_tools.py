@@ -111,7 +111,8 @@ const { PostgresConnection } = require("@malloydata/db-postgres");
   const query = `run: accel.table('public.flights') -> {
     where: id < 10; aggregate: n is count(), total is id.sum()
   }`;
-  console.log(JSON.stringify((await runtime.loadQuery(query).run()).data.toObject()));
+  const [row] = (await runtime.loadQuery(query).run()).data.toObject();
+  console.log(`${row.n} ${row.total}`);
   await connection.close();
 })();
 """
@@ -248,7 +249,7 @@ def test_pgadmin_browses(world: World, tmp_path: Path) -> None:
 
 
 def test_malloy_runs_a_query(world: World) -> None:
-    assert lines_of("node", "-e", MALLOY, url_of(world)) == ['[{"n":10,"total":45}]']
+    assert lines_of("node", "-e", MALLOY, url_of(world)) == ["10 45"]
 
 
 def test_drizzle_kit_pulls_the_schema(world: World, tmp_path: Path) -> None:
