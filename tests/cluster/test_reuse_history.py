@@ -205,6 +205,18 @@ class History:
         expected = self._expected[key]
         if tile.protocol != "flight":  # The types of the Python values are still compared.
             expected = replace(expected, types=())
+        if tile.protocol == "postgres":  # Averages are numerics in this dialect.
+            doubles = {
+                at for row in expected.rows for at, one in enumerate(row) if type(one) is float
+            }
+            rows = tuple(
+                tuple(
+                    float(one) if at in doubles and one is not None else one
+                    for at, one in enumerate(row)
+                )
+                for row in seen.result.rows
+            )
+            seen = seen._replace(result=replace(seen.result, rows=rows))
         assert expected.names == seen.result.names, receipt
         assert expected.types == seen.result.types, receipt
         assert not (wrong := difference(expected, seen.result)), f"{wrong}\n{tile}\n{receipt}"
