@@ -68,7 +68,7 @@ def test_two_host_results_match_postgresql(site: SimpleNamespace) -> None:
     different = []
     with real_postgres() as real, site.connect() as ours:
         real.execute("ALTER TABLE kinds DROP v")
-        for case in cases("same") + cases("in every zone"):
+        for case in cases("same") + cases("in every zone") + cases("analysts"):
             try:
                 if not re.search(r"\bv\b|attnum", case):
                     assert_same((ours, real), query(case))

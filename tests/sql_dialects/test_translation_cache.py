@@ -159,7 +159,7 @@ def test_other_literals_and_comments(sql: str) -> None:
 
 def test_postgres_corpus_as_conditions() -> None:
     rng, translator = random.Random(2), PostgresTranslator()
-    for case in postgres_oracle.cases("same"):
+    for case in postgres_oracle.cases("same") + postgres_oracle.cases("analysts"):
         is_query = postgres_oracle.query(case) == case
         sql = case if is_query else f"SELECT id FROM kinds WHERE ({case}) IS NULL"
         if POSTGRES.form(sql).literals:
