@@ -27,6 +27,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.mysql import scope as mysql_scope
 from accel_dask.sql_dialects.mysql.column_types import sql_type
+from accel_dask.sql_dialects.mysql.strings import COLLATION
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
 from accel_dask.sql_dialects.postgres.settings import initial_settings
 from accel_dask.sql_dialects.postgres.translate import context as postgres_context
@@ -73,6 +74,7 @@ class Case(NamedTuple):
     native: str
     query: str = "SELECT {} AS k, count(*) FROM data GROUP BY 1"
     has_target: bool = False
+    collation: str = "utf8mb4_bin"
 
 
 AGGREGATE: Final = "SELECT g, {} FROM data GROUP BY g"
@@ -164,7 +166,19 @@ TIMEDIFF(NOW(), UTC_TIMESTAMP()) = c => c = TIME '00:00'
 n f digits: CAST($ AS SIGNED); CAST($ AS DECIMAL(12, 1)); CAST($ AS DOUBLE)
 i n d ts: CAST($ AS CHAR)
 CAST(i AS UNSIGNED) => i::ubigint; CAST(t AS BINARY) => encode(t)
-CAST(ts AS DATE); CAST(ts AS DATETIME)
+CAST(ts AS DATE); CAST(ts AS DATETIME); CAST(n AS FLOAT); CAST(ts AS TIME); CONCAT(f)
+digits + 1 => digits::double + 1; digits > 10 => digits::double > 10
+DATE_FORMAT(d, '%Y') = 2021 => strftime(d, '%Y')::int = 2021
+d - DATE '2020-01-01' => year(d) * 10000 + month(d) * 100 + day(d) - 20200101
+i n f: FORMAT($, 2) => format('{:,.2f}', $::double)
+REGEXP_REPLACE(t, '[0-9]+', 'x') => regexp_replace(t, '[0-9]+', 'x', 'g')
+REGEXP_SUBSTR(t, '[0-9]+') => regexp_extract(t, '[0-9]+'); REVERSE(t); ASCII(t)
+REPEAT(t, 2); SPACE(m) => repeat(' ', m); ELT(m, 'a', 'b', t) => ['a', 'b', t][m]
+FIND_IN_SET(t, 'x,item a1') => list_position(string_split('x,item a1', ','), t)
+STRCMP(t, 'item a5') => (t > 'item a5')::int - (t < 'item a5')::int
+TIMEDIFF(c, '00:00:00') => make_timestamp(epoch_us(c))::time
+PERIOD_DIFF(202000 + m, 201901) => 11 + m
+SEC_TO_TIME(s) => TIME '00:00' + to_seconds(s)
 """,
 }
 MYSQL_AGGREGATES: Final = """
@@ -172,6 +186,18 @@ i n f: SUM($); AVG($); MIN($); MAX($); COUNT($); COUNT(DISTINCT $)
 STD(f) => stddev_pop(f); STDDEV(f); STDDEV_POP(f); STDDEV_SAMP(f); VARIANCE(f); VAR_POP(f)
 VAR_SAMP(f); ANY_VALUE(i); GROUP_CONCAT(m); COUNT(*)
 """
+MYSQL_IGNORING_CASE: Final = """
+SELECT count(*) FROM data WHERE t = 'item a1'
+SELECT count(*) FROM data WHERE t IN ('item a1', 'item a2')
+SELECT count(*) FROM data WHERE t LIKE '%a1%'
+SELECT t, count(*) FROM data GROUP BY t
+SELECT DISTINCT t FROM data
+SELECT count(DISTINCT t) FROM data
+SELECT min(t) FROM data
+SELECT t FROM data ORDER BY t LIMIT 10
+SELECT count(*) FROM data JOIN (SELECT DISTINCT t FROM data WHERE id < 100) AS q USING (t)
+"""
+"""Queries that run with the default collation. Their native forms are case-sensitive."""
 MYSQL_WINDOWS: Final = """
 ROW_NUMBER(); RANK(); DENSE_RANK(); PERCENT_RANK(); CUME_DIST(); NTILE(4); LAG(i); LEAD(i)
 FIRST_VALUE(i); LAST_VALUE(i); NTH_VALUE(i, 2); SUM(i); AVG(i)
@@ -320,11 +346,13 @@ def all_cases() -> list[Case]:
         *(case for one in EXPRESSIONS.items() for case in parse_cases(*one)),
         *parse_cases(MYSQL, MYSQL_AGGREGATES, query=AGGREGATE),
         *parse_cases(MYSQL, MYSQL_WINDOWS, query=WINDOW),
+        *parse_cases(MYSQL, MYSQL_IGNORING_CASE, query="{}", collation=COLLATION),
+        *parse_cases(MYSQL, "g + 1 => any_value(g + 1)", query="SELECT {} FROM data GROUP BY i"),
         Case(MYSQL, "GROUPING(g)", "grouping(g)", "SELECT {} FROM data GROUP BY g"),
     ]
 
 
-def translate(dialect: str, query: str) -> str:
+def translate(dialect: str, query: str, collation: str = COLLATION) -> str:
     """Return DuckDB's SQL for a query of the benchmark's table."""
     if dialect == POSTGRES:
         principal = Principal(user="ann", tenant=TenantId("main"), roles=("admin",))
@@ -342,7 +370,7 @@ def translate(dialect: str, query: str) -> str:
     )
     session = mysql_scope.Context(
         table=lambda *_: mysql_scope.Relation("data", outputs),
-        variable=lambda _: None,
+        variable=lambda _: collation,
         facts={},
         now=lambda: dt.datetime.now(dt.UTC).replace(tzinfo=None),
         parameters={},
@@ -352,7 +380,7 @@ def translate(dialect: str, query: str) -> str:
 
 def queries_of(case: Case) -> tuple[str, str]:
     """Return the native query and the translated query of a case."""
-    translated = translate(case.dialect, case.query.format(case.expression))
+    translated = translate(case.dialect, case.query.format(case.expression), case.collation)
     return case.query.format(case.native), translated
 
 

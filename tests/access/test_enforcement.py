@@ -306,9 +306,17 @@ def test_need_for_an_automatic_rollup_includes_the_column_of_the_policy(
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_no_error_depends_on_a_hidden_row(site: AccessSite, protocol: str) -> None:
     sql = f"{COUNT} WHERE CAST(code AS DECIMAL(5, 0)) = 6"
+    if protocol == "mysql":  # MySQL's cast never fails, but REPEAT has a limit.
+        sql = f"{COUNT} WHERE LENGTH(REPEAT('x', IF(code REGEXP '^[0-9]+$', code + 0, 9999))) = 6"
     with pytest.raises(FAILURES):
         site.rows(ADMIN, sql, protocol)
     assert site.rows(site.grantee(on_orders("id * 2 < 200")), sql, protocol) == [(14,)]
+
+
+def test_policy_stays_case_sensitive_over_mysql(site: AccessSite) -> None:
+    user = site.grantee(on_orders("id < 5 OR code || 'a' = code || 'A'"))
+    sql = f"{COUNT} WHERE CONCAT(code, 'a') = CONCAT(code, 'A')"
+    assert site.rows(user, sql, "mysql") == [(5,)]
 
 
 # The meaning of policies and masks

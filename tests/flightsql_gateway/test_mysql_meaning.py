@@ -7,7 +7,7 @@ from contextlib import closing
 import pymysql
 import pytest
 from mariadb_server import MariaDbServer
-from mysql_cases import T, ask, cases, connect, differences, load
+from mysql_cases import IGNORING_CASE, T, ask, cases, collate, connect, differences, load
 from mysql_world import client, gateway
 
 from accel_dask.metastore.records import put_record
@@ -28,17 +28,29 @@ def mariadb():
 
 @pytest.mark.parametrize("subject", list(cases())[:-1])
 def test_results_match_mariadb(client, mariadb, subject):
+    collation = "uca1400_nopad_as_ci" if subject == IGNORING_CASE else "nopad_bin"
+    collate(client, mariadb, f"utf8mb4_{collation}")
     assert "\n".join(differences(client, mariadb, cases()[subject])) == ""
 
 
 @pytest.mark.parametrize(
     ("expression", "named"),
     [
-        ("s = 0", "CAST(x AS DOUBLE)"),
-        ("i = '1 apple'", "CAST"),
         ("s || 'x'", "CONCAT"),
-        ("ts - d", "TIMESTAMPDIFF"),
-        ("d = 20200101", "'2026-01-31"),
+        ("d = 2020", "'2026-01-31"),
+        ("TIMEDIFF(ts, tz)", "TIMESTAMPDIFF"),
+        ("REPEAT(s, id * 10)", "1000 repetitions"),
+        ("REGEXP_REPLACE(s, 'a*', 'x')", "use +"),
+        ("REGEXP_SUBSTR(s, 'a$')", "line break"),
+        ("GROUP_CONCAT(DISTINCT s)", "LOWER"),
+        ("s, COUNT(*)", "ANY_VALUE"),
+        ("NULLIF(id > 0, 0), COUNT(*)", "ANY_VALUE"),
+        ("(SELECT s FROM u EXCEPT ALL SELECT 'a')", "utf8mb4_bin"),
+        (
+            "(WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n FROM r) SELECT MAX(n) FROM r)",
+            "1000",
+        ),
+        ("(WITH RECURSIVE r (n) AS (SELECT n FROM r) SELECT 1)", "UNION ALL"),
         ("d = '2020-02-30'", "'2020-02-30'"),
         ("d = s", "malformed"),
         ("s + INTERVAL 1 DAY", "AS DATETIME"),
@@ -47,10 +59,10 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("FROM_DAYS(k)", "out of range"),
         ("ANY_VALUE(k)", "without GROUP BY"),
         ("CONCAT(x)", "AS DECIMAL"),
-        ("s COLLATE utf8mb4_general_ci = 'a'", "LOWER"),
+        ("s COLLATE utf8mb4_turkish_ci = 'a'", "utf8mb4_bin"),
         ("CONVERT(s USING latin1)", "CHARACTER_SET"),
         (r"s REGEXP '\\w'", r"\w"),
-        ("TRIM('ab' FROM s)", "REPLACE"),
+        ("TRIM('aba' FROM s)", "REPLACE"),
         ("i = k < 2", "parentheses"),
         ("k BETWEEN 0 AND 3 IN (3)", "parentheses"),
         ("k NOT BETWEEN 0 AND 3 IN (3)", "parentheses"),
@@ -61,18 +73,17 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("x DIV 2", "FLOOR"),
         ("ts + INTERVAL 1.5 SECOND", "an integer"),
         ("ts + INTERVAL '1:2' HOUR_MINUTE", "MINUTE, HOUR"),
-        ("DATE_FORMAT(d, '%D')", "%D"),
-        ("CAST(CONCAT(id, '.7') AS SIGNED)", "malformed: 0.7"),
+        ("DATE_FORMAT(d, '%Q')", "%Q"),
         ("STR_TO_DATE('20-01-02', '%Y-%m-%d')", "malformed"),
         ("d + INTERVAL 9000 YEAR", "years 1 to 9999"),
         ("EXP(x)", "infinity"),
-        ("i & 1", "Flight SQL"),
+        ("i & 1", "DIV and MOD"),
         ("@total", "user variable"),
         ("SLEEP(1)", "the function SLEEP"),
         ("LOCATE('a', s, 2)", "number of arguments"),
         ("SQRT(RAND() - 0.5)", "subquery"),
         ("(SELECT 1 FROM u FOR UPDATE)", "LOCKS"),
-        ("(SELECT 1 FROM u NATURAL JOIN t)", "JOIN with"),
+        ("(SELECT 1 FROM u FULL JOIN t ON 1)", "UNION"),
         ("(SELECT id FROM u, t)", "ambiguous"),
         ("id / 7 IN (SELECT id / 7 FROM u)", "ROUND"),
         ("(SELECT AVG(id) FROM u UNION SELECT 'a' LIMIT 1)", "ROUND"),
@@ -91,7 +102,7 @@ def test_unsupported_expression_is_rejected(client, expression, named):
     "setting",
     [
         "time_zone = '+01:00'", "sql_mode = 'ANSI_QUOTES'", "NAMES latin1", "GLOBAL autocommit = 0",
-        "NAMES utf8mb4 COLLATE utf8mb4_general_ci", "default_week_format = 3", "@x = 1",
+        "NAMES utf8mb4 COLLATE utf8mb4_turkish_ci", "default_week_format = 3", "@x = 1",
     ],
 )  # fmt: skip
 def test_unsupported_setting_rejects_the_whole_set_statement(client, setting):
@@ -116,6 +127,17 @@ def test_unsupported_setting_rejects_the_whole_set_statement(client, setting):
 def test_results_match_mysql_8_where_mariadb_differs(client, sql, expected):
     """The expected values come from MySQL 8.4.2."""
     assert [str(value) for (value,) in ask(client, sql)] == [expected]
+
+
+def test_cached_translation_follows_the_collation_of_the_session(client):
+    def count(text):
+        return ask(client, "SELECT COUNT(*) FROM t WHERE s = %s", text)[0][0]
+
+    for _ in range(2):
+        assert [count(text) for text in ("a", "A", "", " É😀", "STRAßE")] == [20, 20, 10, 9, 9]
+        ask(client, "SET NAMES utf8mb4 COLLATE utf8mb4_bin")
+        assert [count(text) for text in ("a", "A", "", " É😀", "STRAßE")] == [10, 10, 10, 0, 0]
+        ask(client, "SET collation_connection = DEFAULT")
 
 
 def test_any_value_returns_a_value_from_its_group(client):

@@ -13,6 +13,8 @@ import pyarrow as pa
 import pymysql
 
 ROWS = 120
+IGNORING_CASE = "ignoring case"
+"""The section of the cases that runs with a case-insensitive collation."""
 _DAYS = [dt.date(year, 1, 1) + dt.timedelta(n) for year in range(2015, 2024) for n in range(-4, 7)]
 _MOMENTS = [
     "2024-01-31 23:59:59.999999", "2024-02-29 00:00:00", "2021-01-03 12:30:45.5",
@@ -70,6 +72,15 @@ def load(server: pymysql.Connection, collation: str) -> None:
         ask(server, f"CREATE TABLE {name} ({columns}) COLLATE {collation}")
         rows = [tuple(row.values()) for row in table.to_pylist()]
         ask(server, f"INSERT INTO {name} VALUES {', '.join(['%s'] * len(rows))}", *rows)
+
+
+def collate(gateway: pymysql.Connection, server: pymysql.Connection, collation: str) -> None:
+    """Give the server's tables and both sessions the server's `collation`, or its equivalent."""
+    ask(gateway, f"SET collation_connection = {'utf8mb4_bin' if 'bin' in collation else 'DEFAULT'}")
+    if ask(server, "SELECT COLLATION(MAX(s)) FROM t") != [(collation,)]:
+        ask(server, f"SET NAMES utf8mb4 COLLATE {collation}")
+        for name in TABLES:
+            ask(server, f"ALTER TABLE {name} CONVERT TO CHARACTER SET utf8mb4 COLLATE {collation}")
 
 
 def cases() -> dict[str, list[str]]:

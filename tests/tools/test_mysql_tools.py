@@ -12,7 +12,7 @@ from pathlib import Path
 import pymysql
 import pytest
 from database_process import DatabaseProcess
-from mysql_cases import ask, cases, differences, load
+from mysql_cases import IGNORING_CASE, ask, cases, collate, differences, load
 from mysql_random import expression
 from mysql_world import client, gateway
 from waiting import wait_until
@@ -41,6 +41,8 @@ def mysql8():
             ask(connection, "CREATE DATABASE acme")
             connection.select_db("acme")
             load(connection, "utf8mb4_0900_bin")
+            # The tables have no keys from which MySQL could derive the ungrouped columns.
+            ask(connection, "SET sql_mode = REPLACE(@@sql_mode, 'ONLY_FULL_GROUP_BY,', '')")
             yield connection
     finally:
         process.stop()
@@ -48,10 +50,12 @@ def mysql8():
 
 @pytest.mark.parametrize("subject", cases())
 def test_names_types_values_and_order_match_mysql(client, mysql8, subject):
+    collate(client, mysql8, f"utf8mb4_0900_{'as_ci' if subject == IGNORING_CASE else 'bin'}")
     assert "\n".join(differences(client, mysql8, cases()[subject])) == ""
 
 
 def test_random_expressions_have_the_values_that_mysql_gives(client, mysql8):
+    collate(client, mysql8, "utf8mb4_0900_bin")
     rng, compared, wrong = random.Random(2), 0, []
     for _ in range(2500):
         sql = f"SELECT {expression(rng, rng.choice('NNSDB'))} FROM t ORDER BY id"

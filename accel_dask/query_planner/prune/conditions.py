@@ -5,6 +5,7 @@ An expression becomes UNKNOWN unless its meaning is certain. This module perform
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -31,6 +32,7 @@ from accel_dask.query_planner.prune.predicates import (
     IsNull,
     IsTruth,
     Known,
+    LowercasePrefix,
     Membership,
     Not,
     Or,
@@ -53,13 +55,37 @@ OPERATORS: Final[dict[type[exp.Expr], str]] = {
     exp.GT: ">",
     exp.GTE: ">=",
 }
+_MATCHES: Final = frozenset([exp.EQ, exp.In, exp.Like])
+_ASCII_START: Final = re.compile(r"^[ -~]*")
+_LIKE_START: Final = re.compile(r"^(?:(?![%_\\])[ -~])*")
+_MAX_PREFIX: Final = 64
+_MAX_PREFIXES: Final = 100
 FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 def predicate_of(node: exp.Expr, resolve: Resolve) -> Predicate:
     """Convert the SQL condition `node` to a `Predicate` for testing against shard statistics."""
+    if type(node) in _MATCHES and isinstance(node.this, exp.Lower):
+        return _lowercase_match(node, resolve)
     convert = _CONVERSIONS.get(type(node))
     return UNKNOWN if convert is None else convert(node, resolve)
+
+
+def _lowercase_match(node: exp.Expr, resolve: Resolve) -> Predicate:
+    """Convert `lower(column) = 'text'`, or the same with IN or LIKE."""
+    others = node.expressions if isinstance(node, exp.In) else [node.expression]
+    is_plain = has_only(node, "this", "expression", "expressions") and has_only(node.this, "this")
+    operand = operand_of(node.this.this, resolve) if is_plain else None
+    if operand is None or operand.kind != "text" or not 0 < len(others) <= _MAX_PREFIXES:
+        return UNKNOWN
+    prefixes = []
+    for other in others:
+        constant = constant_of(other.this if isinstance(other, exp.Lower) else other)
+        if constant is None or constant.kind != "string":
+            return UNKNOWN
+        pattern = _LIKE_START if isinstance(node, exp.Like) else _ASCII_START
+        prefixes.append(pattern.findall(str(constant.value)[:_MAX_PREFIX])[0].lower())
+    return LowercasePrefix(operand, tuple(prefixes))
 
 
 def _and(node: exp.Expr, resolve: Resolve) -> Predicate:

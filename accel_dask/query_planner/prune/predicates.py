@@ -187,6 +187,46 @@ class Prefix:
 
 
 @dataclass(frozen=True, slots=True)
+class LowercasePrefix:
+    """A predicate that can be true only if `lower(operand)` starts with one of `prefixes`.
+
+    The prefixes consist of ASCII characters, in lowercase.
+    """
+
+    operand: Operand
+    prefixes: tuple[str, ...]
+
+    def truths(self, shards: Shards) -> Sequence[int]:
+        bounds = shards.bounds(self.operand)
+        if bounds is None:
+            return [ANY] * shards.count
+        return [self._truth(lo, up) | nulls for lo, up, nulls in zip(*bounds, strict=True)]
+
+    def _truth(self, lower: Bound, upper: Bound) -> int:
+        if lower > upper:  # type: ignore[operator]
+            return 0
+        if not isinstance(lower, str) or not isinstance(upper, str):
+            return TRUE | FALSE
+        return any(_has_spelling(prefix, lower, upper) for prefix in self.prefixes) * TRUE | FALSE
+
+
+_OTHER_CAPITALS: Final = {"i": "\u0130", "k": "\u212a"}
+"""The only characters outside ASCII that DuckDB's `lower` maps to ASCII."""
+
+
+def _has_spelling(prefix: str, lower: str, upper: str) -> bool:
+    """Return whether a string from `lower` to `upper` might start with `prefix`, in any case."""
+    starts = [""]  # the spellings so far that are a prefix of a bound
+    for size, letter in enumerate(prefix, 1):
+        first, last = lower[:size], upper[:size]
+        letters = {letter, letter.upper(), _OTHER_CAPITALS.get(letter, letter)}
+        starts = [start + x for start in starts for x in letters if first <= start + x <= last]
+        if not starts or any(first < start < last for start in starts):
+            break
+    return bool(starts)
+
+
+@dataclass(frozen=True, slots=True)
 class IsNull:
     """The predicate `operand IS NULL`."""
 
@@ -247,7 +287,9 @@ class Or:
         return _combined(_OR, [part.truths(shards) for part in self.parts])
 
 
-Predicate = Known | Comparison | Membership | Prefix | IsNull | IsTruth | Not | And | Or
+Predicate = (
+    Known | Comparison | Membership | Prefix | LowercasePrefix | IsNull | IsTruth | Not | And | Or
+)
 
 
 def operands(predicate: Predicate) -> Iterator[Operand]:

@@ -69,7 +69,9 @@ def integers(digits: int = 18, convert: Callable[[int], object] = str) -> Verbat
     )
 
 
-def _lists(item: Verbatim) -> Verbatim:
+def lists(item: Verbatim) -> Verbatim:
+    """Return a `Verbatim` for IN lists whose values all belong to `item`."""
+
     def render(values: Sequence[object]) -> str | None:
         items: list[Any] = list(map(item.render, values))
         return None if None in items else ", ".join(items)
@@ -86,11 +88,11 @@ STRINGS: Final = Verbatim(
 )
 INTEGER_LITERALS: Final[Mapping[str, Verbatim]] = {
     LiteralType.NUMBER: integers(),
-    LiteralType.NUMBER_LIST: _lists(integers()),
+    LiteralType.NUMBER_LIST: lists(integers()),
 }
 STRING_LITERALS: Final[Mapping[str, Verbatim]] = {
     LiteralType.STRING: STRINGS,
-    LiteralType.STRING_LIST: _lists(STRINGS),
+    LiteralType.STRING_LIST: lists(STRINGS),
 }
 
 

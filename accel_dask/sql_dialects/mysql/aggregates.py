@@ -52,9 +52,10 @@ class Rows:
 
 
 def _count(rows: Rows, first: Value, *others: Value) -> Value:
+    shown = map(as_shown, (first, *others))
+    values = [(value.distinct_key if rows.is_distinct else value).sql for value in shown]
     if not others:
-        return rows.call("count", INTEGER, as_shown(first))
-    values = [as_shown(value).sql for value in (first, *others)]
+        return rows.call("count", INTEGER, values[0])
     not_null = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return rows.call("count", INTEGER, f"CASE WHEN {not_null} THEN row({', '.join(values)}) END")
 
@@ -84,6 +85,10 @@ def _average(rows: Rows, value: Value) -> Value:
 
 def _extreme(name: str, rows: Rows, value: Value) -> Value:
     comparable(value)
+    if value.comparison_key != value and not value.is_constant:
+        return replace(rows, is_distinct=False).call(
+            f"arg_{name}", value.type, value, value.comparison_key
+        )
     return _pick(name, rows, value)
 
 
@@ -114,7 +119,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "CUME_DIST": partial(_rank, "cume_dist", DOUBLE),
     "DENSE_RANK": partial(_rank, "dense_rank", INTEGER),
     "FIRST_VALUE": partial(_pick, "first_value"),
-    "GROUPING": lambda _, x: Value(f"grouping({as_shown(x)})", INTEGER),
+    "GROUPING": lambda _, x: Value(f"grouping({as_shown(x).distinct_key})", INTEGER),
     "LAG": partial(_offset_value, "lag"),
     "LAST_VALUE": partial(_pick, "last_value"),
     "LEAD": partial(_offset_value, "lead"),

@@ -5,16 +5,25 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache, partial, reduce
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
+from accel_dask.model.names import did_you_mean
 from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
-from accel_dask.sql_dialects.mysql import aggregates, numbers, strings, time_formats, times
+from accel_dask.sql_dialects.mysql import (
+    aggregates,
+    collations,
+    numbers,
+    strings,
+    time_formats,
+    times,
+)
 from accel_dask.sql_dialects.mysql.coercions import (
     as_condition,
+    as_integer,
     as_number,
     as_shown,
     as_text,
@@ -35,9 +44,12 @@ from accel_dask.sql_dialects.mysql.values import (
     Value,
     constant_integer,
     decimal,
+    guarded,
     literal,
     null_of,
 )
+
+ORDERINGS: Final = frozenset(["<", "<=", ">", ">="])
 
 
 def choice(conditions: list[Value], results: list[Value]) -> Value:
@@ -45,11 +57,17 @@ def choice(conditions: list[Value], results: list[Value]) -> Value:
     (*branches, otherwise), kind = unified(results)
     pairs = zip(map(as_condition, conditions), branches, strict=True)
     whens = " ".join(f"WHEN {condition} THEN {result}" for condition, result in pairs)
-    return Value(f"CASE {whens} ELSE {otherwise} END", kind)
+    sql = f"CASE {whens} ELSE {otherwise} END"
+    # DuckDB does not recognize a GROUP BY key with a subquery inside another expression.
+    are_labels = (
+        kind.kind is Kind.TEXT and "SELECT" not in sql and all(x.is_constant for x in results)
+    )
+    is_exact = are_labels and collations.have_one_spelling(str(x.constant) for x in results)
+    return Value(sql, kind, has_one_spelling=is_exact)
 
 
 def compare(operator: str, left: Value, right: Value) -> Value:
-    a, b = comparable(left, right)
+    a, b = comparable(left, right, is_ordered=operator in ORDERINGS)
     return Value(f"({a} {operator} {b})", BOOLEAN)
 
 
@@ -66,10 +84,29 @@ def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
             f"{name.upper()} with a mix of string and non-string arguments",
             "CAST the values to a common type",
         )
-    comparable(*given)
+    if comparable(*given, is_ordered=True) != given and first.kind is Kind.TEXT:
+        return reduce(partial(_extreme_string, ">=" if name == "greatest" else "<="), given)
     values, kind = unified(given)
     known = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return Value(f"CASE WHEN {known} THEN {name}({', '.join(map(str, values))}) END", kind)
+
+
+def _extreme_string(operator: str, left: Value, right: Value) -> Value:
+    if len(left.sql) > MAX_TEXT_BYTES:
+        raise TextLimit("GREATEST or LEAST has too many string arguments. Use MAX or MIN instead.")
+    test = f"{left.lowercase} {operator} {right.lowercase}"
+    return Value(f"CASE {test} WHEN TRUE THEN {left} WHEN FALSE THEN {right} END", TEXT)
+
+
+def _compare_strings(left: Value, right: Value) -> Value:
+    a, b = comparable(as_text(left), as_text(right), is_ordered=True)
+    return Value(f"(CAST({a} > {b} AS BIGINT) - CAST({a} < {b} AS BIGINT))", INTEGER)
+
+
+def _element(position: Value, first: Value, *others: Value) -> Value:
+    branches = enumerate(map(as_text, (first, *others)), 1)
+    whens = " ".join(f"WHEN {n} THEN {text}" for n, text in branches)
+    return Value(f"CASE {as_integer(position)} {whens} END", TEXT)
 
 
 def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
@@ -102,12 +139,14 @@ _STRICT: Final[dict[str, Callable[..., Value]]] = {
     **time_formats.FUNCTIONS,
     "GREATEST": partial(_extreme, "greatest"),
     "LEAST": partial(_extreme, "least"),
+    "STRCMP": _compare_strings,
 }
 """The functions that return NULL if any argument is NULL."""
 SCALARS: Final[dict[str, Callable[..., Value]]] = {
     **_STRICT,
     "COALESCE": _coalesce,
     "CONCAT_WS": _concat_with,
+    "ELT": _element,
     "FIELD": _field,
     "IF": lambda test, yes, no: choice([test], [yes, no]),
     "IFNULL": _coalesce,
@@ -123,6 +162,15 @@ _DERIVED_FROM_NOW: Final = {
     "UNIX_TIMESTAMP": "UNIX_TIMESTAMP",
 }
 _SHIFTS: Final = {"DATE_ADD": "+", "ADDDATE": "+", "DATE_SUB": "-", "SUBDATE": "-"}
+_ALTERNATIVES: Final = {
+    "ADDTIME": "use x + INTERVAL n SECOND",
+    "DATE_PART": "use EXTRACT(YEAR FROM x)",
+    "DATE_TRUNC": "use DATE(x) or DATE_FORMAT(x, '%Y-%m-01')",
+    "JSON_ARRAYAGG": "use GROUP_CONCAT",
+    "MAKETIME": "use SEC_TO_TIME(h * 3600 + m * 60 + s)",
+    "PERIOD_ADD": "use x + INTERVAL n MONTH with a date",
+    "SUBTIME": "use x - INTERVAL n SECOND",
+}
 _signature: Final = cache(inspect.signature)
 
 
@@ -130,7 +178,8 @@ def _apply(name: str, function: Callable[..., Value], *arguments: object) -> Val
     try:
         _signature(function).bind(*arguments)
     except TypeError:
-        raise refused(f"{name} with this number of arguments") from None
+        instead = "omit the optional arguments, and check the required ones"
+        raise refused(f"{name} with this number of arguments", instead) from None
     return (null_of if name in _STRICT and NULL in arguments else function)(*arguments)
 
 
@@ -153,7 +202,11 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
         unit, a, b = times.unit_of(nodes[0].name), scope.value(nodes[1]), scope.value(nodes[2])
         return times.shifted(b, "+", a, unit) if "ADD" in name else times.difference(unit, a, b)
     if name not in SCALARS:
-        raise refused(f"the function {name[:64]}")
+        hint = did_you_mean(name, [*SCALARS, *aggregates.FUNCTIONS])
+        instead = "select its arguments and compute the value in the client"
+        raise refused(
+            f"the function {name[:64]}", _ALTERNATIVES.get(name, instead + hint.rstrip("?."))
+        )
     return _apply(name, SCALARS[name], *map(scope.value, nodes))
 
 
@@ -166,7 +219,9 @@ def shift(start: Value, sign: str, interval: exp.Expr, scope: Scope) -> Value:
 
 
 def _argument_scope(scope: Scope) -> Scope:
-    return replace(scope, preferred=(), keys={}, rounding=Rounding())
+    return replace(
+        scope, preferred=(), keys={}, rounding=Rounding(), groups=None, is_in_aggregate=True
+    )
 
 
 def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
@@ -249,6 +304,11 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
     text = as_text(value)
     separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
     rows = aggregates.Rows(is_distinct, "", _owner(scope, counts)[1])
+    is_sorted_by_itself = all(key.sql == value.sort_key.sql for key, _ in keys)
+    if is_distinct and not value.is_constant and value.collation.ignores_case:
+        if not is_sorted_by_itself:
+            raise refused("GROUP_CONCAT(DISTINCT a ORDER BY b)", "order by the same expression")
+        return _distinct_strings(rows, value, separator, keys[0][1] if keys else "ASC")
     if is_distinct and not value.is_constant:
         # With DISTINCT, DuckDB can sort only by the aggregated value itself. The values are
         # therefore sorted first and converted to strings afterward.
@@ -261,6 +321,19 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
             items = items if keys else f"list_sort({items})"  # MySQL removes duplicates by sorting
             return Value(f"array_to_string({items}, {separator})", TEXT)
     return rows.call("string_agg", TEXT, text, f"{separator}{_order_by(keys)}")
+
+
+def _distinct_strings(rows: aggregates.Rows, text: Value, separator: Value, how: str) -> Value:
+    """Translate GROUP_CONCAT(DISTINCT text) for a string that ignores case."""
+    pairs = rows.call("array_agg", TEXT, f"struct_pack(k := {text.sort_key}, v := {text})")
+    ordered = f"{'list_reverse_sort' if how.startswith('DESC') else 'list_sort'}({pairs})"
+    items = f"list_transform({ordered}, lambda pair: struct_extract(pair, 'v'))"
+    exact, ignoring_case = (rows.call("count", INTEGER, x) for x in (text, text.distinct_key))
+    return guarded(
+        Value(f"array_to_string({items}, {separator})", TEXT),
+        f"{exact} <> {ignoring_case}",
+        "GROUP_CONCAT(DISTINCT x) found strings that differ only in case; use DISTINCT LOWER(x)",
+    )
 
 
 def direction(ordered: exp.Expr) -> str:
@@ -291,7 +364,9 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "partition_by", "order", "spec", "alias", "over")
     name = node.this.name.upper()
     if not isinstance(node.this, exp.Anonymous) or name not in aggregates.FUNCTIONS:
-        raise refused("this function with OVER")
+        raise refused(
+            "this function with OVER", "compute it in a subquery with GROUP BY, and join the result"
+        )
     parts = {key: part for key, part in node.args.items() if part}
     if node.alias:
         if node.alias.lower() not in scope.windows:
@@ -301,8 +376,11 @@ def window(node: exp.Expr, scope: Scope) -> Value:
         parts = named.args | parts
     inner, over = replace(scope, windows={}), ""
     if keys := parts.get("partition_by"):
-        over += f"PARTITION BY {', '.join(as_shown(inner.value(key)).sql for key in keys)}"
-    if order := parts.get("order"):
+        over += (
+            f"PARTITION BY {', '.join(as_shown(inner.value(key)).distinct_key.sql for key in keys)}"
+        )
+    order = parts.get("order")
+    if order and not all(isinstance(key.this, exp.Null) for key in order.expressions):
         over += _order_by(_sort_keys(order, inner))
     if frame := parts.get("spec"):
         only(frame, "kind", "start", "start_side", "end", "end_side")
@@ -318,4 +396,7 @@ def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:
     side = "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
     if isinstance(bound, str):
         return f"UNBOUNDED {side}" if bound.upper() == "UNBOUNDED" else "CURRENT ROW"
+    if isinstance(bound, exp.Interval):
+        count = constant_integer(as_integer(scope.value(bound.this)), "a bound of a frame")
+        return f"INTERVAL '{count} {times.unit_of(bound.text('unit'))}' {side}"
     return f"{constant_integer(scope.value(bound), 'a bound of a frame')} {side}"

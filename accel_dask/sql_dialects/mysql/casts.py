@@ -11,17 +11,16 @@ from dataclasses import replace
 from sqlglot import exp
 
 from accel_dask.sql_dialects.mysql.coercions import (
-    NUMBER,
     as_bytes,
     as_datetime,
     as_number,
     as_text,
-    checked,
+    leading_number,
     read_moment,
 )
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.strings import CHARACTER_SETS
-from accel_dask.sql_dialects.mysql.times import date_of, time_of
+from accel_dask.sql_dialects.mysql.times import date_of, duration, time_of
 from accel_dask.sql_dialects.mysql.values import (
     DOUBLE,
     INTEGER,
@@ -40,7 +39,9 @@ def cast(value: Value, to: exp.Expr) -> Value:
     if not all(size.name.isdecimal() and len(size.name) < 10 for size in to.expressions):
         raise refused(f"the given length or precision of {name}", "use integer constants")
     sizes = [int(size.name) for size in to.expressions]
-    if name == "CHAR" or (name == "CHARACTER_SET" and to.text("kind").lower() in CHARACTER_SETS):
+    if name in {"CHAR", "NCHAR", "VARCHAR"} or (
+        name == "CHARACTER_SET" and to.text("kind").lower() in CHARACTER_SETS
+    ):
         if value.kind is Kind.TEXT and (value.enum or value.type.engine != TEXT.engine):
             value = value.cast(TEXT)  # drops the order of an ENUM
         return Value(f"left({as_text(value)}, {sizes[0]})", TEXT) if sizes else as_text(value)
@@ -52,32 +53,44 @@ def cast(value: Value, to: exp.Expr) -> Value:
         return _to_datetime(value, sizes[0] if sizes else 0)
     if name == "TIMESTAMPTZ" and value.is_constant:  # a TIMESTAMP '...' literal
         return as_datetime(value)
-    if name == "TIME" and time_of(value).type.places == sum(sizes):
-        return time_of(value)
+    if name == "TIME":
+        return _to_time(time_of(value), sum(sizes))
     return _to_number(value, _number_type(name, sizes))
 
 
 def _number_type(name: str, sizes: list[int]) -> Type:
     if name in {"BIGINT", "UBIGINT"}:
         return replace(INTEGER, engine=name)
+    if name == "INT":
+        return INTEGER
     if name == "DOUBLE":
         return DOUBLE
+    if name == "FLOAT" and not sizes:
+        return replace(DOUBLE, engine=name)
     if name == "DECIMAL":
         digits, places, *_ = *(sizes or [10]), 0
         return replace(decimal(places), engine=f"DECIMAL({min(digits, MAX_DIGITS)},{places})")
     raise refused(
         f"this CAST to {name}",
-        "cast to SIGNED, DECIMAL, DOUBLE, CHAR, DATE or DATETIME, or use TIME(x)",
+        "cast to SIGNED, DECIMAL, DOUBLE, FLOAT, CHAR, DATE, DATETIME or TIME",
     )
 
 
 def _to_number(value: Value, to: Type) -> Value:
-    if value.kind is Kind.TEXT and not value.enum:
-        return checked(value, "[-+]?[0-9]+" if to.kind is Kind.INTEGER else NUMBER).cast(to)
+    if value.type.engine == TEXT.engine and not value.enum and to.kind is not Kind.DOUBLE:
+        return leading_number(value, to)
     number = as_number(value)
     if number.kind is Kind.DOUBLE and to.kind is Kind.DECIMAL:
         number = number.cast(TEXT)  # MySQL rounds the printed digits, so 1.005 becomes 1.01
     return number.cast(to)
+
+
+def _to_time(time: Value, places: int) -> Value:
+    kind = Type(Kind.TIME, "TIME", places)
+    if time.type.places <= places:
+        return replace(time, type=kind)
+    step = 10 ** (6 - places)
+    return duration(f"((epoch_us({time}) + {step // 2}) // {step} * {step})", places)
 
 
 def _to_datetime(value: Value, places: int) -> Value:

@@ -13,16 +13,25 @@ from accel_dask.model.names import folded
 from accel_dask.sql_dialects.mysql.calls import direction
 from accel_dask.sql_dialects.mysql.coercions import as_condition, as_integer, as_shown, comparable
 from accel_dask.sql_dialects.mysql.parse import WRITTEN, only, refused
-from accel_dask.sql_dialects.mysql.rounding import has_aggregate, is_pushed_down
+from accel_dask.sql_dialects.mysql.rounding import (
+    has_aggregate,
+    is_pushed_down,
+    reads_only_aggregates,
+)
 from accel_dask.sql_dialects.mysql.scope import Named, Scope, Subqueries
 from accel_dask.sql_dialects.mysql.values import NULL, Kind, Value, constant_integer
 
 MAX_COLUMNS: Final = 4096
+DEPTH: Final = "\0depth"
+"""The name of the hidden column that counts the iterations of a recursive CTE."""
 _ALL_ROWS: Final = 2**60
 
 
-def selected(node: exp.Expr, scope: Scope) -> list[Named]:
-    """Translate the select list, and name its columns as MySQL does."""
+def selected(node: exp.Expr, scope: Scope, per_row: Sequence[Named] = ()) -> list[Named]:
+    """Translate the select list, and name its columns as MySQL does.
+
+    If `scope` has groups, `per_row` is the result of an earlier call without them.
+    """
     found: list[Named] = []
     for item in node.expressions:
         if isinstance(item, exp.Star):
@@ -32,8 +41,14 @@ def selected(node: exp.Expr, scope: Scope) -> list[Named]:
             only(item.this)
             scope.translator.spend(len(scope.columns))
             more = [column for column in scope.columns if column.table == folded(item.table)]
+        elif scope.groups and scope.groups.is_key(per_row[len(found)].value):
+            more = [_per_group(per_row[len(found)], scope)]
+        elif scope.groups and reads_only_aggregates(item):
+            more = [per_row[len(found)]]
         else:
             more = [_computed(item, scope)]
+        if item.is_star and isinstance(item, exp.Star | exp.Column):
+            more = [_per_group(column, scope) for column in more if column.name != DEPTH]
         if not more:
             raise InvalidQuery("The * in the select list does not match any table in FROM.")
         if scope.rounding.is_grouped and not has_aggregate(item):
@@ -46,6 +61,11 @@ def selected(node: exp.Expr, scope: Scope) -> list[Named]:
     if not found:
         raise InvalidQuery("Syntax error: the select list is empty.")
     return found
+
+
+def _per_group(column: Named, scope: Scope) -> Named:
+    value = scope.groups.per_group(column.value) if scope.groups else column.value
+    return column if value == column.value else column._replace(value=value, unrounded=None)
 
 
 def _computed(item: exp.Expr, scope: Scope) -> Named:
@@ -116,6 +136,16 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
     return "CAST(0 AS INTEGER)" if key.is_constant else key.sql
 
 
+def _repeatable(value: Value, key: Value) -> Value:
+    """Return `key`, which is derived from `value`, unless it would draw other random numbers."""
+    if key.sql != value.sql and "random()" in key.sql:
+        raise refused(
+            "grouping or sorting by a string that depends on RAND()",
+            "compute the string in a subquery",
+        )
+    return key
+
+
 def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
     """Translate the GROUP BY expressions, and return them without duplicates.
 
@@ -154,11 +184,12 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
     # The cheaper `group_key` cannot be used in two cases. GROUPING() must repeat a key exactly, and
     # DuckDB recognizes a key that contains a subquery only by its position in the select list.
     is_literal = any(key.group_key for key in keys) and count_calls(node, "GROUPING")
+    distinct_keys = [_repeatable(key, key.distinct_key) for key in keys]
     sql = ", ".join(
         _reference(key, scope.aliases)
         if is_literal or not key.group_key or "SELECT" in key.sql
         else key.group_key
-        for key in keys
+        for key in distinct_keys
     )
     order, tests = "", []
     if rollup := group.args.get("rollup"):
@@ -168,11 +199,13 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
                 "WITH ROLLUP on a GROUP BY key that is constant or appears twice",
                 "remove the key from GROUP BY",
             )
-        sql = f"ROLLUP ({', '.join(map(str, keys))})"
+        sql = f"ROLLUP ({', '.join(map(str, distinct_keys))})"
         tests.append("count(*) > 0")  # MySQL returns no total row for empty input
         if not node.args.get("order"):  # MySQL returns each total after its group
             order = " ORDER BY " + ", ".join(
-                f"grouping({key}), {key.sort_key} NULLS FIRST" for key in keys
+                f"grouping({key.distinct_key}), "
+                f"{_per_group(Named('', '', key), scope).value.sort_key} NULLS FIRST"
+                for key in keys
             )
     if having := node.args.get("having"):
         grouped = {
@@ -198,8 +231,11 @@ def count_calls(node: exp.Expr, name: str) -> int:
     return sum(call.name.upper() == name for call in node.find_all(exp.Anonymous))
 
 
-def ordering(node: exp.Expr, scope: Scope) -> str:
-    """Translate ORDER BY. A name that matches both an alias and a column refers to the alias."""
+def sort_keys(node: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
+    """Return the expressions and directions of ORDER BY.
+
+    A name that matches both an alias and a column refers to the alias.
+    """
     keys = []
     for ordered in (node.args.get("order") or exp.Order()).expressions:
         bare = ordered.this.unnest()
@@ -208,8 +244,14 @@ def ordering(node: exp.Expr, scope: Scope) -> str:
         key = alias.value if alias else _key(ordered.this, scope)
         comparable(key)
         if not key.is_constant:
-            keys.append(f"{_reference(key.sort_key, scope.aliases)} {direction(ordered)}")
-    return f" ORDER BY {', '.join(keys)}" if keys else ""
+            keys.append((key, direction(ordered)))
+    return keys
+
+
+def ordering(keys: Sequence[tuple[Value, str]], outputs: Sequence[Named]) -> str:
+    """Return the ORDER BY clause for the result of `sort_keys`."""
+    items = [f"{_reference(_repeatable(key, key.sort_key), outputs)} {how}" for key, how in keys]
+    return f" ORDER BY {', '.join(items)}" if items else ""
 
 
 def limit(node: exp.Expr, scope: Scope) -> str:

@@ -1,4 +1,4 @@
-"""MySQL's implicit conversions. Lossy conversions, such as 'abc' to 0, are rejected."""
+"""MySQL's implicit conversions. For example, the string '12 apples' is the number 12."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.model.names import quoted_text
+from accel_dask.sql_dialects.mysql.collations import collated
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.values import (
     BOOLEAN,
@@ -27,12 +28,23 @@ from accel_dask.sql_dialects.mysql.values import (
     Value,
     datetime,
     decimal,
+    guarded,
     literal,
 )
 
 NUMBER: Final = r"[-+]?(?:[0-9]{1,80}(?:\.[0-9]{0,80})?|\.[0-9]{1,80})(?:[eE][-+]?[0-9]{1,3})?"
-_CLOCK: Final = r"(?:[01][0-9]|2[0-3]):[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,6})?)?"
-MOMENT: Final = rf"[0-9]{{4}}-[0-9][0-9]?-[0-9][0-9]?(?:[ T]{_CLOCK})?"
+CLOCK: Final = r"(?:[01]?[0-9]|2[0-3]):[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,6})?)?"
+MOMENT: Final = rf"[0-9]{{4}}-[0-9][0-9]?-[0-9][0-9]?(?:[ T]{CLOCK})?"
+_PREFIX: Final = r"^[ \t]*({})"
+_ANY_NUMBER: Final = r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?"
+_DATE_LITERALS: Final = (
+    re.compile(
+        r"(\d{4}|\d\d)[-/.](\d\d?)[-/.](\d\d?)"
+        r"(?:(?:T| +)(\d\d?)(?::(\d\d?)(?::(\d\d?)(?:\.(\d{1,6}))?)?)?)?",
+        re.ASCII,
+    ),
+    re.compile(r"(\d{4})(\d\d)(\d\d)(?:(\d\d)(\d\d)(\d\d)(?:\.(\d{1,6}))?)?", re.ASCII),
+)
 
 
 def _mismatch(value: Value, expected: str, instead: str) -> UnsupportedQuery:
@@ -49,10 +61,48 @@ def parse_number(text: str) -> int | Decimal | float:
     return Decimal(text) if "." in text else int(text)
 
 
+def _leading_number(text: str) -> int | Decimal | float:
+    found = re.match(_PREFIX.format(_ANY_NUMBER), text)
+    return parse_number(found[1]) if found else 0
+
+
 def _parsed_if_numeric(value: Value) -> Value:
     if isinstance(value.constant, str) and re.fullmatch(NUMBER, value.constant):
         return literal(parse_number(value.constant))
     return value
+
+
+def leading_number(text: Value, to: Type) -> Value:
+    """Convert the number at the start of the string `text` to `to`, or return 0."""
+    if text.formatted and text.example.isdigit():
+        return text.cast(to)
+    pattern = "[-+]?[0-9]+" if to.kind is Kind.INTEGER else _ANY_NUMBER
+    prefix = quoted_text(_PREFIX.format(pattern))
+    rest = (
+        f"WHEN regexp_matches({text}, {prefix}) THEN regexp_extract({text}, {prefix}, 1) "
+        f"WHEN {text} IS NOT NULL THEN '0' END"
+    )
+    if to.kind is not Kind.DOUBLE:
+        plain = pattern if to.kind is Kind.INTEGER else "[0-9]+(?:[.][0-9]+)?"
+        return Value(
+            f"CASE WHEN regexp_full_match({text}, '{plain}') THEN {text} {rest}", TEXT
+        ).cast(to)
+    # Most strings need no regular expression. DuckDB would also accept 'nan' and '1_000'.
+    plain = f"CASE WHEN {text} BETWEEN '0' AND ':' AND NOT contains({text}, '_') THEN {text} END"
+    return Value(f"coalesce(TRY_CAST({plain} AS DOUBLE), CAST(CASE {rest} AS DOUBLE))", DOUBLE)
+
+
+def _digits_of(value: Value) -> Value:
+    """Convert a date or a time to the number that its digits form, such as 20260131."""
+    day = f"(year({value}) * 10000 + month({value}) * 100 + day({value}))"
+    if value.kind is Kind.DATE:
+        return Value(day, INTEGER)
+    whole = f"hour({value}) * 10000 + minute({value}) * 100 + second({value})"
+    whole = f"({whole})" if value.kind is Kind.TIME else f"({day} * 1000000 + {whole})"
+    if not value.type.places:
+        return Value(whole, INTEGER)
+    fraction = f"CAST(microsecond({value}) % 1000000 AS DECIMAL(6,0)) * 0.000001"
+    return Value(f"({whole} + {fraction})", DOUBLE).cast(decimal(value.type.places))
 
 
 def as_number(value: Value) -> Value:
@@ -61,20 +111,22 @@ def as_number(value: Value) -> Value:
         return value.cast(INTEGER)
     if value.kind in NUMBERS:
         return value.cast(DOUBLE) if value.type.engine == "FLOAT" else value
-    if isinstance(value.constant, str) and re.fullmatch(NUMBER, value.constant):
-        return literal(float(value.constant))
-    if value.enum:  # MySQL uses the position of the label, even if the label is a number
+    if isinstance(value.constant, str):
+        return literal(float(_leading_number(value.constant)))
+    if value.enum or value.type.engine.startswith(
+        "ENUM("
+    ):  # MySQL uses the position of the label, even if the label is a number
         raise refused(
             "an ENUM where a number is expected",
             "compare the column with a quoted label instead. For the position of the label, "
             "use FIELD(x, 'first', 'second'). If the label is itself a number, use CAST(CAST(x "
             "AS CHAR) AS DOUBLE)",
         )
-    if value.kind in MOMENTS:
-        raise _mismatch(value, "a number", "use DATEDIFF, TIMESTAMPDIFF or + INTERVAL 1 DAY")
-    raise _mismatch(
-        value, "a number", "put the number in quotes to compare strings, or use CAST(x AS DOUBLE)"
-    )
+    if value.kind in {*MOMENTS, Kind.TIME}:
+        return _digits_of(value)
+    if value.type.engine == TEXT.engine:
+        return leading_number(value, DOUBLE)
+    raise _mismatch(value, "a number", "select the value without converting it")
 
 
 def as_double(value: Value) -> Value:
@@ -130,8 +182,13 @@ def as_text(value: Value) -> Value:
             return Value(f"left({written}, {8 + fraction})", TEXT)
         return Value(f"left(strftime({value}, '%Y-%m-%d %H:%M:%S.%f'), {19 + fraction})", TEXT)
     if value.kind is Kind.DOUBLE:
-        raise _mismatch(
-            value, "a string", "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
+        instead = "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
+        if value.type.engine == "FLOAT":
+            raise refused("a FLOAT where a string is expected", instead)
+        text = Value(f"regexp_replace(CAST({value} AS VARCHAR), '[.]0$', '')", TEXT)
+        has_exponent = f"abs({value}) NOT BETWEEN 1e-4 AND 999999999999999e0 AND {value} <> 0"
+        return guarded(
+            text, has_exponent, f"the number is too large or too small for a string; {instead}"
         )
     if value.kind in {Kind.BYTES, Kind.NESTED}:
         raise _mismatch(value, "a string", "select the value without converting it")
@@ -142,7 +199,10 @@ def as_text(value: Value) -> Value:
 
 
 def as_bytes(value: Value) -> Value:
-    return value if value.kind is Kind.BYTES else Value(f"encode({as_text(value)})", BYTES)
+    if value.kind is Kind.BYTES:
+        return value
+    text = as_text(value)
+    return Value(f"encode({text})", BYTES, decoded=text)
 
 
 def as_moment(value: Value) -> Value:
@@ -151,27 +211,47 @@ def as_moment(value: Value) -> Value:
         return value
     if value.kind is Kind.NULL:
         return value.cast(DATE)
-    text = value.constant or ("" if "." in value.example else value.example)
-    if isinstance(text, str) and re.fullmatch(MOMENT, text):
-        day, _, clock = text.replace("T", " ").partition(" ")
-        kind = datetime(len(clock.partition(".")[2])) if clock else DATE
-        if not value.is_constant:
-            return checked(value, MOMENT).cast(kind)
-        with contextlib.suppress(ValueError):
-            date = dt.date(*map(int, day.split("-")))
-            moment = dt.datetime.combine(date, dt.time.fromisoformat(clock)) if clock else date
-            return replace(literal(moment), type=kind)
+    if isinstance(value.constant, str | int):
+        if moment := _date_literal(str(value.constant).strip(" ")):
+            return moment
+    elif (
+        value.kind is Kind.TEXT and "." not in value.example and re.fullmatch(MOMENT, value.example)
+    ):
+        return checked(value, MOMENT).cast(datetime(0) if ":" in value.example else DATE)
     raise _mismatch(value, "a date", "use '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
 
 
-def read_moment(value: Value) -> Value:
+def _date_literal(text: str) -> Value | None:
+    """Parse a date such as `2026-01-31`, `26/1/31 9:05` or `20260131`. Return None if invalid."""
+    found = next(filter(None, (pattern.fullmatch(text) for pattern in _DATE_LITERALS)), None)
+    if found is None:
+        return None
+    year, month, day, hour, minute, second = (int(part or 0) for part in found.groups()[:6])
+    if len(found[1]) == 2:
+        year += 2000 if year < 70 else 1900
+    fraction = found[7] or ""
+    try:
+        date, time = (
+            dt.date(year, month, day),
+            dt.time(hour, minute, second, int(fraction.ljust(6, "0"))),
+        )
+    except ValueError:
+        return None
+    if found[4] is None:
+        return literal(date)
+    return replace(literal(dt.datetime.combine(date, time)), type=datetime(len(fraction)))
+
+
+def read_moment(value: Value, *, is_strict: bool = False) -> Value:
     """Convert `value` to a date or a datetime.
 
     Unlike `as_moment`, this function parses every non-constant string as DATETIME(6), even if it
     holds only a date. Use it only where that choice does not affect the result's type.
+
+    A string without digits, such as 'n/a', gives NULL unless `is_strict` is set.
     """
     if value.kind is Kind.TEXT and not value.is_constant:
-        return checked(value, MOMENT).cast(datetime(6))
+        return checked(value, MOMENT, is_strict=is_strict).cast(datetime(6))
     return as_moment(value)
 
 
@@ -188,34 +268,37 @@ def as_datetime(value: Value) -> Value:
 def as_time(value: Value) -> Value:
     if value.kind in {Kind.TIME, Kind.NULL}:
         return value
-    if isinstance(value.constant, str) and re.fullmatch(_CLOCK, value.constant):
+    if isinstance(value.constant, str) and re.fullmatch(CLOCK, value.constant):
         with contextlib.suppress(ValueError):
             kind = Type(Kind.TIME, "TIME", len(value.constant.partition(".")[2]))
-            return replace(literal(dt.time.fromisoformat(value.constant)), type=kind)
+            padding = "0" * (value.constant[1] == ":")
+            return replace(literal(dt.time.fromisoformat(padding + value.constant)), type=kind)
     raise _mismatch(value, "a time of day", "use '12:00:00', or TIME(x)")
 
 
-def checked(text: Value, pattern: str) -> Value:
+def checked(text: Value, pattern: str, *, is_strict: bool = True) -> Value:
     """Return SQL that validates the string `text` against the regular expression `pattern`.
 
     A matching string is unchanged. Any other string gets the prefix `malformed: `, which makes a
-    later cast fail.
+    later cast fail. Unless `is_strict` is set, a string without digits becomes NULL instead.
     """
+    otherwise = "ELSE" if is_strict else f"WHEN regexp_matches({text}, '[0-9]') THEN"
     return Value(
         f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
-        f"ELSE 'malformed: ' || {text} END",
+        f"{otherwise} 'malformed: ' || {text} END",
         TEXT,
     )
 
 
-def comparable(*values: Value) -> list[Value]:
+def comparable(*values: Value, is_ordered: bool = False) -> list[Value]:
     """Convert `values` so that DuckDB compares them as MySQL does.
 
-    Columns are left uncast where possible, so that the planner can prune shards.
+    Columns are left uncast where possible, so that the planner can prune shards. Set
+    `is_ordered` for a comparison such as `<`.
     """
     kinds = {value.kind for value in values} - {Kind.NULL}
     if Kind.NESTED in kinds:
-        raise refused("comparing or sorting JSON values")
+        raise refused("comparing or sorting JSON values", "compare another column")
     if kinds & MOMENTS:
         strings = [value for value in values if value.kind is Kind.TEXT]
         if values[0] in strings and strings[1:] and not all(text.is_constant for text in strings):
@@ -223,7 +306,7 @@ def comparable(*values: Value) -> list[Value]:
                 "a mix of strings and dates, as in x IN ('2026-01-01', CURDATE())",
                 "use CAST(x AS DATETIME)",
             )
-        return [read_moment(value) for value in values]
+        return [read_moment(value, is_strict=True) for value in values]
     if Kind.TIME in kinds:
         return [as_time(value) for value in values]
     if kinds == {Kind.BOOLEAN}:
@@ -234,13 +317,15 @@ def comparable(*values: Value) -> list[Value]:
                 "comparing a string with both strings and numbers, as in name IN ('a', 1)",
                 "put all values in quotes",
             )
-        numbers = [as_number(_parsed_if_numeric(value)) for value in values]
-        return [as_double(n) for n in numbers] if Kind.DOUBLE in kinds else numbers
+        numbers = [
+            literal(_leading_number(x.constant)) if isinstance(x.constant, str) else as_number(x)
+            for x in values
+        ]
+        is_double = any(number.kind is Kind.DOUBLE for number in numbers)
+        return [as_double(number) for number in numbers] if is_double else numbers
     if Kind.BYTES in kinds:
         return [as_bytes(value) for value in values]
-    if any(value.type.ignores_case for value in values):
-        return [Value(f"lower({value})", TEXT) for value in values]
-    return list(values)
+    return collated(values, is_ordered=is_ordered)
 
 
 def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
@@ -259,7 +344,7 @@ def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
         common = datetime(places)
     elif kinds == {Kind.TIME}:
         common = Type(Kind.TIME, "TIME", places)
-    elif Kind.TEXT in kinds:
+    elif Kind.TEXT in kinds or kinds <= NUMBERS | MOMENTS:
         # If one branch is an ENUM, the planner would also treat the string constants in the other
         # branches as ENUM values.
         enums = {value.type for value in values if value.type.engine.startswith("ENUM(")}

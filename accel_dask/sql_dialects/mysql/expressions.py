@@ -10,7 +10,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql_dialects.mysql import calls, numbers, strings, times
+from accel_dask.sql_dialects.mysql import calls, collations, numbers, strings, times
 from accel_dask.sql_dialects.mysql.casts import cast
 from accel_dask.sql_dialects.mysql.coercions import (
     as_condition,
@@ -21,15 +21,16 @@ from accel_dask.sql_dialects.mysql.coercions import (
     unified,
 )
 from accel_dask.sql_dialects.mysql.parse import OFFSET, only, refused
-from accel_dask.sql_dialects.mysql.rounding import Use
+from accel_dask.sql_dialects.mysql.rounding import Use, has_aggregate
 from accel_dask.sql_dialects.mysql.scope import Relation, Scope
 from accel_dask.sql_dialects.mysql.values import (
     BOOLEAN,
     INTEGER,
     NULL,
-    TEXT,
+    Collation,
     Value,
     constant_text,
+    failure,
     literal,
     null_of,
 )
@@ -46,7 +47,29 @@ _PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
 MySQL applies such a predicate to the upper bound, but sqlglot applies it to the whole BETWEEN
 expression.
 """
-_NAMES: Final = {"parameter": "a user variable", "tuple": "a row constructor in this position"}
+_BITS: Final = ("a bit operator", "use DIV and MOD, as in x DIV 4 MOD 2")
+_REFUSALS: Final = {
+    **dict.fromkeys(
+        ["parameter", "propertyeq"],
+        (
+            "a user variable",
+            "use a window function such as ROW_NUMBER() or SUM(x) OVER (ORDER BY y), or a CTE",
+        ),
+    ),
+    **dict.fromkeys(
+        [
+            "bitwiseand",
+            "bitwiseor",
+            "bitwisexor",
+            "bitwisenot",
+            "bitwiseleftshift",
+            "bitwiserightshift",
+        ],
+        _BITS,
+    ),
+    "interval": ("INTERVAL in this position", "put it after the date, as in d + INTERVAL 1 DAY"),
+    "tuple": ("a row constructor in this position", "compare the columns one by one"),
+}
 
 
 def translate_expression(node: exp.Expr, scope: Scope) -> Value:
@@ -54,7 +77,8 @@ def translate_expression(node: exp.Expr, scope: Scope) -> Value:
     if rule is None:
         if not isinstance(node, exp.Expr):  # sqlglot omits operands in some invalid statements
             raise InvalidQuery("Syntax error: an expression is missing.")
-        raise refused(_NAMES.get(node.key, f"the expression {type(node).__name__}"))
+        instead = "select its operands and compute the value in the client"
+        raise refused(*_REFUSALS.get(node.key, (f"the expression {type(node).__name__}", instead)))
     if isinstance(node, _PREDICATES) and _is_between(node.this):
         raise refused(
             "BETWEEN followed directly by IN, LIKE, REGEXP or another BETWEEN",
@@ -120,14 +144,11 @@ def _introduced(node: exp.Expr, scope: Scope) -> Value:
 
 def _collated(node: exp.Expr, scope: Scope) -> Value:
     value, name = as_text(scope.value(node.this)), node.expression.name.lower()
-    if name.endswith("_ci") and value.type.ignores_case:
-        return value
-    if name == strings.COLLATION or (name.endswith("_bin") and value.type.ignores_case):
-        return replace(value, type=TEXT)
-    raise refused(
-        f"COLLATE {name[:64]}",
-        f"strings are always compared with {strings.COLLATION}. Use LOWER(x) to ignore case",
-    )
+    if not collations.is_supported(name):
+        raise refused(f"COLLATE {name[:64]}", f"use {strings.COLLATION} or utf8mb4_bin")
+    is_binary = collations.is_binary(name)
+    collation = Collation.EXPLICITLY_BINARY if is_binary else Collation.EXPLICITLY_IGNORES_CASE
+    return replace(value, collation=collation)
 
 
 def _connective(word: str, node: exp.Expr, scope: Scope) -> Value:
@@ -144,13 +165,23 @@ def _binary(function: Callable[[Value, Value], Value], node: exp.Expr, scope: Sc
 
 
 def _sum(sign: str, node: exp.Expr, scope: Scope) -> Value:
+    if sign == "+" and isinstance(node.this, exp.Interval):
+        return calls.shift(scope.value(node.expression), sign, node.this, scope)
     if isinstance(node.expression, exp.Interval):
         return calls.shift(scope.value(node.this), sign, node.expression, scope)
     return numbers.arithmetic(sign, scope.value(node.this), scope.value(node.expression))
 
 
 def _comparison(node: exp.Expr, scope: Scope) -> Value:
-    operator, left, right = _COMPARISONS[type(node)], scope.value(node.this), node.expression
+    operator, right = _COMPARISONS[type(node)], node.expression
+    if (
+        isinstance(node.this, exp.Tuple)
+        and isinstance(right, exp.Tuple)
+        and operator in {"=", "<>"}
+    ):
+        is_equal = _row_in(node.this, [right], scope)
+        return is_equal if operator == "=" else _negated(is_equal)
+    left = scope.value(node.this)
     if type(right) in _COMPARISONS:  # left-associative in MySQL, but not in sqlglot
         raise refused("a chain of comparisons such as a = b < c", "add parentheses")
     if isinstance(right, exp.Any | exp.All):
@@ -167,12 +198,13 @@ def _one_column(node: exp.Expr, scope: Scope) -> Relation:
 
 def _scalar(node: exp.Expr, scope: Scope) -> Value:
     rows = _one_column(node, scope)
-    return Value(f"({rows.sql})", rows.columns[0].type)
+    column = rows.columns[0].value("")
+    return Value(f"({rows.sql})", column.type, collation=column.collation)
 
 
 def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
     rows = _one_column(query, scope)
-    column = Value(f"s.{rows.columns[0].engine_name}", rows.columns[0].type)
+    column = rows.columns[0].value("s")
     test = _quantified(left, operator, column, rows)
     if as_shown(column) == column or operator not in {"IN", "= ANY", "<> ALL"}:
         return test
@@ -180,19 +212,20 @@ def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: S
     # choice cannot be predicted. Compare with both the rounded and the unrounded quotients, and
     # fail the query if the two results differ.
     rounded = _quantified(left, operator, as_shown(column), rows)
-    error = (
-        "error: the result of IN depends on whether MySQL rounds the quotients of the subquery; "
+    error = failure(
+        "the result of IN depends on whether MySQL rounds the quotients of the subquery; "
         "apply ROUND to both sides"
     )
     return Value(
-        f"CASE WHEN {test} IS NOT DISTINCT FROM {rounded} THEN {test} "
-        f"ELSE CAST('{error}' AS BOOLEAN) END",
+        f"CASE WHEN {test} IS NOT DISTINCT FROM {rounded} THEN {test} ELSE {error} END",
         BOOLEAN,
     )
 
 
 def _quantified(left: Value, operator: str, column: Value, rows: Relation) -> Value:
-    left, right = comparable(left, column)
+    left, right = comparable(
+        left, column, is_ordered=operator.split(maxsplit=1)[0] in calls.ORDERINGS
+    )
     if left.type.carried != right.type.carried:  # DuckDB would round to the smaller scale
         (left, right), _ = unified([left, right])
     is_bare = right.sql == f"s.{rows.columns[0].engine_name}"
@@ -205,9 +238,41 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
     if isinstance(node.this, exp.Tuple) and node.expressions:
         return _row_in(node.this, node.expressions, scope)
     if query := node.args.get("query"):
+        if isinstance(node.this, exp.Tuple):
+            return _row_in_subquery(node, query, scope)
         return _compare_with_subquery(scope.value(node.this), "IN", query, scope)
     left, *others = comparable(*map(scope.value, [node.this, *node.expressions]))
     return Value(f"({left} IN ({', '.join(map(str, others))}))", BOOLEAN)
+
+
+def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
+    """Translate `(a, b) IN (SELECT ...)`."""
+    if has_aggregate(node.this):
+        raise refused("an aggregate in a row before IN (SELECT ...)", "aggregate in a CTE first")
+    values = [scope.value(part) for part in node.this.expressions]
+    rows = scope.translator.query(query, scope, Use.VALUES)
+    if len(rows.columns) != len(values):
+        raise InvalidQuery(
+            f"The subquery must return {len(values)} columns, not {len(rows.columns)}."
+        )
+    columns = [column.value("s") for column in rows.columns]
+    if any(as_shown(column) != column for column in columns):
+        raise refused(
+            "a row IN a subquery that returns a division or AVG", "apply ROUND to both sides"
+        )
+    test = " AND ".join(calls.compare("=", *pair).sql for pair in zip(values, columns, strict=True))
+    matches = f"EXISTS (SELECT 1 FROM ({rows.sql}) AS s WHERE"
+    parent = node.parent
+    while isinstance(parent, exp.And | exp.Or | exp.Paren):
+        parent = parent.parent
+    if isinstance(parent, exp.Where | exp.Having) and not node.args.get(
+        "negate"
+    ):  # NULL acts as FALSE
+        return Value(f"({matches} {test}))", BOOLEAN)
+    unknown = f"{matches} ({test}) IS NULL)"
+    return Value(
+        f"CASE WHEN {matches} {test}) THEN TRUE WHEN {unknown} THEN NULL ELSE FALSE END", BOOLEAN
+    )
 
 
 def _row_in(row: exp.Expr, others: list[exp.Expr], scope: Scope) -> Value:
@@ -223,7 +288,8 @@ def _row_in(row: exp.Expr, others: list[exp.Expr], scope: Scope) -> Value:
 
 def _between(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "low", "high")
-    value, low, high = comparable(*(scope.value(node.args[key]) for key in ("this", "low", "high")))
+    operands = (scope.value(node.args[key]) for key in ("this", "low", "high"))
+    value, low, high = comparable(*operands, is_ordered=True)
     return Value(f"({value} BETWEEN {low} AND {high})", BOOLEAN)
 
 

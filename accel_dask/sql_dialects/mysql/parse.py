@@ -142,13 +142,12 @@ def marks(tree: exp.Expr) -> list[int]:
     return sorted(mark.meta[OFFSET] for mark in tree.find_all(exp.Placeholder))
 
 
-def refused(what: str, instead: str = "") -> UnsupportedQuery:
+def refused(what: str, instead: str) -> UnsupportedQuery:
     """Return the error for an unsupported MySQL feature.
 
     `what` names the feature, such as "FULL JOIN". `instead` tells the user what to do. It is a
     sentence without a final period.
     """
-    instead = instead or "Flight SQL and the PostgreSQL protocol support more SQL features"
     return UnsupportedQuery(
         f"The MySQL dialect does not support {what}. {instead[0].upper()}{instead[1:]}."
     )
@@ -161,4 +160,5 @@ def only(node: exp.Expr, *known: str) -> None:
     """
     for name, part in node.args.items():
         if part and name not in known:
-            raise refused(f"{node.key.upper()} with {name.strip('_').upper()}")
+            what = f"{node.key.upper()} with {name.strip('_').upper()}"
+            raise refused(what, "remove that clause or option")

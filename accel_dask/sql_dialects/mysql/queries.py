@@ -3,28 +3,45 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
-from accel_dask.sql_dialects.mysql import clauses
+from accel_dask.model.type_names import enum_labels
+from accel_dask.sql_dialects.mysql import clauses, collations
 from accel_dask.sql_dialects.mysql.calls import compare
-from accel_dask.sql_dialects.mysql.coercions import as_shown, unified
+from accel_dask.sql_dialects.mysql.coercions import MOMENT, as_number, as_shown, as_text, unified
 from accel_dask.sql_dialects.mysql.expressions import translate_expression
+from accel_dask.sql_dialects.mysql.groups import Groups
 from accel_dask.sql_dialects.mysql.parse import only, refused
 from accel_dask.sql_dialects.mysql.rounding import (
     Use,
     accepts_conditions,
     has_aggregate,
     keeps_places,
+    reads_one_row,
     rounding_of,
 )
 from accel_dask.sql_dialects.mysql.scope import Context, Named, Output, Relation, Scope, Subqueries
-from accel_dask.sql_dialects.mysql.values import TEXT, Kind, Type, Value, decimal
+from accel_dask.sql_dialects.mysql.values import (
+    INTEGER,
+    MOMENTS,
+    NUMBERS,
+    TEXT,
+    Collation,
+    Kind,
+    Type,
+    Value,
+    decimal,
+    failure,
+    literal,
+)
 
 _BUDGET: Final = 4 << 20
 """The maximum amount of work for one translation. Each generated character and each name comparison
@@ -34,6 +51,8 @@ Some translation rules repeat their operands. Without a limit, the SQL for a sho
 exponentially.
 """
 _MAX_EXPRESSION: Final = 128 << 10
+_MAX_RECURSION: Final = 1000
+"""The maximum number of iterations of a recursive CTE, as in MySQL's default configuration."""
 _MODIFIERS: Final = ("with_", "order", "limit", "offset")
 _CLAUSES: Final = (
     "expressions",
@@ -77,6 +96,13 @@ class QueryTranslator:
         self.context = context
         self._numbers = itertools.count(1)
         self._spent = 0
+        self._operand_collation = Collation.DEFAULT
+        """The strongest collation among the translated operands of the current expression."""
+
+    @cached_property
+    def _session_collation(self) -> Collation:
+        is_binary = collations.is_binary(self.context.variable("collation_connection"))
+        return Collation.DEFAULT if is_binary else Collation.IGNORES_CASE
 
     def spend(self, amount: int) -> None:
         self.context.check()
@@ -85,8 +111,15 @@ class QueryTranslator:
             raise TextLimit("The query is too large to translate. Use fewer nested expressions.")
 
     def value(self, node: exp.Expr, scope: Scope) -> Value:
+        if scope.groups and reads_one_row(node):
+            before = len(scope.usage.references)
+            value = self.value(node, replace(scope, groups=None))
+            if all(column.table for column in scope.usage.references[before:]):  # no aliases
+                value = scope.groups.per_group(value)
+                self.spend(len(value.sql))
+                return value
         counts = scope.reference_counts() if scope.rounding.stores_operands else None
-        value = translate_expression(node, scope)
+        value = self._collated(node, scope)
         if scope.parses_formatted_dates:
             value = replace(value, formatted=None)
         if counts and as_shown(value) != value and any(scope.referenced_since(counts)):
@@ -99,6 +132,24 @@ class QueryTranslator:
                 "RAND() in an expression whose translation would evaluate it more than once",
                 "compute the random value in a subquery",
             )
+        return value
+
+    def _collated(self, node: exp.Expr, scope: Scope) -> Value:
+        """Translate `node`. A string inherits the strongest collation of its operands."""
+        siblings, self._operand_collation = self._operand_collation, Collation.DEFAULT
+        try:
+            value = translate_expression(node, scope)
+            inherited = self._operand_collation
+        finally:
+            self._operand_collation = siblings
+        if value.kind is not Kind.TEXT:
+            return value
+        if not isinstance(node, exp.Collate | exp.Column | exp.Subquery):
+            value = replace(
+                value, collation=max(value.collation, inherited, self._session_collation)
+            )
+        if collations.passes_collation(node):
+            self._operand_collation = max(siblings, value.collation)
         return value
 
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation:
@@ -120,7 +171,7 @@ class QueryTranslator:
         clause, parts = node.args.get("with_"), []
         if clause is None:
             return "", scope
-        only(clause, "expressions")
+        only(clause, "expressions", "recursive")
         names: set[str] = set()
         for cte in clause.expressions:
             only(cte, "this", "alias")
@@ -129,7 +180,10 @@ class QueryTranslator:
                     f"The name {cte.alias[:64]!r} is specified more than once in WITH."
                 )
             names.add(folded(cte.alias))
-            rows = _renamed(self.query(cte.this, scope, Use.TABLE), cte)
+            if clause.args.get("recursive") and _references(cte.this, cte.alias):
+                rows = self._recursive(cte, scope)
+            else:
+                rows = _renamed(self.query(cte.this, scope, Use.TABLE), cte)
             name = f"w{next(self._numbers)}"
             parts.append(f"{name} AS ({rows.sql})")
             scope = replace(
@@ -137,7 +191,49 @@ class QueryTranslator:
             )
         return f"WITH {', '.join(parts)} ", scope
 
-    def _select(self, node: exp.Expr, scope: Scope, use: Use) -> Relation:
+    def _recursive(self, cte: exp.Expr, scope: Scope) -> Relation:
+        """Translate a CTE that refers to itself. Its first SELECT determines the column types."""
+        union, name = cte.this.unnest(), f"w{next(self._numbers)}"
+        step, table = _recursive_step(union, cte.alias)
+        first = _renamed(self.query(union.this, scope, Use.STORED), cte)
+        start = self._aliased(f"({first.sql})", first, "")
+        initial = [
+            column._replace(value=_widened(column.value, constant))
+            for column, constant in zip(
+                start.columns, first.constants or itertools.repeat(None), strict=False
+            )
+        ]
+        anchor = _projected([*initial, Named("", clauses.DEPTH, literal(0))], f" FROM {start.sql}")
+        ctes = {**scope.ctes, folded(cte.alias): Relation(name, anchor.columns)}
+        inner = Scope(translator=self, outer=scope.outer, ctes=ctes)
+        rows = self._select(step, inner, Use.STORED, (table.alias_or_name, clauses.DEPTH))
+        if len(rows.columns) != len(anchor.columns):
+            raise InvalidQuery("The queries combined by UNION have different numbers of columns.")
+        source = self._aliased(f"({rows.sql})", rows, "")
+        *values, depth = (column.value for column in source.columns)
+        following = [_assigned(value, to.value) for value, to in zip(values, initial, strict=True)]
+        error = failure(
+            f"the recursive CTE exceeds {_MAX_RECURSION} iterations; end it with a WHERE condition"
+        )
+        repeated = _projected(
+            [Named("", "", value) for value in (*following, Value(f"({depth} + 1)", INTEGER))],
+            f" FROM {source.sql} "
+            f"WHERE CASE WHEN {depth} < {_MAX_RECURSION} THEN TRUE ELSE {error} END",
+        )
+        is_distinct = bool(union.args.get("distinct"))
+        result = self._aliased(name, Relation(name, anchor.columns[:-1]), "")
+        final = (
+            _grouped(result.columns, result.sql)
+            if is_distinct
+            else _projected(result.columns, f" FROM {result.sql}")
+        )
+        body = f"{anchor.sql} UNION {'' if is_distinct else 'ALL '}{repeated.sql}"
+        return replace(final, sql=f"WITH RECURSIVE {name} AS ({body}) {final.sql}")
+
+    def _select(
+        self, node: exp.Expr, scope: Scope, use: Use, extra: tuple[str, str] | None = None
+    ) -> Relation:
+        """Translate a SELECT. `extra` is the table and the name of a further column to return."""
         # Modifiers such as SQL_BIG_RESULT are only hints.
         only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")
         source = self._from(node, scope)
@@ -155,22 +251,52 @@ class QueryTranslator:
         if unrounded := clauses.unrounded_keys(node, scope, keys):
             exact = clauses.selected(node, replace(scope, keys=unrounded))
             scope = replace(scope, keys={sql: as_shown(key) for sql, key in unrounded.items()})
+        if keys or scope.usage.has_aggregates:
+            is_rollup = bool(keys and node.args["group"].args.get("rollup"))
+            columns = (column.value for column in scope.columns)
+            groups = Groups(keys, columns, unrounded, is_rollup=is_rollup)
+            exact = clauses.selected(node, replace(scope, groups=groups, keys=unrounded), exact)
+            scope = replace(scope, groups=groups)
         scope = replace(scope, aliases=_rounded(exact))
         grouping = clauses.grouping(node, scope, keys, exact)
-        ordering = clauses.ordering(node, scope)
+        order = clauses.sort_keys(node, scope)
         # HAVING acts as WHERE
         if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:
             tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""
         rest = source.sql and f" FROM {source.sql}"
         rest += f" WHERE {' AND '.join(tests)}" if tests else ""
-        rest += grouping + ordering + clauses.limit(node, scope)
+        rest, limit = rest + grouping, clauses.limit(node, scope)
+        outputs = _exported(node, exact, use, has_tables=bool(source.sql))
+        if extra:
+            outputs.append(Named("", "", scope.lookup(*extra)))
         if distinct := node.args.get("distinct"):
             only(distinct)
-        outputs = _exported(node, exact, use, has_tables=bool(source.sql))
+            if _has_spellings([output.value for output in outputs]):
+                return self._distinct(outputs, rest, order, limit)
+        rest += clauses.ordering(order, scope.aliases) + limit
         rows = _projected(outputs, rest, "DISTINCT " if distinct else "")
         if rest in {"", " LIMIT 1"} and all(output.value.is_constant for output in outputs):
             return replace(rows, constants=tuple(output.value.constant for output in outputs))
         return rows
+
+    def _distinct(
+        self, outputs: Sequence[Named], rest: str, order: Sequence[tuple[Value, str]], limit: str
+    ) -> Relation:
+        """Translate a SELECT DISTINCT that ignores case.
+
+        An ordinary DISTINCT runs first, so that only its result must be converted to lowercase.
+        """
+        selected = [output.value for output in outputs]
+        hidden = [Named("", "", key) for key, _ in order if key not in selected]
+        rows = _projected([*outputs, *hidden], rest, "DISTINCT ")
+        source = self._aliased(f"({rows.sql})", rows, "")
+        values = [*selected, *(column.value for column in hidden)]
+        keys = []
+        for key, how in order:
+            value = source.columns[values.index(key)].value
+            keys.append((replace(value, sql=f"min({value})"), how))
+        suffix = clauses.ordering(keys, ()) + limit
+        return _grouped(source.columns[: len(outputs)], source.sql, suffix)
 
     def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
         """Translate a UNION, INTERSECT or EXCEPT.
@@ -196,11 +322,56 @@ class QueryTranslator:
             else:
                 outputs = [Named("", "", value) for value in values]
                 parts.append(_projected(outputs, f" FROM {source.sql}").sql)
-        columns = (
-            Output(column.name, column.engine_name, kind)
-            for column, (_, kind) in zip(operands[0].columns, common, strict=True)
+        columns = tuple(
+            Output(
+                column.name,
+                column.engine_name,
+                kind,
+                collation=collations.strongest(source.columns[n].value for source in sources)
+                if kind.kind is Kind.TEXT
+                else Collation.DEFAULT,
+            )
+            for n, (column, (_, kind)) in enumerate(zip(operands[0].columns, common, strict=True))
         )
-        return Relation(_combined(node, iter(parts)), tuple(columns))
+        return Relation(self._combined(node, iter(parts), columns), columns)
+
+    def _combined(self, node: exp.Expr, parts: Iterator[str], columns: tuple[Output, ...]) -> str:
+        """Return the SQL for the nested set operations in `node`.
+
+        `parts` yields the translated SQL of each operand, from left to right.
+        """
+        sides = []
+        for side in node.this, node.expression:
+            nested = _nested_operation(side)
+            sql = self._combined(nested, parts, columns) if nested else next(parts)
+            is_chain = side is node.this and type(side) is type(
+                node
+            )  # a chain needs no parentheses
+            sides.append(f"({sql})" if nested and not is_chain else sql)
+        is_distinct, is_union = node.args.get("distinct"), isinstance(node, exp.Union)
+        sql = f" {node.key.upper()}{'' if is_distinct else ' ALL'} ".join(sides)
+        if not _has_spellings([column.value("") for column in columns]):
+            return sql
+        if is_union:
+            parent = node.parent
+            is_repeated = isinstance(parent, exp.Union) and parent.args.get("distinct")
+            if not is_distinct or is_repeated:
+                return sql
+            source = self._aliased(f"({sql})", Relation("", columns), "")
+            return f"({_grouped(source.columns, source.sql).sql})"
+        if not is_distinct:
+            raise refused(
+                f"{node.key.upper()} ALL of strings that ignore case",
+                "omit ALL, or add COLLATE utf8mb4_bin to the strings",
+            )
+        names = ", ".join(column.engine_name for column in columns)
+        sql = " UNION ALL ".join(
+            f"SELECT {names}, {n} AS side FROM ({side}) AS s" for n, side in enumerate(sides)
+        )
+        source = self._aliased(f"({sql})", Relation("", columns), "")
+        test = "max(side) = 0" if isinstance(node, exp.Except) else "min(side) < max(side)"
+        rows = _grouped(source.columns, source.sql, f" HAVING {test}", " FILTER (WHERE side = 0)")
+        return f"({rows.sql})"
 
     def _modified(self, rows: Relation, node: exp.Expr, scope: Scope) -> Relation:
         """Apply the ORDER BY and LIMIT that follow a set operation or a parenthesized query."""
@@ -208,7 +379,8 @@ class QueryTranslator:
             return rows
         source = self._aliased(f"({rows.sql})", rows, "")
         scope = replace(scope, aliases=source.columns)
-        rest = clauses.ordering(node, scope) + clauses.limit(node, scope)
+        rest = clauses.ordering(clauses.sort_keys(node, scope), scope.aliases)
+        rest += clauses.limit(node, scope)
         return _projected(source.columns, f" FROM {source.sql}{rest}")
 
     def _from(self, node: exp.Expr, scope: Scope) -> _From:
@@ -257,25 +429,46 @@ class QueryTranslator:
         alias, columns = f"t{next(self._numbers)}", []
         self.spend(len(sql) + 100 * len(rows.columns))
         for column in rows.columns:
-            value = Value(f"{alias}.{column.engine_name}", column.type)
+            value = column.value(alias)
             is_ordered = value.type.engine.startswith(("ENUM(", "INTERVAL")) and not column.enum
             if value.kind is Kind.TEXT and value.type.engine != TEXT.engine and not is_ordered:
                 value = value.cast(TEXT)  # for example, a UUID
-            value = replace(value, enum=column.enum)
+            if value.kind is Kind.TEXT:
+                value = self._string_column(value, column)
             hidden = column.unrounded
             unrounded = hidden and Value(f"{alias}.{hidden.engine_name}", hidden.type)
             columns.append(Named(folded(name), column.name, value, column.subqueries, unrounded))
         return _From(f"{sql} AS {alias}", columns, columns)
 
+    def _string_column(self, value: Value, column: Output) -> Value:
+        if column.collation is not None:
+            return replace(value, enum=column.enum, collation=column.collation)
+        labels = enum_labels(column.type.engine)
+        return replace(
+            value,
+            enum=column.enum,
+            collation=Collation.IGNORES_CASE
+            if column.type.ignores_case
+            else self._session_collation,
+            has_one_spelling=bool(labels) and collations.have_one_spelling(labels),
+        )
+
     def _join(self, left: _From, join: exp.Join, scope: Scope) -> _From:
-        only(join, "this", "on", "side", "kind", "using")
+        only(join, "this", "on", "side", "kind", "using", *["method"] * (join.method == "NATURAL"))
         if join.side == "FULL" or join.kind not in {"", "INNER", "OUTER", "CROSS", "STRAIGHT_JOIN"}:
-            raise refused(f"{join.side or join.kind} JOIN")
+            raise refused(
+                f"{join.side or join.kind} JOIN", "use LEFT JOIN, and UNION for a full join"
+            )
         right = self._table(join.this, scope)
         columns, visible = [*left.columns, *right.columns], [*left.visible, *right.visible]
-        if using := join.args.get("using"):
+        using = {name.name for name in join.args.get("using") or ()}
+        if join.method:
+            using = set.intersection(
+                *({folded(c.name) for c in side.visible} for side in (left, right))
+            )
+        if using:
             first, second = (right, left) if join.side == "RIGHT" else (left, right)
-            test, visible = _using(first, second, {name.name for name in using}, scope)
+            test, visible = _using(first, second, using, scope)
         elif on := join.args.get("on"):
             test = " AND ".join(
                 clauses.conditions(on, replace(scope, columns=columns, visible=visible))
@@ -335,18 +528,87 @@ def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
         yield from _operands(nested) if nested else [side]
 
 
-def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
-    """Return the SQL for the nested set operations in `node`.
+def _has_spellings(values: Sequence[Value]) -> bool:
+    """Return whether MySQL can consider different values of one of the expressions equal."""
+    return any(value.distinct_key != value for value in values)
 
-    `parts` yields the translated SQL of each operand, from left to right.
+
+def _grouped(
+    columns: Sequence[Named], source: str, suffix: str = "", only_if: str = ""
+) -> Relation:
+    """Return one row of `source` for each combination of `columns`, by their collations.
+
+    `only_if` is a FILTER clause for the rows from which the spelling of a string is taken.
     """
-    sides = []
-    for side in node.this, node.expression:
-        nested = _nested_operation(side)
-        sql = _combined(nested, parts) if nested else next(parts)
-        is_chain = side is node.this and type(side) is type(node)  # a chain needs no parentheses
-        sides.append(f"({sql})" if nested and not is_chain else sql)
-    return f" {node.key.upper()}{'' if node.args.get('distinct') else ' ALL'} ".join(sides)
+    keys = ", ".join(column.value.distinct_key.sql for column in columns)
+    outputs = [
+        column._replace(value=replace(column.value, sql=f"min({column.value}){only_if}"))
+        if _has_spellings([column.value])
+        else column
+        for column in columns
+    ]
+    return _projected(outputs, f" FROM {source} GROUP BY {keys}{suffix}")
+
+
+def _references(node: exp.Expr, name: str) -> list[exp.Table]:
+    tables = node.find_all(exp.Table)
+    return [table for table in tables if not table.db and folded(table.name) == folded(name)]
+
+
+def _recursive_step(union: exp.Expr, name: str) -> tuple[exp.Expr, exp.Table]:
+    """Return the last SELECT of the recursive CTE `name`, and its reference to the CTE."""
+    table, *others = _references(union, name)
+    step = union.expression.unnest() if isinstance(union, exp.Union) else union
+    if (
+        step is union
+        or others
+        or id(table.parent_select) != id(step)
+        or any(part.args.get(clause) for part in (union, step) for clause in _MODIFIERS)
+        or step.args.get("group")
+        or step.args.get("distinct")
+        or has_aggregate(step)
+        or step.find(exp.Window)
+    ):
+        raise refused(
+            f"this form of the recursive CTE {name[:64]!r}",
+            "use SELECT ... UNION ALL SELECT ..., and refer to the CTE once, in the FROM clause "
+            "of the last SELECT. Apply aggregates, DISTINCT, ORDER BY and LIMIT outside the CTE",
+        )
+    return step, table
+
+
+def _widened(value: Value, constant: object) -> Value:
+    """Give a column of a recursive CTE's first SELECT a type that can hold the later rows."""
+    if value.kind is Kind.TEXT:
+        is_date = (
+            isinstance(constant, str) and len(constant) == 10 and re.fullmatch(MOMENT, constant)
+        )
+        return replace(
+            value.cast(TEXT), collation=value.collation, example=str(constant) if is_date else ""
+        )
+    if value.kind in {Kind.BOOLEAN, Kind.INTEGER}:
+        return value.cast(INTEGER)
+    return (
+        value.cast(decimal(value.type.places) if value.kind is Kind.DECIMAL else value.type)
+        if value.kind is not Kind.NULL
+        else value
+    )
+
+
+def _assigned(value: Value, column: Value) -> Value:
+    """Convert `value` to the type of a recursive CTE's `column`."""
+    kinds = {value.kind, column.kind}
+    if column.kind is Kind.TEXT and (not column.example or value.kind is Kind.DATE):
+        return as_text(value).cast(TEXT)
+    if kinds <= NUMBERS:
+        return as_number(value).cast(column.type)
+    is_compatible = len(kinds - {Kind.NULL}) == 1 or kinds <= MOMENTS
+    if is_compatible and column.kind not in {Kind.NULL, Kind.TEXT}:
+        return value.cast(column.type)
+    raise refused(
+        f"a recursive CTE whose column starts as {column.kind} and continues as {value.kind}",
+        "CAST the column to its final type in the first SELECT",
+    )
 
 
 def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
@@ -390,7 +652,12 @@ def _projected(outputs: Sequence[Named], rest: str, distinct: str = "") -> Relat
         items.append(f"{value} AS c{n}")
         hidden = Output(name, f"x{n}", unrounded.type) if unrounded else None
         hidden_items += [f"{unrounded} AS x{n}"] if unrounded else []
-        columns.append(Output(name, f"c{n}", value.type, value.enum, subqueries, hidden))
+        example = value.example if re.fullmatch(MOMENT, value.example) else ""
+        columns.append(
+            Output(
+                name, f"c{n}", value.type, value.enum, subqueries, hidden, value.collation, example
+            )
+        )
     return Relation(f"SELECT {distinct}{', '.join(items + hidden_items)}{rest}", tuple(columns))
 
 
@@ -404,7 +671,7 @@ def _renamed(rows: Relation, node: exp.Expr) -> Relation:
             "columns."
         )
     pairs = zip(rows.columns, names, strict=True)
-    return Relation(rows.sql, tuple(column._replace(name=name) for column, name in pairs))
+    return replace(rows, columns=tuple(column._replace(name=name) for column, name in pairs))
 
 
 def _is_comma(join: exp.Expr) -> bool:

@@ -138,6 +138,24 @@ def has_aggregate(node: exp.Expr) -> bool:
     return any(map(_is_aggregate, _own_nodes(node)))
 
 
+def reads_one_row(node: object) -> bool:
+    """Return whether `node` is an expression with no aggregate, window function or subquery."""
+    return isinstance(node, exp.Expr) and not any(
+        isinstance(part, exp.Window | exp.Query) or _reads_group(part) for part in node.walk()
+    )
+
+
+def reads_only_aggregates(node: exp.Expr) -> bool:
+    """Return whether `node` has no window function, and no column outside an aggregate."""
+    parts = node.walk(prune=_reads_group)
+    return not any(isinstance(part, exp.Column | exp.Window) for part in parts)
+
+
+def _reads_group(node: exp.Expr) -> bool:
+    is_any_value = isinstance(node, exp.Anonymous) and node.name.upper() == "ANY_VALUE"
+    return is_any_value or _is_aggregate(node)
+
+
 def _has_window(node: exp.Expr) -> bool:
     return any(
         isinstance(part, exp.Window) and part.arg_key != "windows" for part in _own_nodes(node)

@@ -12,8 +12,9 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import did_you_mean, folded
+from accel_dask.sql_dialects.mysql.groups import Groups
 from accel_dask.sql_dialects.mysql.rounding import Rounding, Use
-from accel_dask.sql_dialects.mysql.values import Constant, Type, Value
+from accel_dask.sql_dialects.mysql.values import Collation, Constant, Type, Value
 
 
 class Subqueries(Enum):
@@ -44,6 +45,17 @@ class Output(NamedTuple):
     MySQL can push a condition from the outer query down into this query. The translation of such a
     condition uses the hidden column.
     """
+    collation: Collation | None = None
+    """The collation of a query's column. A table's column has None, and follows the session."""
+    example: str = ""
+    """See `Value.example`."""
+
+    def value(self, table: str) -> Value:
+        """Return a reference to this column of the query whose alias is `table`."""
+        sql = f"{table}.{self.engine_name}"
+        return Value(
+            sql, self.type, example=self.example, collation=self.collation or Collation.DEFAULT
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +164,9 @@ class Scope:
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
     """Whether the current clause allows aggregates over this SELECT's rows."""
+    groups: Groups | None = None
+    """The GROUP BY keys, if the current expression is evaluated once for each group."""
+    is_in_aggregate: bool = False
     usage: Usage = field(default_factory=Usage)
 
     def value(self, node: exp.Expr) -> Value:
@@ -163,12 +178,17 @@ class Scope:
         Raises:
             InvalidQuery: If the column is unknown or ambiguous.
         """
+        is_in_aggregate = False  # such an aggregate might belong to an enclosing SELECT
         for scope in self.levels():
+            is_in_aggregate |= scope.is_in_aggregate
             unqualified = (scope.preferred, scope.visible, scope.aliases)
             for candidates in (scope.columns,) if table else unqualified:
                 if found := self.find(candidates, table, name):
                     scope.usage.references.append(found)
-                    return scope.keys.get(found.value.sql, found.value)
+                    value = scope.keys.get(found.value.sql, found.value)
+                    if scope.groups and found.table and not is_in_aggregate:
+                        return scope.groups.per_group(value)
+                    return value
         hint = did_you_mean(name, [other.name for other in self.columns if other.name != name])
         raise InvalidQuery(f"unknown column {f'{table}.{name}'.lstrip('.')[:130]!r}{hint}")
 

@@ -1,70 +1,204 @@
-"""String functions.
-
-The collation is `utf8mb4_0900_bin`, so case, accents and trailing spaces are significant.
-"""
+"""String functions."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from accel_dask.sql_dialects.mysql.coercions import as_bytes, as_integer, as_text, comparable
+from accel_dask.sql_dialects.mysql.coercions import (
+    as_bytes,
+    as_integer,
+    as_number,
+    as_text,
+    comparable,
+)
+from accel_dask.sql_dialects.mysql.collations import strongest
+from accel_dask.sql_dialects.mysql.numbers import FUNCTIONS as NUMERIC
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.values import (
     BOOLEAN,
     INTEGER,
     TEXT,
+    Collation,
     Kind,
     Value,
     constant_integer,
     constant_text,
+    decimal,
+    guarded,
     literal,
     null_of,
 )
 
-COLLATION: Final = "utf8mb4_0900_bin"
+COLLATION: Final = "utf8mb4_0900_as_ci"
+"""The default collation. Unlike MySQL's default, it distinguishes accents."""
 CHARACTER_SETS: Final = frozenset(["utf8mb4", "utf8mb3", "utf8"])
 _MAX_PADDING: Final = 255
+_MAX_REPEATS: Final = 1000
 _SPACE: Final = literal(" ")
 _UNLIKE_RE2: Final = re.compile(
     r"\\\w|\(\?|(?<!\\)\$\)*+[^|\]]|\[:|\[\^?\]|\[[^\]]{0,255}(?:\[|&&|--)"
 )
+_CLASSES: Final = {r"\d": r"\p{Nd}", r"\D": r"\P{Nd}", "[[:digit:]]": r"\p{Nd}"}
+_CLASS: Final = re.compile(r"\\.|\[\[:digit:\]\]")
 _REGEXP_PIECE: Final = re.compile(r"\\.|\[(?:\\.|[^\]])*+\]?|[$.]")
 _LINE_ENDS: Final = r"\n-\r\x{85}\x{2028}\x{2029}"
 _AS_RE2: Final = {".": f"[^{_LINE_ENDS}]", "$": rf"(?:\r\n|[{_LINE_ENDS}])?$"}
 
 
+def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
+    """Convert the operands of LIKE or REGEXP to strings. `BINARY x` makes case significant."""
+    text, wanted = (
+        replace(x.decoded, collation=Collation.EXPLICITLY_BINARY) if x.decoded else as_text(x)
+        for x in (value, pattern)
+    )
+    # These signs would match one byte instead of one character.
+    if (value.decoded or pattern.decoded) and set(str(wanted.constant or "_")) & set("_."):
+        raise refused("BINARY with this pattern", "use COLLATE utf8mb4_bin")
+    return text, wanted
+
+
 def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
-    text, wanted = comparable(as_text(value), as_text(pattern))
+    value, pattern = _matched(value, pattern)
+    text, wanted = comparable(value, pattern)
+    if escape.lower() != escape.upper() and text != value:
+        raise refused("a letter as the ESCAPE character", "use a character such as !")
     if isinstance(pattern.constant, str) and escape not in pattern.constant:
         return Value(f"({text} LIKE {wanted})", BOOLEAN)  # faster in DuckDB without ESCAPE
     return Value(f"({text} LIKE {wanted} ESCAPE {literal(escape)})", BOOLEAN)
 
 
-def regexp(value: Value, pattern: Value) -> Value:
-    """Translate REGEXP.
+def _regular_expression(value: Value, pattern: Value) -> tuple[Value, Value]:
+    """Return the string to search, and the pattern in DuckDB's syntax.
 
     MySQL uses the ICU regular expression library, and DuckDB uses RE2. A pattern is rejected if it
     has different meanings in the two libraries.
     """
+    text, pattern = _matched(value, pattern)
     written = constant_text(pattern, "a regular expression")
-    if unlike := _UNLIKE_RE2.search(written):
+    if unlike := _UNLIKE_RE2.search(
+        _CLASS.sub(lambda x: "0" if x[0] in _CLASSES else x[0], written)
+    ):
         raise refused(
             f"{unlike[0][:20]} in a regular expression",
-            "use an explicit character class such as [0-9]",
+            "use an explicit character class such as [a-z]",
         )
+    written = _CLASS.sub(lambda piece: _CLASSES.get(piece[0], piece[0]), written)
     wanted = _REGEXP_PIECE.sub(lambda piece: _AS_RE2.get(piece[0], piece[0]), written)
-    flags = "(?i)" if value.type.ignores_case else ""
-    return Value(f"regexp_matches({as_text(value)}, {literal(flags + wanted)})", BOOLEAN)
+    return text, literal(("(?i)" if strongest([text, pattern]).ignores_case else "") + wanted)
+
+
+def regexp(value: Value, pattern: Value) -> Value:
+    text, wanted = _regular_expression(value, pattern)
+    return Value(f"regexp_matches({text}, {wanted})", BOOLEAN)
+
+
+def _with_exact_end(result: Value, text: Value, pattern: Value) -> Value:
+    """Fail the query if `$` might match before a final line break, which RE2 cannot express."""
+    if _AS_RE2["$"] not in str(pattern.constant):
+        return result
+    return guarded(
+        result,
+        f"regexp_matches({text}, '[{_LINE_ENDS}]$')",
+        "a pattern with $ was applied to a string that ends in a line break; TRIM the line break",
+    )
+
+
+def _regexp_substring(value: Value, pattern: Value) -> Value:
+    text, wanted = _regular_expression(value, pattern)
+    sql = f"CASE WHEN regexp_matches({text}, {wanted}) THEN regexp_extract({text}, {wanted}) END"
+    return _with_exact_end(Value(sql, TEXT), text, wanted)
+
+
+def _regexp_replace(value: Value, pattern: Value, replacement: Value) -> Value:
+    text, wanted = _regular_expression(value, pattern)
+    written = constant_text(replacement, "a replacement")
+    if re.search(r"\\|\$(?![0-9](?![0-9]))", written):
+        raise refused(
+            "this replacement in REGEXP_REPLACE", "use plain text, and $1 to $9 for groups"
+        )
+    new = literal(written.replace("$", "\\"))
+    result = Value(f"regexp_replace({text}, {wanted}, {new}, 'g')", TEXT)
+    if written:  # unlike ICU, RE2 skips an empty match that follows another match
+        message = "the pattern of REGEXP_REPLACE matches an empty string; use + instead of *"
+        result = guarded(result, f"regexp_matches('', {wanted})", message)
+    return _with_exact_end(result, text, wanted)
 
 
 def trim(side: str, value: Value, removed: Value = _SPACE) -> Value:
-    if len(constant_text(removed, "a TRIM character")) != 1:
-        raise refused("TRIM with more than one character", "use REPLACE or SUBSTRING")
-    name = {"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim")
-    return Value(f"{name}({as_text(value)}, {removed})", TEXT)
+    text, piece = as_text(value), constant_text(removed, "a TRIM string")
+    if len(piece) == 1:
+        name = {"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim")
+        return Value(f"{name}({text}, {removed})", TEXT)
+    if not piece or _overlaps_itself(piece):
+        raise refused(f"TRIM of {piece[:20]!r}", "use REPLACE or SUBSTRING")
+    run = "(?:" + "".join(rf"\x{{{ord(letter):x}}}" for letter in piece) + ")+"
+    pattern = {"LEADING": f"^{run}", "TRAILING": f"{run}$"}.get(side, f"^{run}|{run}$")
+    return Value(f"regexp_replace({text}, '{pattern}', '', 'g')", TEXT)
+
+
+def _overlaps_itself(text: str) -> bool:
+    """Return whether two occurrences of `text` might overlap, so that search direction matters."""
+    return len(text) > _MAX_PADDING or any(text.endswith(text[:n]) for n in range(1, len(text)))
+
+
+def _repeat(value: Value, count: Value) -> Value:
+    number = as_integer(count)
+    marks = f"left(rpad('', {_MAX_REPEATS}, 'x'), {_count(number)})"
+    result = Value(f"replace({marks}, 'x', {as_text(value)})", TEXT)
+    message = f"REPEAT and SPACE are limited to {_MAX_REPEATS} repetitions; use a smaller count"
+    return guarded(result, f"{number} > {_MAX_REPEATS}", message)
+
+
+def _reverse(value: Value) -> Value:
+    text = as_text(value)
+    # Outside ASCII, DuckDB's reverse() keeps combining characters with their base character.
+    characters = f"array_to_string(list_reverse(string_split({text}, '')), '')"
+    is_ascii = f"strlen({text}) = length({text})"
+    return Value(f"CASE WHEN {is_ascii} THEN reverse({text}) ELSE {characters} END", TEXT)
+
+
+def _find_in_set(value: Value, items: Value) -> Value:
+    wanted, text = comparable(as_text(value), as_text(items))
+    position = f"coalesce(list_position(string_split(nullif({text}, ''), ','), {wanted}), 0)"
+    return Value(
+        f"CASE WHEN {wanted} IS NOT NULL AND {text} IS NOT NULL THEN {position} END", INTEGER
+    )
+
+
+def _format(value: Value, digits: Value) -> Value:
+    """Translate FORMAT, which rounds a number and separates its thousands with commas."""
+    number, places = (
+        as_number(value),
+        max(constant_integer(digits, "a number of decimal places"), 0),
+    )
+    if number.kind is Kind.DOUBLE:
+        rounded = NUMERIC["ROUND"](number, literal(places))
+        return Value(f"format('{{:,.{places}f}}', {rounded})", TEXT, has_one_spelling=True)
+    if number.kind is Kind.INTEGER:
+        zeros = literal(f"{0:.{decimal(places).places}f}"[1:])
+        return Value(f"(format('{{:,}}', {number}) || {zeros})", TEXT, has_one_spelling=True)
+    exact = number.cast(decimal(places))
+    # DuckDB formats a decimal as a double, which is exact up to 15 digits.
+    size = re.fullmatch(r"DECIMAL\((\d+),(\d+)\)", number.type.engine)
+    if size and int(size[1]) - int(size[2]) + places < 15 and int(size[2]) <= places:
+        sql = f"format('{{:,.{places}f}}', CAST({number} AS DOUBLE))"
+        return Value(sql, TEXT, has_one_spelling=True)
+    sign = f"CASE WHEN {exact} < 0 THEN '-' ELSE '' END"
+    whole = f"format('{{:,}}', CAST(trunc(abs({exact})) AS BIGINT))"
+    fraction = f" || right({exact.cast(TEXT)}, {places + 1})" if places else ""
+    return Value(f"({sign} || {whole}{fraction})", TEXT, has_one_spelling=True)
+
+
+def _first_byte(value: Value) -> Value:
+    sql = f"CAST('0x0' || left(hex({as_bytes(value)}), 2) AS BIGINT)"
+    if value.kind is Kind.TEXT:
+        code = f"ascii({value.cast(TEXT)})"
+        sql = f"CASE WHEN {code} < 128 THEN {code} ELSE {sql} END"
+    return Value(sql, INTEGER)
 
 
 def _concat(first: Value, *others: Value) -> Value:
@@ -74,7 +208,10 @@ def _concat(first: Value, *others: Value) -> Value:
     example = "".join(map(_example, (first, *others)))
     # The || operator is used because DuckDB's concat() skips NULL.
     sql = f"({' || '.join(map(str, parts))})"
-    return Value(sql, TEXT, example=example[:100], formatted=_with_suffix(*parts))
+    formatted = _with_suffix(*parts)
+    return Value(
+        sql, TEXT, example=example[:100], formatted=formatted, has_one_spelling=bool(formatted)
+    )
 
 
 def _with_suffix(first: Value, *others: Value) -> tuple[Value, str] | None:
@@ -117,15 +254,21 @@ def _substring(value: Value, position: Value, length: Value | None = None) -> Va
 
 
 def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
-    number = constant_integer(count, "a delimiter count")
-    if len(constant_text(delimiter, "a delimiter")) != 1 or not number:
+    separator, number = constant_text(delimiter, "a delimiter"), as_integer(count)
+    if not separator or _overlaps_itself(separator):
         raise refused(
-            "these arguments of SUBSTRING_INDEX",
-            "use a single-character delimiter and a count other than 0",
+            f"SUBSTRING_INDEX with the delimiter {separator[:20]!r}",
+            "REPLACE the delimiter with a single character first",
         )
-    bounds = f"1, {number}" if number > 0 else f"{number}, -1"
-    parts = f"list_slice(string_split({as_text(value)}, {delimiter}), {bounds})"
-    return Value(f"array_to_string({parts}, {delimiter})", TEXT)
+    pieces = f"string_split({as_text(value)}, {delimiter})"
+    first, last = (
+        f"array_to_string(list_slice({pieces}, {bounds}), {delimiter})"
+        for bounds in (f"1, {number}", f"{number}, -1")
+    )
+    if isinstance(number.constant, int) and number.constant:
+        return Value(first if number.constant > 0 else last, TEXT)
+    empty = f"WHEN {number} = 0 THEN left({as_text(value)}, 0)"
+    return Value(f"CASE {empty} WHEN {number} > 0 THEN {first} ELSE {last} END", TEXT)
 
 
 def _position(value: Value, part: Value) -> Value:
@@ -134,6 +277,7 @@ def _position(value: Value, part: Value) -> Value:
 
 
 def _pad(form: str, value: Value, length: Value, filler: Value) -> Value:
+    filler = literal(str(filler.constant)) if isinstance(filler.constant, int) else filler
     width, piece = constant_integer(length, "a length"), constant_text(filler, "a padding string")
     if width > _MAX_PADDING or not piece:
         raise refused(
@@ -155,8 +299,7 @@ def _hexadecimal(value: Value) -> Value:
 
 
 def _string_function(form: str, value: Value) -> Value:
-    text = as_text(value)
-    return Value(form.format(text), text.type)
+    return Value(form.format(as_text(value)), TEXT, has_one_spelling=form.startswith("lower"))
 
 
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
@@ -169,7 +312,10 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **dict.fromkeys(["LOWER", "LCASE"], partial(_string_function, "lower({})")),
     **dict.fromkeys(["UPPER", "UCASE"], partial(_string_function, "replace(upper({}), 'ẞ', 'ß')")),
     **dict.fromkeys(["SUBSTRING", "MID"], _substring),
+    "ASCII": _first_byte,
     "CONCAT": _concat,
+    "FIND_IN_SET": _find_in_set,
+    "FORMAT": _format,
     "HEX": _hexadecimal,
     "INSTR": _position,
     "LEFT": lambda x, n: Value(f"left({as_text(x)}, {_count(n)})", TEXT),
@@ -178,6 +324,11 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "LTRIM": lambda x: trim("LEADING", x),
     "MD5": partial(_string_function, "md5({})"),
     "REGEXP_LIKE": regexp,
+    "REGEXP_REPLACE": _regexp_replace,
+    "REGEXP_SUBSTR": _regexp_substring,
+    "REPEAT": _repeat,
+    "REVERSE": _reverse,
+    "SPACE": partial(_repeat, _SPACE),
     "REPLACE": lambda x, a, b: Value(f"replace({as_text(x)}, {as_text(a)}, {as_text(b)})", TEXT),
     "RIGHT": lambda x, n: Value(f"right({as_text(x)}, {_count(n)})", TEXT),
     "RPAD": partial(_pad, "{text} || {padding}"),

@@ -15,14 +15,16 @@ from accel_dask.sql_dialects.cache.conditions import (
     Values,
     Verbatim,
     integers,
+    lists,
 )
 from accel_dask.sql_dialects.cache.translations import TemplateBuilder
+from accel_dask.sql_dialects.mysql.collations import is_caseless
 from accel_dask.sql_dialects.mysql.parse import OFFSET
 from accel_dask.sql_dialects.mysql.queries import QueryTranslator
 from accel_dask.sql_dialects.mysql.rounding import Use
 from accel_dask.sql_dialects.mysql.scope import Context, Relation, Scope
-from accel_dask.sql_dialects.mysql.values import BOOLEAN, Kind, Value
-from accel_dask.sql_text.forms import MYSQL, Form
+from accel_dask.sql_dialects.mysql.values import BOOLEAN, Kind, Value, literal
+from accel_dask.sql_text.forms import MYSQL, Form, LiteralType
 
 NOT_INPUTS: Final = frozenset(["parameters", "check"])
 """The `Context` attributes that are not checked on a cache hit.
@@ -58,6 +60,20 @@ _AROUND_SELECTS: Final[tuple[type[exp.Expr], ...]] = (
 )
 _CONNECTIVES: Final[tuple[type[exp.Expr], ...]] = (exp.And, exp.Or, exp.Not, exp.Paren, exp.Where)
 _INTEGER_PARAMETERS: Final = integers(18, int)
+_WORDS: Final = Verbatim(
+    lambda value: (
+        literal(value).lowercase.sql
+        if type(value) is str and value.isascii() and not is_caseless(value)
+        else None
+    ),
+    lambda slot: f"Sample {slot}",
+    ("A", " 1'Z\\%\""),
+)
+"""The strings that are written in lowercase when they are compared without regard to case."""
+_WORD_LITERALS: Final[Mapping[str, Verbatim]] = {
+    LiteralType.STRING: _WORDS,
+    LiteralType.STRING_LIST: lists(_WORDS),
+}
 
 
 def translate_template(
@@ -76,8 +92,8 @@ def translate_template(
             terms[id(node)] = node.copy()
             # Replace the literals with 0. The translation rules can then see the structure of the
             # predicate, but the template cannot depend on its values.
-            for literal in node.find_all(exp.Literal):
-                literal.set("this", "0")
+            for constant in node.find_all(exp.Literal):
+                constant.set("this", "0")
     translator = _DeferringTranslator(builder.log.observe(context), slots, terms, builder)
     rows = translator.query(tree, Scope(translator=translator), Use.STORED)
     return rows.sql, replace(rows, sql="")
@@ -220,9 +236,13 @@ class _Term:
         others = (part for part in node.iter_expressions() if part.arg_key != "this")
         if not all(isinstance(other, exp.Literal | exp.Placeholder) for other in others):
             return None
-        kind = self.columns[node.this.text("table"), node.this.name].kind
+        column = self.columns[node.this.text("table"), node.this.name]
+        kind = column.kind
         if kind not in (Kind.INTEGER, Kind.TEXT):
             return None
+        if column.collation.ignores_case:
+            is_parameter = slot >= len(self.slots.types)
+            return _WORDS if is_parameter else _WORD_LITERALS.get(self.slots.types[slot])
         if slot >= len(self.slots.types):
             return STRINGS if kind is Kind.TEXT else _INTEGER_PARAMETERS
         classes = STRING_LITERALS if kind is Kind.TEXT else INTEGER_LITERALS

@@ -39,6 +39,15 @@ _PARSE_PATTERNS: Final = {
     "%f": "[0-9]{1,6}",
     **{separator: f"[{separator}]" for separator in "-/.: T"},
 }
+_READ_PATTERNS: Final = {
+    **_PARSE_PATTERNS,
+    **dict.fromkeys(["%c", "%e", "%k"], "[0-9]{1,2}"),
+    "%b": "[A-Za-z]{3}",
+    "%M": "[A-Za-z]{3,9}",
+    ",": ",",
+}
+"""The specifiers of STR_TO_DATE. Those that are not in `_PARSE_PATTERNS` have a varying width."""
+_DATE_PARTS: Final = ({"%Y"}, {"%m", "%c", "%b", "%M"}, {"%d", "%e"})
 _TRUNCATIONS: Final = {
     ("%Y-01-01", "%Y-%m-%d"): "year",
     ("%Y-%m-01", "%Y-%m-%d"): "month",
@@ -82,8 +91,14 @@ def _date_format(value: Value, form: Value) -> Value:
     if is_plain and isinstance(moment.constant, dt.date) and moment.constant.year >= 1000:
         # a constant lets the planner prune shards
         return literal(moment.constant.strftime(_strftime(written)))
-    for run in re.findall(r"%[UuVvXx]|(?:[^%]|%[^UuVvXx]|%\Z)+", written):
-        if run not in _WEEK_MODES:
+    for run in re.findall(r"%[DUuVvXx]|(?:[^%]|%[^DUuVvXx]|%\Z)+", written):
+        if run == "%D":
+            day = f"day({moment})"
+            parts.append(
+                f"{day} || CASE WHEN {day} IN (1, 21, 31) THEN 'st' "
+                f"WHEN {day} IN (2, 22) THEN 'nd' WHEN {day} IN (3, 23) THEN 'rd' ELSE 'th' END"
+            )
+        elif run not in _WEEK_MODES:
             parts.append(f"strftime({moment}, {literal(_strftime(run))})")
         elif run in {"%X", "%x"}:
             parts.append(
@@ -94,7 +109,8 @@ def _date_format(value: Value, form: Value) -> Value:
     example = dt.date(2001, 1, 1).strftime(_strftime(written)) if is_plain else ""
     if not parts:
         return null_of(value)
-    return Value(f"({' || '.join(parts)})", TEXT, example=example, formatted=(moment, written))
+    sql = f"({' || '.join(parts)})"
+    return Value(sql, TEXT, example=example, formatted=(moment, written), has_one_spelling=True)
 
 
 def _time_format(value: Value, form: Value) -> Value:
@@ -115,22 +131,25 @@ def _str_to_date(value: Value, form: Value) -> Value:
     if written in _WEEK_STARTS:
         return _week_start(text, *_WEEK_STARTS[written])
     pieces = _PIECE.findall(written)
-    if not {"%Y", "%m", "%d"} <= set(pieces) <= _PARSE_PATTERNS.keys():
+    if not all(part & set(pieces) for part in _DATE_PARTS) or set(pieces) - _READ_PATTERNS.keys():
         raise refused(
-            f"STR_TO_DATE with {written!r}", "use %Y, %m and %d, and optionally %H, %i, %s and %f"
+            f"STR_TO_DATE with {written!r}",
+            "use %Y, %m or %M, and %d, and optionally %H, %i, %s and %f",
         )
-    kind = datetime(6 if "%f" in pieces else 0) if _TIME_SPECIFIERS.intersection(pieces) else DATE
+    has_time = "%k" in pieces or _TIME_SPECIFIERS.intersection(pieces)
+    kind = datetime(6 if "%f" in pieces else 0) if has_time else DATE
     if text.formatted and (unit := _TRUNCATIONS.get((text.formatted[1], written))):
         source = text.formatted[0]
         if source.type.engine != "TIMESTAMP_NS":  # date_trunc would round it to microseconds first
             start = f"date_trunc('{unit}', {source})"
             return Value(f"CAST({start} AS {kind.engine})", kind, group_key=start)
-    pattern, duckdb_format = "".join(_PARSE_PATTERNS[piece] for piece in pieces), _strftime(written)
+    pattern, duckdb_format = "".join(_READ_PATTERNS[piece] for piece in pieces), _strftime(written)
     if isinstance(text.constant, str) and len(pieces) < 16 and re.fullmatch(pattern, text.constant):
         with contextlib.suppress(ValueError, re.error):  # a constant lets the planner prune shards
             moment = dt.datetime.strptime(text.constant, duckdb_format)  # noqa: DTZ007
             return replace(literal(moment.date() if kind == DATE else moment), type=kind)
-    return Value(f"strptime({checked(text, pattern)}, {literal(duckdb_format)})", kind).cast(kind)
+    text = checked(text, pattern)
+    return Value(f"strptime({text}, {literal(duckdb_format)})", kind).cast(kind)
 
 
 def _week_start(text: Value, weekday: str, january: int) -> Value:

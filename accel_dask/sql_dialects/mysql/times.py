@@ -12,11 +12,13 @@ from functools import partial
 from typing import Final
 
 from accel_dask.sql_dialects.mysql.coercions import (
+    CLOCK,
     as_datetime,
     as_integer,
     as_moment,
     as_number,
     as_time,
+    checked,
     read_moment,
 )
 from accel_dask.sql_dialects.mysql.numbers import scaled
@@ -34,6 +36,7 @@ from accel_dask.sql_dialects.mysql.values import (
     constant_text,
     datetime,
     decimal,
+    guarded,
     literal,
 )
 
@@ -46,6 +49,8 @@ _MONTHS: Final = {"MONTH": 1, "QUARTER": 3, "YEAR": 12}
 UNITS: Final = (*_MICROSECONDS, *_MONTHS)
 _LAST_SECOND: Final = 32_536_771_199
 """The largest Unix time that UNIX_TIMESTAMP and FROM_UNIXTIME support. It is in the year 3001."""
+_MAX_DURATION: Final = (839 * 3600 - 1) * 10**6
+"""The largest TIME of MySQL, 838:59:59, in microseconds."""
 _ZERO: Final = literal(0)
 _OFFSET: Final = re.compile(r"([-+])(0?\d|1[0-3]):([0-5]\d)", re.ASCII)
 
@@ -62,7 +67,8 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
     The result is a date if `value` is a date and the unit is a day or longer.
     """
     moment, count = as_moment(value), as_integer(amount)
-    if amount.kind is Kind.DOUBLE or amount.type.places:
+    # MySQL rounds a decimal amount, except for seconds.
+    if amount.kind is Kind.DOUBLE or (amount.type.places and unit == "SECOND"):
         raise refused(
             "a fractional INTERVAL",
             "use a whole number of a smaller unit, converting the number with CAST(x AS "
@@ -89,6 +95,8 @@ def _add_units(start: dt.date, count: int, unit: str) -> dt.date:
 
 def difference(unit: str, first: Value, last: Value) -> Value:
     """Translate TIMESTAMPDIFF, which counts the complete units between two datetimes."""
+    if first.kind is last.kind is Kind.TIME:  # MySQL puts both times on the current date
+        first, last = (Value(f"(DATE '2000-01-01' + {x})", datetime(6)) for x in (first, last))
     a, b = as_datetime(read_moment(first)), as_datetime(read_moment(last))
     if unit in _MICROSECONDS:
         return Value(f"((epoch_us({b}) - epoch_us({a})) // {_MICROSECONDS[unit]})", INTEGER)
@@ -110,6 +118,10 @@ def date_of(value: Value) -> Value:
 
 
 def time_of(value: Value) -> Value:
+    if value.kind is Kind.TEXT and not value.is_constant:
+        # MySQL reads a date without a time as minutes and seconds, so such a string must fail.
+        text = checked(value, f"(?:[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}} )?{CLOCK}", is_strict=False)
+        return text.cast(Type(Kind.TIME, "TIME", 6))
     if value.kind in MOMENTS or "-" in str(value.constant):
         moment = as_datetime(value)
         return moment.cast(Type(Kind.TIME, "TIME", moment.type.places))
@@ -188,8 +200,46 @@ def _from_days(value: Value) -> Value:
     return Value(f"(DATE '0001-01-01' + CAST({days} AS INTEGER))", DATE)
 
 
+def _period_difference(left: Value, right: Value) -> Value:
+    """Translate PERIOD_DIFF, which subtracts two months that are written as YYYYMM."""
+    a, b = (as_number(period).cast(INTEGER) for period in (left, right))
+    months = Value(f"(({a} // 100 - {b} // 100) * 12 + {a} % 100 - {b} % 100)", INTEGER)
+    is_invalid = " OR ".join(f"{x} < 10000 OR {x} % 100 NOT BETWEEN 1 AND 12" for x in (a, b))
+    return guarded(months, is_invalid, "PERIOD_DIFF requires months in the form YYYYMM")
+
+
 def _seconds_of_day(value: Value) -> Value:
-    return Value(f"(epoch_us({time_of(value)}) // 1000000)", INTEGER)
+    return Value(f"({_microseconds(value)} // 1000000)", INTEGER)
+
+
+def _microseconds(value: Value) -> str:
+    return value.microseconds or f"epoch_us({time_of(value)})"
+
+
+def duration(microseconds: str, places: int) -> Value:
+    """Return a TIME, given SQL for its length.
+
+    DuckDB has only times of day, so the query fails for other values. Functions such as
+    TIME_TO_SEC use the length directly, and therefore support MySQL's whole range.
+    """
+    time = Value(f"CAST(make_timestamp({microseconds}) AS TIME)", Type(Kind.TIME, "TIME", places))
+    time = guarded(
+        time,
+        f"{microseconds} NOT BETWEEN 0 AND {_MICROSECONDS['DAY'] - 1}",
+        "a TIME must be between 00:00:00 and 23:59:59; use TIMESTAMPDIFF or TIME_TO_SEC",
+    )
+    length = (
+        f"CASE WHEN abs({microseconds}) > {_MAX_DURATION} "
+        f"THEN CAST(sign({microseconds}) AS BIGINT) * {_MAX_DURATION} ELSE {microseconds} END"
+    )
+    return replace(time, microseconds=length)
+
+
+def _seconds_to_time(value: Value) -> Value:
+    seconds = as_number(value)
+    places = 6 if seconds.kind is Kind.DOUBLE else min(seconds.type.places, 6)
+    exact = seconds.cast(decimal(places) if places else INTEGER)
+    return duration(f"CAST({exact} * 1000000 AS BIGINT)", places)
 
 
 def _minutes_east(zone: str) -> int | None:
@@ -215,13 +265,24 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
 
 
 def _time_difference(left: Value, right: Value) -> Value:
-    """Translate TIMEDIFF(NOW(), UTC_TIMESTAMP()), which drivers use to detect the time zone.
+    """Translate TIMEDIFF, for two datetimes or two times."""
+    if all(isinstance(x.constant, dt.datetime) for x in (left, right)) and left.sql == right.sql:
+        return literal(dt.time())  # drivers detect the time zone in this way
+    a, b = (
+        as_time(x)
+        if x.kind is Kind.TIME or re.fullmatch(CLOCK, str(x.constant))
+        else read_moment(x)
+        for x in (left, right)
+    )
+    if a.kind is not b.kind or a.kind is Kind.DATE:
+        raise refused(
+            f"TIMEDIFF of {a.kind} and {b.kind}", "use TIMESTAMPDIFF(SECOND, a, b) or DATEDIFF"
+        )
+    return duration(f"(epoch_us({a}) - epoch_us({b}))", max(a.type.places, b.type.places))
 
-    All other uses of TIMEDIFF are rejected.
-    """
-    if left.is_constant and as_datetime(left) == as_datetime(right):
-        return literal(dt.time())
-    raise refused("TIMEDIFF", "use TIMESTAMPDIFF(SECOND, a, b)")
+
+def _name_of(function: str, value: Value) -> Value:
+    return Value(f"{function}({read_moment(value)})", TEXT, has_one_spelling=True)
 
 
 def _date_function(form: str, kind: Type, value: Value) -> Value:
@@ -232,7 +293,9 @@ def _year(value: Value) -> Value:
     return replace(_date_function("year({})", INTEGER, value), example="2001")
 
 
-def _time_function(form: str, value: Value) -> Value:
+def _time_function(form: str, of_duration: str, value: Value) -> Value:
+    if value.microseconds:
+        return Value(f"(abs({value.microseconds}) {of_duration})", INTEGER)
     return Value(form.format(value if value.kind is Kind.DATETIME else time_of(value)), INTEGER)
 
 
@@ -241,20 +304,21 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
         name.upper(): partial(_date_function, name + "({})", INTEGER)
         for name in ("quarter", "month", "day", "dayofmonth", "dayofyear")
     },
-    **{
-        name.upper(): partial(_time_function, name + "({})")
-        for name in ("hour", "minute", "second")
-    },
+    "HOUR": partial(_time_function, "hour({})", "// 3600000000"),
+    "MINUTE": partial(_time_function, "minute({})", "// 60000000 % 60"),
+    "SECOND": partial(_time_function, "second({})", "// 1000000 % 60"),
     "CONVERT_TZ": _convert_zone,
     "DATE": date_of,
     "DATEDIFF": lambda a, b: Value(f"({date_of(a)} - {date_of(b)})", INTEGER),
-    "DAYNAME": partial(_date_function, "dayname({})", TEXT),
+    "DAYNAME": partial(_name_of, "dayname"),
     "DAYOFWEEK": partial(_date_function, "(dayofweek({}) + 1)", INTEGER),
     "FROM_DAYS": _from_days,
     "LAST_DAY": partial(_date_function, "last_day({})", DATE),
     "MAKEDATE": _make_date,
-    "MICROSECOND": partial(_time_function, "(microsecond({}) % 1000000)"),
-    "MONTHNAME": partial(_date_function, "monthname({})", TEXT),
+    "MICROSECOND": partial(_time_function, "(microsecond({}) % 1000000)", "% 1000000"),
+    "MONTHNAME": partial(_name_of, "monthname"),
+    "PERIOD_DIFF": _period_difference,
+    "SEC_TO_TIME": _seconds_to_time,
     "TIME": time_of,
     "TIME_TO_SEC": _seconds_of_day,
     "TIMEDIFF": _time_difference,

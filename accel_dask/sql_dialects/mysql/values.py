@@ -6,7 +6,7 @@ import datetime as dt
 import math
 from dataclasses import dataclass
 from decimal import Decimal
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from fractions import Fraction
 from typing import Final
 
@@ -37,6 +37,20 @@ class Kind(StrEnum):
     NESTED = "a JSON value"
 
 
+class Collation(IntEnum):
+    """How a string is compared. If operands have different collations, the highest one applies."""
+
+    DEFAULT = 0
+    """Case is significant, unless another operand ignores case."""
+    IGNORES_CASE = 1
+    EXPLICITLY_IGNORES_CASE = 2
+    EXPLICITLY_BINARY = 3
+
+    @property
+    def ignores_case(self) -> bool:
+        return self in {Collation.IGNORES_CASE, Collation.EXPLICITLY_IGNORES_CASE}
+
+
 NUMBERS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.DOUBLE])
 MOMENTS: Final = frozenset([Kind.DATE, Kind.DATETIME])
 
@@ -53,7 +67,7 @@ class Type:
     the displayed `places`.
     """
     ignores_case: bool = False
-    """Whether comparisons ignore case, as they do for the strings of information_schema."""
+    """Whether a column of this type ignores case in every session, as in information_schema."""
 
 
 BOOLEAN: Final = Type(Kind.BOOLEAN, "BOOLEAN")
@@ -129,6 +143,13 @@ class Value:
     """A cheaper GROUP BY key that forms the same groups as `sql`. The key is a subexpression of
     `sql`, so DuckDB computes the rest of `sql` only once per group.
     """
+    collation: Collation = Collation.DEFAULT
+    has_one_spelling: bool = False
+    """Whether no two values of this string differ only in case, as with the names of months."""
+    decoded: Value | None = None
+    """The original string, if this binary string is the result of `BINARY x`."""
+    microseconds: str = ""
+    """SQL for the length of a duration. Unlike `sql`, it can be negative or exceed 24 hours."""
 
     @property
     def kind(self) -> Kind:
@@ -139,8 +160,35 @@ class Value:
         return self.constant is not None or self.sql == "NULL"
 
     @property
+    def lowercase(self) -> Value:
+        """The string in lowercase. Strings that ignore case are compared in this form."""
+        if self.kind is Kind.NULL:
+            return self
+        # Python and DuckDB differ for some letters outside ASCII.
+        if isinstance(self.constant, str) and self.constant.isascii():
+            return literal(self.constant.lower())
+        return Value(f"lower({self if self.type.engine == TEXT.engine else self.cast(TEXT)})", TEXT)
+
+    @property
+    def distinct_key(self) -> Value:
+        """An expression whose values are identical exactly if MySQL considers them equal."""
+        is_exact = self.has_one_spelling or self.is_constant or self.type.engine == "INTERVAL"
+        return self.lowercase if self.collation.ignores_case and not is_exact else self
+
+    @property
+    def comparison_key(self) -> Value:
+        """An expression that DuckDB orders as MySQL's `<`, MIN and MAX order this value."""
+        is_numeric = self.formatted and self.example and "?" not in self.example
+        is_string = self.type.engine == TEXT.engine and not is_numeric
+        return self.lowercase if self.collation.ignores_case and is_string else self
+
+    @property
     def sort_key(self) -> Value:
-        return Value(f"CAST({self.sql} AS {self.enum})", self.type) if self.enum else self
+        return (
+            Value(f"CAST({self.sql} AS {self.enum})", self.type)
+            if self.enum
+            else self.comparison_key
+        )
 
     def cast(self, to: Type) -> Value:
         return Value(f"CAST({self.sql} AS {to.engine})", to)
@@ -199,6 +247,17 @@ def null_of(*operands: object) -> Value:
     """
     tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
     return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL
+
+
+def failure(message: str) -> str:
+    """Return a SQL condition that fails the query with `message` when DuckDB evaluates it."""
+    return f"CAST({quoted_text(f'error: {message}')} AS BOOLEAN)"
+
+
+def guarded(value: Value, is_invalid: str, message: str) -> Value:
+    """Return `value`, but fail the query with `message` if the SQL `is_invalid` is true."""
+    fails = f"CASE WHEN {failure(message)} THEN NULL END"
+    return Value(f"CASE WHEN {is_invalid} THEN {fails} ELSE {value} END", value.type)
 
 
 def constant_integer(value: Value, what: str) -> int:

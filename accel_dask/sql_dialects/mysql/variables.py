@@ -9,6 +9,7 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql_dialects.mysql.collations import is_supported
 from accel_dask.sql_dialects.mysql.numbers import DIV_PRECISION_INCREMENT
 from accel_dask.sql_dialects.mysql.parse import VERSION, refused
 from accel_dask.sql_dialects.mysql.strings import CHARACTER_SETS, COLLATION
@@ -103,6 +104,12 @@ def _result_character_set(value: Constant) -> Constant:
     return _character_set(None if str(value).lower() == "binary" else value)
 
 
+def _collation(value: Constant) -> Constant:
+    if not is_supported(str(value)):
+        raise ValueError(f"use {COLLATION} to ignore case, or utf8mb4_bin")
+    return str(value).lower()
+
+
 def _time_zone(value: Constant) -> Constant:
     if str(value).upper() not in UTC_NAMES:
         raise ValueError(
@@ -133,6 +140,7 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
     "accel_rollups": _switch,
     "autocommit": _switch,
     "character_set_results": _result_character_set,
+    "collation_connection": _collation,
     "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
     "max_execution_time": partial(_number, 0, 2**32),
     "net_write_timeout": partial(_number, 1, 60),

@@ -1,0 +1,120 @@
+"""Translates the expressions that a grouped SELECT uses outside its aggregates.
+
+Two kinds of expression need an aggregate in DuckDB, although they have none in MySQL:
+
+- A string key that ignores case. DuckDB groups by `lower(x)`, and `min(x)` is the displayed value.
+- A column that is not a key. MySQL allows it if a primary key or an equality determines its value.
+  Datasets have no keys, so the query verifies that each group has only one value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.sql_dialects.mysql.coercions import as_shown
+from accel_dask.sql_dialects.mysql.values import Value, guarded
+
+_TOKEN: Final = re.compile(
+    r"""'(?:[^']|'')*+'|(?:(?P<table>t\d+)\.)?(?:"(?:[^"]|"")*+"|\w+)|.""", re.DOTALL
+)
+_TABLE: Final = re.compile(r"\bt\d+(?=\.)")
+_AMBIGUOUS: Final = (
+    "a column that is not in GROUP BY has several values in one group; add it to GROUP BY, or use "
+    "MIN or ANY_VALUE"
+)
+
+
+class Groups:
+    """The GROUP BY keys of one SELECT."""
+
+    def __init__(
+        self,
+        keys: Sequence[Value],
+        columns: Iterable[Value],
+        available: Iterable[str],
+        *,
+        is_rollup: bool,
+    ) -> None:
+        """Analyze `keys`, which is empty if all rows form one group.
+
+        `columns` are the columns in FROM. `available` is the SQL of further expressions that must
+        be left unchanged.
+        """
+        self._has_keys, self._is_rollup = bool(keys), is_rollup
+        self._tables = {name for column in columns for name in _TABLE.findall(column.sql)[:1]}
+        self._keys = {sql: sql for sql in available}
+        for key in (key for key in keys if not key.is_constant):
+            exact = key.distinct_key.sql
+            self._keys |= {sql: sql for sql in (exact, key.group_key) if sql}
+            if exact != key.sql:
+                shown = f"min({key})"
+                shown = f"CASE WHEN grouping({exact}) = 0 THEN {shown} END" if is_rollup else shown
+                self._keys.setdefault(key.sql, shown)
+        self._lengths = sorted(set(map(len, self._keys)), reverse=True)
+
+    def is_key(self, value: Value) -> bool:
+        return as_shown(value).sql in self._keys
+
+    def per_group(self, value: Value) -> Value:
+        """Return the value for a group, given an expression on the group's rows."""
+        if value.is_constant or (self.is_key(value) and as_shown(value) != value):
+            return value
+        sql, has_other_columns = self._substituted(value.sql)
+        if has_other_columns:
+            if self._is_rollup:  # DuckDB rejects the column
+                return value
+            single = _only_value(value).sql
+            # Without GROUP BY, empty input gives one row, in which every column is NULL.
+            is_column = _TOKEN.fullmatch(value.sql) or value.enum
+            is_plain = self._has_keys or is_column
+            sql = (
+                single
+                if is_plain
+                else f"CASE WHEN count({self._anchor(value)}) = 0 THEN {sql} ELSE {single} END"
+            )
+        if sql == value.sql:
+            return value
+        return replace(
+            Value(sql, value.type),
+            example=value.example,
+            enum=value.enum,
+            collation=value.collation,
+        )
+
+    def _anchor(self, value: Value) -> str:
+        """Return an expression that is never NULL and that refers to the rows of this SELECT."""
+        return next(
+            f"{t[0]} IS NULL" for t in _TOKEN.finditer(value.sql) if t["table"] in self._tables
+        )
+
+    def _substituted(self, sql: str) -> tuple[str, bool]:
+        """Replace the keys in `sql` with their values for a group, and other columns with `min`.
+
+        Return the new SQL, and whether there are such other columns.
+        """
+        tokens = list(_TOKEN.finditer(sql))
+        ends = {token.end() for token in tokens}
+        parts, done, has_other_columns = [], 0, False
+        for token in tokens:
+            if (start := token.start()) < done:
+                continue
+            spans = (sql[start : start + n] for n in self._lengths if start + n in ends)
+            if key := next((span for span in spans if span in self._keys), ""):
+                parts.append(self._keys[key])
+                done = start + len(key)
+            elif token["table"] in self._tables:
+                parts.append(f"min({token[0]})")
+                has_other_columns = True
+            else:
+                parts.append(token[0])
+        return "".join(parts), has_other_columns
+
+
+def _only_value(value: Value) -> Value:
+    """Return the one value that `value` has in a group. The query fails if it has several."""
+    key, is_null = value.distinct_key, f"{value} IS NULL"
+    varies = f"min({key}) <> max({key}) OR bool_and({is_null}) <> bool_or({is_null})"
+    return guarded(Value(f"min({value})", value.type), varies, _AMBIGUOUS)
