@@ -34,6 +34,7 @@ PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
         "duckdb-options": partial(settings.source_options, "duckdb"),
         "iceberg-options": partial(settings.source_options, "iceberg"),
         "delta-options": partial(settings.source_options, "delta"),
+        "ducklake-options": partial(settings.source_options, "ducklake"),
         "database-options": partial(settings.source_options, "engine"),
         "engine-options": settings.engine_options,
         "fallback-policies": partial(settings.choices, code.FallbackPolicy),

@@ -94,6 +94,7 @@ class Table:
             Format.DELTA: f"Declare it with --delta {directory}",
             Format.ICEBERG: "Declare it with --table and --catalog-uri, or with --option "
             f"metadata_location={directory}",
+            Format.DUCKLAKE: "Declare it with --connector ducklake, --location CATALOG and --table",
         }.get(
             self.format,
             f"{self.format} tables are not supported: export the table to Parquet, Iceberg or "
