@@ -19,7 +19,7 @@ for extension in Path("packages").rglob("*.duckdb_extension"):
     duckdb.execute(f"LOAD '{extension.absolute()}'")
 found = []
 for label, limit in (("in a file", 0), ("inlined", 10)):
-    duckdb.execute(f"ATTACH 'ducklake:sqlite:{limit}.db' AS l{limit} (DATA_INLINING_ROW_LIMIT {limit})")
+    duckdb.execute(f"ATTACH 'ducklake:sqlite:{limit}.db' AS l{limit} (DATA_PATH 'data{limit}', DATA_INLINING_ROW_LIMIT {limit})")
     read = []
     for number, text in enumerate(("it's", "x}y")):
         table = f"l{limit}.t{number}"
