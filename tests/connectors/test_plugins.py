@@ -197,7 +197,10 @@ def test_built_in_connectors_load_without_their_drivers() -> None:
         "print(*{'duckdb', 'pyarrow', 'pyiceberg', 'deltalake', 'pymysql'} & sys.modules.keys())"
     )
     output = subprocess.check_output([sys.executable, "-c", code], text=True)
-    assert output.splitlines() == ["csv delta duckdb engine iceberg jsonl parquet sqlite", ""]
+    assert output.splitlines() == [
+        "csv delta duckdb ducklake engine iceberg jsonl parquet sqlite",
+        "",
+    ]
 
 
 def test_ca_file_option_is_passed_as_a_path(tmp_path: Path) -> None:

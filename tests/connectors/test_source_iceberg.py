@@ -725,7 +725,7 @@ def test_wrong_options_and_tables_are_config_errors(lake: Lake) -> None:
     with pytest.raises(ConfigError, match="'catalog_uri'"):
         source(table="ns.t")
     spec = SourceSpec(connector="icebrg")
-    with pytest.raises(ConfigError, match=r"'icebrg'.*delta, engine"):
+    with pytest.raises(ConfigError, match=r"'icebrg'.*delta, .*engine"):
         open_source(Dataset(tenant=TenantId("acme"), name="trips", source=spec))
 
 
