@@ -311,6 +311,24 @@ class GatewaySettings:
     """How often a tile runs again if its result can change without a publish, as with `now()`."""
     subscription_heartbeat_seconds: float = 15.0
     """How long a subscription can be idle before the gateway sends a heartbeat."""
+    upload_dir: str = ""
+    """Location of the datasets that users upload: a directory, or an object store URL such as
+    `s3://bucket/uploads`. All gateways need write access to this location, and the masters and
+    hosts need read access. If not set, uploads are disabled. A local cluster sets this
+    automatically.
+    """
+    max_upload_bytes: int = 2 * 1024 * 1024 * 1024
+    """Maximum size of one upload, measured in Arrow buffers."""
+    upload_bytes_per_tenant: int = 8 * 1024 * 1024 * 1024
+    """Maximum total size of one tenant's Parquet files in `upload_dir`."""
+    max_uploaded_datasets: int = 100
+    """Maximum number of uploaded datasets of one tenant."""
+    max_uploads: int = 8
+    """Maximum number of concurrent uploads at one gateway."""
+    max_tenant_uploads: int = 2
+    """Maximum number of concurrent uploads of one tenant at one gateway."""
+    upload_seconds: float = 1800.0
+    """Time limit for receiving an upload and waiting until it is served."""
     max_connections: int = 4096
     """Maximum total number of PostgreSQL and MySQL connections to one gateway."""
     max_tenant_connections: int = 1024
@@ -381,6 +399,7 @@ class GatewaySettings:
             "cache_bytes_per_tenant",
             "compile_cpu_percent",
             "http_max_request_bytes",
+            "upload_seconds",
         ):
             if not (value := getattr(self, name)) > 0:
                 raise ConfigError(f"gateway.{name} must be greater than 0, but is {value}.")

@@ -75,6 +75,7 @@ from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.prober import Prober
 from flightsql_gateway.siblings import Siblings
 from flightsql_gateway.tenant_state import TenantStates
+from flightsql_gateway.uploads.service import Uploads
 
 log = logging.getLogger(__name__)
 
@@ -149,6 +150,7 @@ class GatewayApp:
             on_applied=self._applied,
             on_deferral_end=self._report_now,
         )
+        self._uploads = Uploads(settings, store, self.routing)
         self._execution = Execution(
             self.routing, self._clients, self._prober.suspect, settings.retry_seconds
         )
@@ -227,6 +229,7 @@ class GatewayApp:
             siblings=self._siblings,
             subscription_metrics=self._subscription_metrics,
             store=self._store,
+            uploads=self._uploads,
         )
         endpoints = _tcp_endpoints(parts)
         self._serve_health()
@@ -273,6 +276,7 @@ class GatewayApp:
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
         self.pipeline.verifier.start()
+        self._uploads.start()
         self._has_started = True
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
         return self._flight.url
@@ -361,6 +365,7 @@ class GatewayApp:
             self._registration.applied(view)
         self._shares.applied(view)
         self.query_log.follow(view)
+        self._uploads.follow(view)
         self._forget_deleted(view)
 
     def _report_now(self) -> None:
@@ -399,6 +404,7 @@ class GatewayApp:
         """
         hands_over, self._is_leaving = self._is_leaving, True
         seconds = self._settings.drain_seconds if drain_seconds is None else drain_seconds
+        self._uploads.stop()
         is_drained = self._drain(seconds, hands_over=hands_over)
         self._observations.flush()
         self.query_log.close()

@@ -29,6 +29,10 @@ class Options:
     """Whether to run only SQL. If True, a step without a SQL form raises an error."""
     timeout_ms: int = 30_000
     """The timeout of each query. The tenant's own timeout also applies."""
+    max_retries: int = 8
+    """How often a query is retried if the gateway is overloaded. Each retry waits as long as the
+    gateway asks, and all attempts share `timeout_ms`.
+    """
     fallback: Fallback = Fallback.WARN
     """The policy for queries that would run on a fallback engine."""
     result_cache: bool = True

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import threading
 import time
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import fields as dataclass_fields
 from dataclasses import replace
@@ -16,6 +17,7 @@ import pyarrow as pa
 
 from accel_dask.client import display
 from accel_dask.client.connection_file import find_current
+from accel_dask.client.drivers.parameters import bind_any_style
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.hybrid.steps import Step, dataset_step
 from accel_dask.client.lowering import dtypes, nodes
@@ -26,8 +28,16 @@ from accel_dask.client.options import Fallback, Options
 from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
 from accel_dask.client.results.running import InterruptibleQuery
 from accel_dask.client.results.snapshots import Pins, ResultCache, Snapshots
+from accel_dask.client.retries import retry_on_overload
 from accel_dask.client.single_sign_on import SavedLogin, name_of
-from accel_dask.client.transport import FlightTransport, Token, pin_headers, reuse_headers
+from accel_dask.client.transport import (
+    FlightTransport,
+    ResultStream,
+    Token,
+    pin_headers,
+    reuse_headers,
+)
+from accel_dask.client.uploads import rows_of
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -39,6 +49,7 @@ from accel_dask.errors import (
     SchemaChanged,
     TextLimit,
     UnknownTable,
+    UnsupportedOperation,
 )
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, is_jwt
 from accel_dask.model.type_names import abbreviated, enum_labels, enum_type
@@ -281,10 +292,17 @@ class Session:
         self._datasets[name] = dataset_step(frame, self._datasets.get(name))
         return frame
 
-    def sql(self, text: str) -> DataFrame:
+    def sql(
+        self, text: str, parameters: Sequence[Any] | Mapping[str, Any] | None = None
+    ) -> DataFrame:
         """Return a lazy frame for a query written in DuckDB's SQL dialect.
 
         The gateway checks the query immediately, and runs it when the frame is computed.
+
+        Args:
+            text: The query.
+            parameters: A list of values for the placeholders `?` or `$1`, or a dict of values for
+                placeholders such as `$city`. The values are quoted, so they can be user input.
 
         Raises:
             QueryError: If the gateway rejects the query.
@@ -294,10 +312,62 @@ class Session:
             >>> totals[totals.total > 50].compute()
                city  total
             0  Rome   65.0
+            >>> len(session.sql("SELECT * FROM orders WHERE city = $city", {"city": "Oslo"}))
+            3
         """
-        text = text.strip().rstrip(";")
-        schema = self._transport.describe(text, self._snapshots.current())
+        text = bind_any_style(text.strip().rstrip(";"), () if parameters is None else parameters)
+        pins = self._snapshots.current()
+        schema = retry_on_overload(lambda _: self._transport.describe(text, pins), self.options)
         return self._frame(Text(text, _fields(schema), sort_by=_sort_by(schema)))
+
+    def publish(self, name: str, frame: Any, *, replace: bool = True) -> DataFrame:
+        """Upload a local frame as the dataset `name`, and return the dataset once it is served.
+
+        This requires the role `admin`. The dataset survives a restart of the cluster. Queries read
+        the previous rows until all new rows are loaded, and a failed upload changes nothing.
+
+        Args:
+            name: The name of a new dataset, or of one that was uploaded before.
+            frame: A pandas, Polars or Dask DataFrame, or an Arrow table or stream. A Dask frame is
+                computed one partition at a time. A pandas index is stored in columns, unless it
+                only numbers the rows, and is the index of the returned frame.
+            replace: Whether an existing uploaded dataset can be replaced.
+
+        Raises:
+            PermissionDenied: If the user is not an administrator, or the dataset has a source.
+            QuotaExceeded: If the frame exceeds a limit for uploads.
+            LoadError: If the rows cannot be loaded, for example for lack of memory.
+
+        Examples:
+            >>> goals = pa.table({"city": ["Oslo", "Rome"], "goal": [30, 60]})  # doctest: +SKIP
+            >>> len(session.publish("goals", goals))  # doctest: +SKIP
+            2
+        """
+        if self._snapshots.current() is not None:
+            raise UnsupportedOperation(
+                "A dataset cannot be published inside `with session.snapshot():`, because the "
+                "block reads only the epochs that it has pinned. Publish after the block."
+            )
+        rows = rows_of(frame)
+        self._transport.upload(name, rows.schema, rows.batches, replace=replace)
+        published = self.table(name)
+        if not rows.index:
+            return published
+        view, depth = published._view, len(rows.index)
+        index = tuple(map(Item, rows.index, (item.expr for item in view.columns)))
+        return DataFrame(self, View(view.rows, view.columns[depth:], index))
+
+    def drop(self, name: str) -> None:
+        """Delete a dataset that was uploaded with `publish`. This requires the role `admin`.
+
+        Raises:
+            UnknownTable: If the dataset does not exist.
+            PermissionDenied: If the dataset was not uploaded, or a view or a role uses it.
+
+        Examples:
+            >>> session.drop("goals")  # doctest: +SKIP
+        """
+        self._transport.action("accel.drop", {"dataset": name})
 
     def refresh(self) -> None:
         """Discard the cached column information of all datasets.
@@ -310,7 +380,9 @@ class Session:
         self._seen.clear()
 
     def _scan(self, name: str) -> Scan:
-        schema = self._transport.tables(name, self._snapshots.current()).get(name)
+        pins = self._snapshots.current()
+        tables = retry_on_overload(lambda _: self._transport.tables(name, pins), self.options)
+        schema = tables.get(name)
         if schema is None:
             raise self._unavailable_error(name)
         return Scan(name, _fields(schema), _sort_by(schema))
@@ -347,7 +419,7 @@ class Session:
             AccelError: If the gateway rejects the query or the query fails.
         """
         pins = self._pins_of(compiled)
-        use_cache = self.options.result_cache and self.options.rollups
+        use_cache = self.options.result_cache and self.options.rollups and not compiled.lists
         known = self._cached(compiled, pins) if pins is not None and use_cache else None
         if known is not None:
             return known
@@ -403,12 +475,21 @@ class Session:
         name, headers = uuid.uuid4().hex, pin_headers(pins) | self._reuse_headers()
         if self.options.fallback == Fallback.FORBID:
             headers["x-accel-fallback"] = "forbid"
-        timeout_ms = self.options.timeout_ms
+        lists = {"lists": compiled.lists} if compiled.lists else {}
+        canceled = threading.Event()
+
+        def start(timeout_ms: int) -> ResultStream:
+            return self._transport.query(
+                compiled.sql, timeout_ms=timeout_ms, headers=headers, name=name, **lists
+            )
+
+        def cancel() -> None:
+            canceled.set()
+            self._transport.cancel(name)
+
         return InterruptibleQuery(
-            lambda: self._transport.query(
-                compiled.sql, timeout_ms=timeout_ms, headers=headers, name=name
-            ),
-            lambda: self._transport.cancel(name),
+            lambda: retry_on_overload(start, self.options, canceled),
+            cancel,
             progress_ms=self.options.progress_ms,
         )
 
@@ -536,14 +617,18 @@ class Session:
             ...     epochs["orders"], len(orders), orders.amount.sum()
             (1, 5, np.float64(90.0))
         """
-        datasets = self._transport.action("accel.datasets", {})
-        pins = {dataset["dataset"]: published_epoch(dataset) for dataset in datasets}
+        pins = self._epochs()
         try:
             with self._snapshots.opened(pins):
                 yield dict(pins)
         finally:
             if not self._snapshots.is_any:
                 self._cache.clear()
+
+    def _epochs(self) -> dict[str, int]:
+        """Return the current epoch of each dataset that the user can see."""
+        datasets = self._transport.action("accel.datasets", {})
+        return {dataset["dataset"]: published_epoch(dataset) for dataset in datasets}
 
     def _cached(self, compiled: Compiled, pins: Pins) -> tuple[pa.Table, Provenance] | None:
         result = self._cache.get(compiled.sql, pins)

@@ -10,7 +10,8 @@ import math
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -19,9 +20,11 @@ from pyarrow import flight
 from accel_dask.client.single_sign_on import RENEW_SECONDS, SavedLogin, expiry_of, name_of
 from accel_dask.errors import ConfigError, ExecutorUnavailable, Unauthenticated
 from accel_dask.model.access.providers import is_jwt
+from accel_dask.system.interruptible import off_main_thread
 from accel_dask.wire.flight_client import not_connected
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight, is_unanswered
 from accel_dask.wire.flight_trailers import TrailerReader
+from accel_dask.wire.uploads import CONFIRM_OPTION, END_MARK
 
 if TYPE_CHECKING:
     # The drivers import this module, and must not need the dependencies of `results`.
@@ -34,6 +37,8 @@ _REQUEST: Final = "x-accel-request"
 _AS_USER: Final = "x-accel-as"
 _READ_SECONDS: Final = 3600.0
 _CONNECT_SECONDS: Final = 30.0
+_UPLOAD_SECONDS: Final = 24 * 3600.0
+"""The Flight timeout of an upload. The gateway's own time limit is normally shorter."""
 _VALUE_MS: Final = 600_000
 """The timeout for `FlightTransport.value`, in milliseconds. The tenant's query timeout is normally
 shorter.
@@ -133,16 +138,23 @@ class FlightTransport:
         return FlightTransport.later, (self.where.url, self.where.user, "", self.where.trusted)
 
     def query(
-        self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
+        self,
+        sql: str,
+        *,
+        timeout_ms: int,
+        headers: Mapping[str, str],
+        name: str,
+        lists: Sequence[pa.Array] = (),
     ) -> ResultStream:
         """Start `sql` and return its stream once the first batch is ready.
 
-        `name` identifies the query for `cancel`.
+        `name` identifies the query for `cancel`. Each of `lists` is the value of one parameter.
 
         Raises:
             AccelError: If the gateway rejects the query or the query fails.
         """
-        ticket = flight.Ticket(_command("CommandStatementQuery", sql))
+        message = _field(1, sql.encode()) + (_field(1000, _one_row(lists)) if lists else b"")
+        ticket = flight.Ticket(_wrapped("CommandStatementQuery", message))
         limits = {_TIMEOUT: str(timeout_ms), _REQUEST: name, **headers}
         # The gateway enforces the query timeout. The Flight timeout also covers reading the result,
         # which can take much longer.
@@ -158,6 +170,39 @@ class FlightTransport:
         """Run the short query `sql` and return its single value."""
         result = self.query(sql, timeout_ms=_VALUE_MS, headers={}, name=uuid.uuid4().hex)
         return pa.Table.from_batches(result.batches(), result.schema).column(0)[0].as_py()
+
+    def upload(
+        self, name: str, schema: pa.Schema, batches: Iterable[pa.RecordBatch], *, replace: bool
+    ) -> None:
+        """Publish `batches` as the dataset `name`, and return when the gateway serves it.
+
+        An error from `batches` is raised unchanged, and nothing is published. The upload is never
+        retried, because the batches can be read only once.
+        """
+        # This call renews an expired login.
+        self._retried(lambda: self._client.list_actions(self._options({}, _CONNECT_SECONDS)))
+        modes = b"\x08\x01\x10" + (b"\x03" if replace else b"\x01")  # create; replace or fail
+        option = _field(1, CONFIRM_OPTION.encode()) + _field(2, b"true")
+        message = _field(1, modes) + _field(2, name.encode()) + _field(1000, option)
+        descriptor = flight.FlightDescriptor.for_command(
+            _wrapped("CommandStatementIngest", message)
+        )
+        with _translated():
+            writer, _ = self._client.do_put(descriptor, schema, self._options({}, _UPLOAD_SECONDS))
+        try:
+            with _translated():  # Arrow sends the schema with the first batch.
+                writer.write_batch(pa.RecordBatch.from_pylist([], schema))
+            for batch in batches:
+                with _translated():
+                    writer.write_batch(batch)
+            with _translated():
+                writer.write_metadata(pa.py_buffer(END_MARK))
+        except BaseException:
+            with suppress(*FLIGHT_FAILURES):
+                off_main_thread(writer.close)
+            raise
+        with _translated():
+            off_main_thread(writer.close)
 
     def cancel(self, name: str) -> None:
         """Cancel the query `name` on the server, even before its first batch has arrived."""
@@ -391,10 +436,33 @@ class _Bearer(flight.ClientMiddleware):  # type: ignore[misc]
                 self._factory.bearer = value
 
 
+@contextmanager
+def _translated() -> Iterator[None]:
+    try:
+        yield
+    except FLIGHT_FAILURES as error:
+        raise from_flight(error) from error
+
+
+def _one_row(lists: Sequence[pa.Array]) -> bytes:
+    """Return an Arrow IPC stream with one row, in which each of `lists` is one value."""
+    columns = [pa.ListArray.from_arrays([0, len(values)], values) for values in lists]
+    row = pa.record_batch(columns, names=[str(number) for number in range(len(columns))])
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, row.schema) as writer:
+        writer.write_batch(row)
+    stream: bytes = sink.getvalue().to_pybytes()
+    return stream
+
+
+def _field(number: int, value: bytes) -> bytes:
+    """Encode a Protobuf field that is a string, bytes or a message."""
+    return _varint(number << 3 | 2) + _varint(len(value)) + value
+
+
 def _command(name: str, query: str) -> bytes:
     """Encode a Flight SQL command whose first field is the SQL text."""
-    text = query.encode()
-    return _wrapped(name, b"\x0a" + _varint(len(text)) + text)
+    return _wrapped(name, _field(1, query.encode()))
 
 
 def _wrapped(name: str, message: bytes) -> bytes:

@@ -200,7 +200,9 @@ class LocalAccelCluster:
             master=MasterSettings(extract_dir=str(self.directory / "extracts")),
             # The hosts stop together, so moving replicas between them would only take time.
             host=HostSettings(memory_bytes=self._host_memory(), shutdown_seconds=0),
-            gateway=GatewaySettings(http_origins=self.options.http_origins),
+            gateway=GatewaySettings(
+                http_origins=self.options.http_origins, upload_dir=str(self.directory / "uploads")
+            ),
             web=WebSettings(token_file=str(self._web_token_file())),
             query_log=QueryLogSettings(log_dir=str(self.directory / "query-log")),
             dask=tls,

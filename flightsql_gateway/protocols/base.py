@@ -14,6 +14,7 @@ from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.siblings import Siblings
+from flightsql_gateway.uploads.service import Uploads
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,3 +31,4 @@ class GatewayParts:
     siblings: Siblings
     subscription_metrics: SubscriptionMetrics
     store: StateStore
+    uploads: Uploads

@@ -27,7 +27,13 @@ PAGES = [
     *sorted((DOCS / "explanation").glob("*.md")),
     BACK_UP,
 ]
-SLOW = {"embed-dashboards", "load-files", "query-over-http", "restrict-access"}
+SLOW = {
+    "embed-dashboards",
+    "load-files",
+    "publish-a-dataframe",
+    "query-over-http",
+    "restrict-access",
+}
 """The pages that run too many commands for `make test`."""
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 Seen = list[tuple[Block, str]]

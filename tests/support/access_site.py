@@ -80,7 +80,7 @@ def token_of(user: str) -> str:
 class AccessSite(ServingWorld):
     """The tenant `acme` on two hosts, with the administrator `root`."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, upload_dir: str = "") -> None:
         super().__init__(directory, stack, samples=False)
         self.host_up("host-2", 8192 * MIB)
         self._key = tenant_key(bytes.fromhex(ensure_meta(self._store).ticket_key), TENANT)
@@ -90,6 +90,7 @@ class AccessSite(ServingWorld):
         settings = GatewaySettings(
             port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0, result_cache=True,
             verify_cpu_percent=0, warm_seconds=0, compile_cpu_percent=100, http_port=0,
+            upload_dir=upload_dir,
         )  # fmt: skip
         stack.callback(self._store.close)
         self._executors = stack.enter_context(ExitStack())

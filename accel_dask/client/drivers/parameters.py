@@ -16,6 +16,7 @@ from numbers import Integral, Real
 from uuid import UUID
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.sql_text.placeholders import placeholders, replaced
 from accel_dask.sql_text.tokens import tokens
 
 
@@ -36,6 +37,31 @@ def bind(sql: str, values: Sequence[object]) -> str:
     literals = map(literal, values)
     # The spaces prevent a literal from merging with an adjacent token.
     return "".join(f" {next(literals)} " if piece == "?" else piece for piece in pieces)
+
+
+def bind_any_style(sql: str, values: Sequence[object] | Mapping[str, object]) -> str:
+    """Replace `?` or `$1` with the values of a sequence, or `$name` with those of a mapping.
+
+    Raises:
+        InvalidQuery: If a value is missing, is not used or has an unsupported type.
+    """
+    given: dict[int | str, object]
+    if isinstance(values, Mapping):
+        given = {str(name).lower(): value for name, value in values.items()}
+    elif isinstance(values, Sequence) and not isinstance(values, str | bytes):
+        given = dict(enumerate(values, start=1))
+    else:
+        raise InvalidQuery("Parameters must be a list or tuple for ? and $1, or a dict for $name.")
+    if len(given) < len(values):
+        raise InvalidQuery("Two parameter names differ only in case. Rename one of them.")
+    wanted = dict.fromkeys(one.key for one in placeholders(sql))
+    if wanted.keys() != given.keys():
+        expected, received = (", ".join(f"${key}" for key in keys) for keys in (wanted, given))
+        raise InvalidQuery(
+            f"The statement has the parameters ({expected}), but values were given for "
+            f"({received}). Pass exactly one value for each parameter."
+        )
+    return replaced(sql, {key: f" {literal(value)} " for key, value in given.items()})
 
 
 @singledispatch

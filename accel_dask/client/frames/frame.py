@@ -1023,7 +1023,7 @@ class DataFrame(Aggregates, ColumnWise):
         Sorted rows keep their order. Otherwise the result is unordered.
 
         Args:
-            right: A lazy frame of the same session, or a pandas frame that fits in 48 KiB of SQL.
+            right: A lazy frame of the same session, or a pandas frame of up to 250,000 values.
             how: `"inner"`, `"left"`, `"right"` or `"outer"`. Cross joins are not supported.
             on: The key columns. The default is all columns that the frames have in common.
             indicator: Whether to add a `_merge` column that shows the source of each row.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Self
 import pyarrow as pa
 
 from accel_dask.client.dask.collection import DaskCollection
+from accel_dask.client.hashing import Cacheable
 from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.expressions import Expr
 from accel_dask.client.lowering.nodes import Node, source_of
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 
-class Lazy(DaskCollection):
+class Lazy(DaskCollection, Cacheable):
     """The base class of lazy frames and series. Each runs one query when its result is needed."""
 
     _is_series = False

@@ -1,4 +1,7 @@
-"""Writes the values of a small pandas frame into SQL, so that lazy frames can use them."""
+"""Makes the values of a pandas frame part of a query, so that lazy frames can use them.
+
+A small frame is written into the SQL text. The columns of a larger frame are bound as parameters.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from accel_dask.client.lowering.nodes import Field, Text, scan_columns
 from accel_dask.client.lowering.rows import unique_names
 from accel_dask.client.lowering.view import Item, View
 from accel_dask.client.unsupported import refuse
+from accel_dask.wire.uploads import MAX_LIST_BYTES, MAX_LIST_VALUES
 
 if TYPE_CHECKING:
     from accel_dask.client.session import Session
@@ -35,7 +39,7 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
 
     Raises:
         UnsupportedOperation: If `given` is not a frame or a named series, or is too large to
-            inline.
+            send.
     """
     if isinstance(given, Lazy):
         return given
@@ -56,26 +60,36 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
     columns = [pd.Series(index.get_level_values(level)) for level in range(depth)]
     columns += [given.iloc[:, place] for place in range(given.shape[1])]
     names = unique_names([str(label) for label in labels])
-    fields, values = zip(*map(_field, columns, names), strict=True) if names else ((), ())
-    text = sql.render(exp.Select(expressions=list(values)))
-    if len(text.encode()) > MAX_BYTES:
-        raise refuse(
-            f"Calling {what}() with a local frame of {len(given):,} rows",
-            f"Sending the frame's values would take {len(text.encode()):,} bytes of SQL, and the "
-            f"limit is {MAX_BYTES:,}. "
-            "Select only the columns and rows that you need, or load them as a dataset.",
-        )
-    source = Text(text, fields, is_constant=True)
+    _check_size(what, len(given), len(given) * len(columns), MAX_LIST_VALUES, "values")
+    described = list(map(_field, columns, names))
+    fields = tuple(field for field, _ in described)
+    text = ""
+    lists: tuple[pa.Array, ...] = ()
+    if len(given) * len(columns) <= MAX_BYTES // 3:  # A value takes at least three bytes.
+        text = _select(fields, [_literals(*column) for column in described])
+    if not text or len(text.encode()) > MAX_BYTES:
+        lists = tuple(_bindable(*column) for column in described)
+        _check_size(what, len(given), sum(one.nbytes for one in lists), MAX_LIST_BYTES, "bytes")
+        text = _select(fields, [exp.Var(this=f"${n + 1}") for n in range(len(lists))])
+    source = Text(text, fields, is_constant=True, lists=lists)
     items = tuple(map(Item, labels, scan_columns(source)))
     return DataFrame(session, View(source, items[depth:], items[:depth]))
 
 
-def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
-    """Describe a pandas column as a `Field`. Also return SQL that produces the column's values."""
+def _field(column: Any, name: str) -> tuple[Field, pa.Array]:
+    """Describe a pandas column as a `Field`. Also return the column's values."""
     import pandas as pd
 
     found = pa.Array.from_pandas(column)
+    found = found.combine_chunks() if isinstance(found, pa.ChunkedArray) else found
     found = found.dictionary_decode() if pa.types.is_dictionary(found.type) else found
+    if pa.types.is_timestamp(found.type) and found.type.tz:
+        if column.dt.nanosecond.any():
+            raise refuse(
+                f"Sending the local column {name!r}, which has nanoseconds and a time zone,",
+                "Round the column with .dt.floor('us') first.",
+            )
+        found = found.cast(pa.timestamp("us", found.type.tz)) if found.type.unit == "ns" else found
     dtype = dtypes.of_arrow(found.type)
     if dtype.kind in dtypes.WITHOUT_ORDER:
         raise refuse(
@@ -84,12 +98,51 @@ def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
         )
     if dtype.kind is Kind.NULL:
         dtype = dtypes.INT
-    values = [sql.literal(dtypes.plain(value), dtype) for value in found.to_pylist()]
-    rows = sql.cast(sql.func("unnest", exp.Array(expressions=values)), dtype.sql)
     if dtype.kind is Kind.TIMESTAMPTZ:
         dtype = replace(dtype, zone=str(column.dt.tz))
     has_na = getattr(column.dtype, "na_value", None) is pd.NA
     field = Field(
         name, dtypes.nullable(dtype, has_na), may_nan=False, may_null=found.null_count > 0
     )
-    return field, exp.Alias(this=rows, alias=sql.name(name))
+    return field, found
+
+
+def _check_size(what: str, rows: int, amount: int, limit: int, unit: str) -> None:
+    if amount > limit:
+        raise refuse(
+            f"Calling {what}() with a local frame of {rows:,} rows",
+            f"The frame has {amount:,} {unit}, and the limit is {limit:,}. Select only the columns "
+            "and rows that you need, or upload the frame with session.publish(name, frame).",
+        )
+
+
+def _select(fields: tuple[Field, ...], lists: list[exp.Expr]) -> str:
+    """Return a query that has one column for each of `lists`."""
+    columns = [
+        exp.Alias(
+            this=sql.cast(sql.func("unnest", values), field.dtype.sql), alias=sql.name(field.name)
+        )
+        for field, values in zip(fields, lists, strict=True)
+    ]
+    return sql.render(exp.Select(expressions=columns))
+
+
+def _literals(field: Field, values: pa.Array) -> exp.Expr:
+    literals = [sql.literal(dtypes.plain(value), field.dtype) for value in values.to_pylist()]
+    return exp.Array(expressions=literals)
+
+
+def _bindable(field: Field, values: pa.Array) -> pa.Array:
+    """Convert `values` to a type that an executor can bind in a list without losing precision."""
+    kind = values.type
+    if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
+        return values
+    if pa.types.is_timestamp(kind) and kind.tz:
+        values = values.cast(pa.timestamp(kind.unit, "UTC"))
+    try:
+        return values.cast(pa.binary() if "binary" in str(kind) else pa.string())
+    except pa.ArrowException as error:
+        raise refuse(
+            f"Sending the local column {field.name!r} of type {kind} as part of a query",
+            "Convert or drop the column first.",
+        ) from error

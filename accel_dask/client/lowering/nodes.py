@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Any
 
 from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Column, Expr, Key
@@ -55,6 +56,8 @@ class Text(Node):
     To inherit them, the query must read one dataset, and only filter rows and select columns. For
     any other query, the tuple is empty.
     """
+    lists: tuple[Any, ...] = ()
+    """The Arrow arrays that are bound to the parameters `$1`, `$2` and so on in `sql`."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

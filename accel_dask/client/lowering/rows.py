@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from sqlglot import exp
 
@@ -43,6 +43,7 @@ from accel_dask.client.lowering.nodes import (
     derived_column,
 )
 from accel_dask.client.lowering.values import Binding, Bound, Reference, Scope, ScopeKey, Values
+from accel_dask.sql_text.placeholders import replaced
 
 _RESERVED_PREFIXES: Final = ("duckdb_", "pragma_", "pg_", "sqlite_", "s_", "information_schema")
 
@@ -91,6 +92,8 @@ class Compiled:
     """
     pins: tuple[tuple[str, int], ...] = ()
     """The (dataset, epoch) pairs for which the SQL is valid."""
+    lists: tuple[Any, ...] = ()
+    """The Arrow array for each parameter of the SQL."""
 
 
 def compile_rows(
@@ -109,6 +112,8 @@ class _Lowering:
         self._aliases = 0
         self._read: dict[tuple[str, str], None] = {}
         self._sources: dict[Scan | Text, None] = {}
+        self._bound: dict[Text, str] = {}
+        """The SQL of each node that has parameters, numbered for the whole query."""
         self._pins: dict[str, int] = {}
 
     def compile(self, rows: Node, columns: Sequence[tuple[str, Expr]], cap: int | None) -> Compiled:
@@ -128,6 +133,7 @@ class _Lowering:
             columns_read,
             tuple(self._sources),
             tuple(self._pins.items()),
+            lists=tuple(values for node in self._bound for values in node.lists),
         )
 
     def lower(self, node: Node, above: Sequence[Expr], *, is_top: bool = False) -> Select:
@@ -192,7 +198,11 @@ class _Lowering:
         alias = self._alias()
         if not node.is_constant:
             self._sources[node] = None
-        source = _aliased(exp.Subquery(this=exp.Var(this=node.sql)), alias)
+        if node.lists and node not in self._bound:
+            used = sum(len(other.lists) for other in self._bound)
+            numbers = range(1, len(node.lists) + 1)
+            self._bound[node] = replaced(node.sql, {n: f"${used + n}" for n in numbers})
+        source = _aliased(exp.Subquery(this=exp.Var(this=self._bound.get(node, node.sql))), alias)
         scope: dict[ScopeKey, Binding] = {
             (node, field.name): Reference(alias, field.name, is_enum=bool(field.dtype.categories))
             for field in node.fields

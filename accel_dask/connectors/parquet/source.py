@@ -66,6 +66,7 @@ from accel_dask.model.datasets.snapshot import (
     Matching,
     SnapshotId,
     SourceSnapshot,
+    table_uuid_of,
 )
 from accel_dask.model.datasets.text_values import value_text
 from accel_dask.model.names import did_you_mean, folded
@@ -342,7 +343,7 @@ class ParquetSource(SnapshotSource):
         )
         return SourceSnapshot(
             snapshot_id=SnapshotId(
-                table_uuid=hashlib.sha256(self._path.encode()).hexdigest()[:32],
+                table_uuid=table_uuid_of(self._path),
                 snapshot=snapshot,
                 schema_id=hashlib.sha256(repr(list(types.items())).encode()).hexdigest()[:8],
             ),

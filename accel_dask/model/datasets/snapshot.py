@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -254,3 +255,8 @@ class SourceSnapshot:
 
     The string is empty if there are no such files.
     """
+
+
+def table_uuid_of(path: str) -> str:
+    """Return the `SnapshotId.table_uuid` of the Parquet files at `path`."""
+    return hashlib.sha256(path.encode()).hexdigest()[:32]

@@ -46,10 +46,15 @@ class LoginAudit:
             if len(self._connections) >= _MAX_CONNECTIONS:
                 self._connections.clear()
             self._connections.add(key)
-            address = unquote(grpc_peer).partition(":")[2].rpartition(":")[0].strip("[]")
+            address = grpc_address(grpc_peer)
             self._add("connect", principal, "flight_sql", address)
 
     def _add(self, event: str, principal: Principal, protocol: str, peer: str) -> None:
         if self._log is not None:
             attempt = LoginAttempt(event, "OK", principal.user, protocol, peer)
             self._log.add_login(principal.tenant, attempt)
+
+
+def grpc_address(grpc_peer: str) -> str:
+    """Return the IP address in gRPC's description of a client, such as `ipv4:10.0.0.1:4000`."""
+    return unquote(grpc_peer).partition(":")[2].rpartition(":")[0].strip("[]")

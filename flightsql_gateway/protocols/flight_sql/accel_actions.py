@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import hmac
 import json
 from typing import Any
 
 from accel_dask.errors import InvalidQuery, PermissionDenied
 from accel_dask.model.codec import encode
+from accel_dask.model.serving.ticket import purpose_key
 from flightsql_gateway.observability.receipts import ReceiptFilter
 from flightsql_gateway.pipeline.local import explanation
 from flightsql_gateway.pipeline.requests.request import Request
@@ -68,6 +70,20 @@ def datasets(body: bytes, call: FlightCall) -> bytes:
         for view, version in call.pipeline.access.view_versions(call.principal, call.table).items()
     ]
     return json.dumps(listed).encode()
+
+
+def access_version(body: bytes, call: FlightCall) -> bytes:
+    """Return a string that changes with the definitions that decide what the caller sees.
+
+    Clients use it in cache keys. It is a keyed hash, because policies are secret. The request body
+    is ignored.
+    """
+    del body
+    access = call.table.access_of(call.principal.tenant)
+    roles = [access.roles.get(name) for name in call.principal.roles]
+    described = encode((call.principal, roles, sorted(access.views.items())))
+    key = purpose_key(call.handle_keys[0], "access version")
+    return json.dumps(hmac.new(key, described, "sha256").hexdigest()).encode()
 
 
 def temporary_token(body: bytes, call: FlightCall) -> bytes:

@@ -15,6 +15,7 @@ from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
 from flightsql_gateway.protocols.flight_sql.open_sessions import FlightSession, OpenSessions
 from flightsql_gateway.protocols.sessions.commands import command_of
+from flightsql_gateway.uploads.service import Caller, Uploads
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +40,8 @@ class FlightCall:
     options: Options
     time_zone: str
     """The zone that the session has set, or else the zone in the call's header, or else UTC."""
+    uploads: Uploads
+    caller: Caller
 
     @property
     def session(self) -> FlightSession:

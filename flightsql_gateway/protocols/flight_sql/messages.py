@@ -1,6 +1,7 @@
 """Protobuf classes for the Flight SQL messages, built at import time.
 
-The field numbers come from Apache Arrow's format/FlightSql.proto and format/Flight.proto.
+The field numbers come from Apache Arrow's format/FlightSql.proto and format/Flight.proto. The field
+`accel_lists` is an extension; see `list_parameters`.
 """
 
 from __future__ import annotations
@@ -15,10 +16,14 @@ from accel_dask.wire.protobuf import message_classes
 TYPE_PREFIX: Final = "type.googleapis.com/arrow.flight.protocol.sql."
 
 _SQL: Final = """
-CommandStatementQuery: string query=1, bytes transaction_id=2
+CommandStatementQuery: string query=1, bytes transaction_id=2, bytes accel_lists=1000
 CommandStatementUpdate: string query=1, bytes transaction_id=2
 CommandStatementSubstraitPlan: bytes transaction_id=2
-CommandStatementIngest: string table=2
+TableDefinitionOptions: int32 if_not_exist=1, int32 if_exists=2
+IngestOption: string key=1, string value=2
+CommandStatementIngest: TableDefinitionOptions table_definition_options=1, string table=2,
+    string schema=3, string catalog=4, bool temporary=5, bytes transaction_id=6,
+    IngestOption* options=1000
 CommandPreparedStatementQuery: bytes prepared_statement_handle=1
 CommandPreparedStatementUpdate: bytes prepared_statement_handle=1
 TicketStatementQuery: bytes statement_handle=1

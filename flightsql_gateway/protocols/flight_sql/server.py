@@ -15,11 +15,13 @@ from pyarrow import flight
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.model.serving.ticket import purpose_key
+from flightsql_gateway.observability.query_log.logins import grpc_address
 from flightsql_gateway.pipeline.requests.options import read_options
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.flight_sql import (
     accel_actions,
     handshake,
+    ingestion,
     messages,
     prepared_statement,
     session_actions,
@@ -41,6 +43,7 @@ from flightsql_gateway.protocols.flight_sql.metadata import (
 from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
 from flightsql_gateway.protocols.flight_sql.responses import logged_refusal, stream_of
 from flightsql_gateway.protocols.flight_sql.shared_port import TEMPORARY_HOST, share_port
+from flightsql_gateway.uploads.service import Caller
 
 T = TypeVar("T")
 
@@ -115,6 +118,13 @@ ACTIONS: Final[dict[str, _Action]] = {
         '{"request": "..."}.',
         accel_actions.cancel,
     ),
+    "accel.access_version": _Action(
+        "Return a string that changes with the caller's identity, grants and claims.",
+        accel_actions.access_version,
+    ),
+    "accel.drop": _Action(
+        'Delete an uploaded dataset. The body is {"dataset": "..."}.', ingestion.drop
+    ),
     "accel.explain": _Action(
         'Return the plan of a query as a string. The body is {"sql": "..."}.', accel_actions.explain
     ),
@@ -161,6 +171,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self._authenticator = authenticator = parts.authenticator
         self._receipts = parts.receipts
         self._logins = parts.logins
+        self._uploads = parts.uploads
         self.sessions: OpenSessions = previous.sessions if previous else OpenSessions(pipeline)
         self.bindings: Bindings = previous.bindings if previous else Bindings(pipeline.tenants)
         self.gate: CallGate = previous.gate if previous else CallGate()
@@ -306,12 +317,15 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         if name == "CommandPreparedStatementQuery":
             writer.write(pa.py_buffer(prepared_statement.bind(command, call, reader)))
             return
+        if name == "CommandStatementIngest":
+            rows = ingestion.ingest(command, call, reader)
+            result = messages.new("DoPutUpdateResult", record_count=rows)
+            writer.write(pa.py_buffer(result.SerializeToString()))
+            return
         if name == "CommandStatementUpdate":
             sql = command.query
         elif name == "CommandPreparedStatementUpdate":
             sql = prepared_statement.handle_of(command, call).sql
-        elif name == "CommandStatementIngest":
-            updates.refuse_ingest()
         else:
             _refuse(f"DoPut does not support {name}.")
         if not call.apply_command(sql):
@@ -367,6 +381,17 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             ),
             user_agent=session.user_agent,
             time_zone=stored.time_zone or session.time_zone,
+            uploads=self._uploads,
+            caller=Caller(
+                principal=lambda: (
+                    session.principal
+                    if session.principal.impersonator
+                    else self._authenticator.check(session.login)
+                ),
+                is_cancelled=context.is_cancelled,
+                protocol="flight_sql",
+                peer=grpc_address(peer),
+            ),
             options=read_options(session.headers, tenant).restricted(
                 use_cache=stored.use_cache, use_rollups=stored.use_rollups
             ),

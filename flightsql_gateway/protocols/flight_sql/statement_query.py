@@ -13,11 +13,17 @@ from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql import messages
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, issue
+from flightsql_gateway.protocols.flight_sql.list_parameters import count_lists
 from flightsql_gateway.protocols.flight_sql.metadata.get_tables import annotated
 
 
 def handle_of(command: Any, call: FlightCall) -> StatementHandle:
-    return StatementHandle(tenant=call.principal.tenant, sql=command.query)
+    return StatementHandle(
+        tenant=call.principal.tenant,
+        sql=command.query,
+        parameters=command.accel_lists,
+        parameter_count=count_lists(command.accel_lists),
+    )
 
 
 def ticket(handle: StatementHandle, call: FlightCall) -> bytes:

@@ -1,4 +1,4 @@
-"""The errors for update and ingest commands, which are always rejected."""
+"""The errors for update commands, which are always rejected."""
 
 from __future__ import annotations
 
@@ -21,10 +21,3 @@ def refuse_update(sql: str) -> NoReturn:
             "instead, once for each row of parameters."
         )
     raise ReadOnly("Updates are not allowed, because accel-dask is read-only.")
-
-
-def refuse_ingest() -> NoReturn:
-    raise ReadOnly(
-        "Ingesting rows is not allowed, because accel-dask is read-only. Write the rows to the "
-        "source and publish a snapshot."
-    )

@@ -30,6 +30,7 @@ SCHEMA = pa.schema(
 )
 
 _NO_LIMIT: Final = 0
+_BULK_INGESTION: Final = 10
 
 
 class _Flags(int):
@@ -46,7 +47,6 @@ _INFO: Final[dict[int, Any]] = {
     7: "",
     8: _Flags(0),  # no transactions
     9: True,  # query cancellation
-    10: False,  # bulk ingestion
     11: False,
     100: _Flags(0),  # default statement timeout
     101: _Flags(0),
@@ -120,7 +120,8 @@ def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - shared signature
 
 def result(command: Any, call: FlightCall) -> pa.Table:
     quota = call.table.quota_of(call.principal.tenant)
-    return _table(_info() | {_MAX_TABLES_IN_SELECT: quota.max_joins + 1}, tuple(command.info))
+    own = {_MAX_TABLES_IN_SELECT: quota.max_joins + 1, _BULK_INGESTION: call.uploads.is_enabled}
+    return _table(_info() | own, tuple(command.info))
 
 
 @cache

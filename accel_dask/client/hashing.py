@@ -1,0 +1,84 @@
+"""Keys for caching the results of lazy frames, as Streamlit's `st.cache_data` does."""
+
+from __future__ import annotations
+
+import copyreg
+import hashlib
+import io
+import pickle
+import sys
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Final, SupportsIndex
+
+from accel_dask.errors import UnsupportedOperation
+
+if TYPE_CHECKING:
+    from accel_dask.client.session import Session
+
+_CACHES: Final = frozenset({"_fetched", "_key"})
+"""The attributes of a frame that do not affect its result."""
+
+
+class Cacheable:
+    """A mixin that gives a lazy frame a cache key."""
+
+    def cache_key(self) -> str:
+        """Return a string that identifies the frame's result. No query is run.
+
+        Two frames have the same key if the same user built them with the same steps. The key
+        changes when a dataset that the user can see gets a new epoch, and when the user's roles,
+        grants or claims change. Streamlit's `st.cache_data` uses this key automatically.
+
+        Raises:
+            UnsupportedOperation: If a step of the frame calls a function of your own.
+
+        Examples:
+            >>> session.table("orders").head(3).cache_key() == orders.head(3).cache_key()
+            True
+        """
+        file = io.BytesIO()
+        try:
+            _StepPickler(file).dump(self)
+        except (pickle.PicklingError, AttributeError, TypeError) as error:
+            raise UnsupportedOperation(
+                f"The frame has no cache key, because one of its steps cannot be hashed: {error}. "
+                "Pass the frame without that step, and apply the step in the cached function."
+            ) from error
+        return hashlib.sha256(file.getvalue()).hexdigest()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Return the cache key, because Streamlit hashes an unknown type by calling this method.
+
+        Pickling is not affected, because it calls `__reduce_ex__`.
+        """
+        return str, (self.cache_key(),)
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
+        return copyreg.__newobj__, (type(self),), self.__getstate__()  # type: ignore[attr-defined]
+
+
+class _StepPickler(pickle.Pickler):
+    """Serializes a frame's steps. A session is represented by the version of its data."""
+
+    def persistent_id(self, obj: Any) -> Any:
+        # Pickle writes a reference for a repeated object, so equal strings must be one object.
+        return sys.intern(obj) if type(obj) is str else None
+
+    def reducer_override(self, obj: Any) -> Any:
+        from accel_dask.client.session import Session
+
+        if isinstance(obj, Session):
+            return str, (_version_of(obj),)
+        if isinstance(obj, Cacheable):
+            state = sorted(item for item in vars(obj).items() if item[0] not in _CACHES)
+            return tuple, ((type(obj), state),)
+        if isinstance(obj, FunctionType | type) and obj.__module__ == "__main__":
+            # Pickle stores only the name, but the code and its global variables can change.
+            raise pickle.PicklingError(f"{obj.__name__} is defined in the script")
+        return NotImplemented
+
+
+def _version_of(session: Session) -> str:
+    access = session._transport.action("accel.access_version", {})
+    epochs = session._epochs() | dict(session._snapshots.current() or {})
+    return repr((access, sorted(epochs.items()), session.options))

@@ -1,0 +1,139 @@
+"""Converts a local frame to a stream of Arrow batches for `Session.publish`.
+
+No frame library is imported unless the frame comes from that library.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, Final
+
+import pyarrow as pa
+
+from accel_dask.client.frames.lazy import Lazy
+from accel_dask.errors import UnsupportedOperation
+
+_SLICE_ROWS: Final = 65_536
+_BATCH_BYTES: Final = 4 * 1024 * 1024
+_CONVERSION_ERRORS: Final = (pa.ArrowException, OverflowError)
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """The rows of a frame. The batches can be read only once."""
+
+    schema: pa.Schema
+    batches: Iterable[pa.RecordBatch]
+    index: tuple[Hashable, ...] = ()
+    """The name of each level of a pandas index. The first columns store these levels."""
+
+
+def rows_of(frame: Any) -> Rows:
+    """Return the rows of a pandas, Dask or Polars frame, or of any Arrow stream.
+
+    Raises:
+        UnsupportedOperation: If `frame` has another type, or a column has no Arrow type. Reading
+            the batches can raise this error too.
+    """
+    if isinstance(frame, Lazy):
+        frame = frame.compute()
+    libraries = {kind.__module__.partition(".")[0] for kind in type(frame).__mro__}
+    if libraries & {"pandas", "dask", "polars"} and hasattr(type(frame), "to_frame"):
+        frame = frame.to_frame()
+    if "dask" in libraries and hasattr(frame, "_meta_nonempty"):
+        return _of_dask(frame)
+    if "pandas" in libraries and hasattr(frame, "columns"):
+        return _of_pandas(frame)
+    if "polars" in libraries and hasattr(frame, "collect_schema"):
+        frame = frame.lazy().collect().to_arrow()
+    if not hasattr(frame, "__arrow_c_stream__"):
+        raise UnsupportedOperation(
+            f"An object of type {type(frame).__name__} cannot be published. Pass a pandas, Polars "
+            "or Dask DataFrame, or an Arrow table or stream."
+        )
+    reader = pa.RecordBatchReader.from_stream(frame)
+    return Rows(reader.schema, _small(reader))
+
+
+def _of_pandas(frame: Any) -> Rows:
+    import pandas as pd
+
+    is_default = frame.index.names == [None] and frame.index.equals(pd.RangeIndex(len(frame)))
+    flat = _flat(frame, has_index=not is_default)
+    schema = _schema(flat)
+    slices = (flat.iloc[start : start + _SLICE_ROWS] for start in range(0, len(flat), _SLICE_ROWS))
+    index = () if is_default else tuple(frame.index.names)
+    return Rows(schema, _converted(slices, schema), index)
+
+
+def _of_dask(frame: Any) -> Rows:
+    # Unnamed integers are row numbers, which start again in each partition.
+    levels = frame._meta.index
+    has_index = levels.names != [None] or levels.dtype.kind != "i"
+    computed = (part.compute() for part in frame.to_delayed())
+    parts = (_flat(part, has_index=has_index) for part in computed if len(part))
+    example = _flat(frame._meta_nonempty, has_index=has_index)
+    first = next(parts, example.iloc[:0])
+    schema = _schema(first)
+    for place, field in enumerate(schema):
+        if pa.types.is_null(field.type):  # Only a later partition has values.
+            schema = schema.set(place, _schema(example[[field.name]]).field(0))
+        elif pa.types.is_dictionary(field.type):  # A later partition can have more categories.
+            wide = pa.dictionary(pa.int32(), field.type.value_type, field.type.ordered)
+            schema = schema.set(place, field.with_type(wide))
+    index = tuple(levels.names) if has_index else ()
+    return Rows(schema, _converted(chain([first], parts), schema), index)
+
+
+def _flat(frame: Any, *, has_index: bool) -> Any:
+    """Return `frame` with string labels. If `has_index`, the index becomes the first columns."""
+    if frame.columns.nlevels > 1:
+        raise UnsupportedOperation(
+            "A frame with several levels of column labels cannot be published. Give each column "
+            "one name first."
+        )
+    flat = frame.reset_index(drop=not has_index, allow_duplicates=True).rename(columns=str)
+    for name in flat.columns[flat.columns.duplicated()]:
+        raise UnsupportedOperation(
+            f"The frame has several columns or index levels named {name!r}. Rename one of them, "
+            "or drop the index with reset_index(drop=True)."
+        )
+    return flat
+
+
+def _schema(frame: Any) -> pa.Schema:
+    try:
+        return pa.Schema.from_pandas(frame, preserve_index=False)
+    except _CONVERSION_ERRORS as error:
+        raise _not_convertible(error) from error
+
+
+def _converted(frames: Iterable[Any], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+    for frame in frames:
+        if list(frame.columns) != schema.names:
+            raise UnsupportedOperation(
+                f"A partition has the columns {list(frame.columns)}, but the first partition has "
+                f"{schema.names}. Give all partitions the same columns."
+            )
+        try:
+            table = pa.Table.from_pandas(frame, schema, preserve_index=False)
+        except _CONVERSION_ERRORS as error:
+            raise _not_convertible(error) from error
+        yield from _small(table.to_batches())
+
+
+def _not_convertible(error: Exception) -> UnsupportedOperation:
+    return UnsupportedOperation(
+        f"The frame cannot be converted to Arrow: {'; '.join(map(str, error.args))}. Give the "
+        "column a single type, for example with astype(str)."
+    )
+
+
+def _small(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """Split large batches, because the gateway holds each message in memory."""
+    for batch in batches:
+        step = max(1, batch.num_rows * _BATCH_BYTES // max(batch.nbytes, _BATCH_BYTES))
+        for start in range(0, batch.num_rows, step):
+            yield batch.slice(start, step)

@@ -1,0 +1,317 @@
+"""Uploads, large local frames, parameters, retries and cache keys, through a real gateway."""
+
+from __future__ import annotations
+
+import datetime as dt
+import pickle
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+from access_site import ADMIN, AccessSite, token_of
+from adbc_driver_flightsql import dbapi
+from client_world import local_session
+from waiting import wait_until
+
+from accel_dask.client import Session, connect
+from accel_dask.client.options import Options
+from accel_dask.client.retries import retry_on_overload
+from accel_dask.client.transport import FlightTransport
+from accel_dask.client.uploads import rows_of
+from accel_dask.config import GatewaySettings
+from accel_dask.errors import (
+    InvalidQuery,
+    PermissionDenied,
+    QuotaExceeded,
+    ResourceExhausted,
+    SchemaUnsupported,
+    TextLimit,
+    UnknownTable,
+    UnsupportedOperation,
+)
+from accel_dask.metastore.records import delete_record, read_view
+from accel_dask.model.access.roles import Grant
+from accel_dask.model.datasets.dataset import PublishRequest
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.wire.uploads import MAX_LIST_VALUES
+from flightsql_gateway.uploads import rules
+from flightsql_gateway.uploads.files import UploadFiles
+
+ROWS = pa.table({"id": [1, 2, 3]})
+
+
+class UploadSite(AccessSite):
+    """A site whose test thread acts as the master while an upload waits."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.root = directory / "uploads"
+        super().__init__(directory, stack, str(self.root))
+        self.serve("lake", [ROWS])
+        self.switch()
+        self.session = self.login(ADMIN)
+
+    def login(self, user: str) -> Session:
+        return self._stack.enter_context(connect(self.url, user=user, token=token_of(user)))
+
+    def published(self, upload: Callable[[], Any]) -> Any:
+        with ThreadPoolExecutor(1) as pool:
+            call = pool.submit(upload)
+            wait_until(lambda: call.done() or self.requests(), 30)
+            try:
+                for request in self.requests():
+                    self.publish_from_source(read_view(self._store).dataset(request.dataset_id))
+                    self.switch()
+                    delete_record(self._store, request.path)
+            except BaseException:
+                self.app._uploads.stop()  # The upload would wait for an outcome.
+                raise
+            return call.result()
+
+    def requests(self) -> list[PublishRequest]:
+        return list(read_view(self._store, PublishRequest).records(PublishRequest))
+
+    def stored(self, name: str) -> list[Path]:
+        return list(self.root.glob(f"*/acme/{name}/**/*.*"))
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UploadSite]:
+    with ExitStack() as stack:
+        yield UploadSite(tmp_path_factory.mktemp("uploads"), stack)
+
+
+def limit(site: UploadSite, monkeypatch: pytest.MonkeyPatch, **limits: Any) -> None:
+    uploads = site.app._uploads
+    for owner in (uploads, uploads._files):
+        monkeypatch.setattr(owner, "_settings", replace(uploads._settings, **limits))
+
+
+def test_round_trip_keeps_index_and_dtypes(site: UploadSite) -> None:
+    frame = pd.DataFrame(
+        {
+            "small": np.array([1, 2], "int16"),
+            "count": pd.array([1, None], "Int64"),
+            "share": [0.5, np.nan],
+            "flag": [True, False],
+            "name": ["a", None],
+            "size": pd.Categorical(["low", "high"], ["low", "mid", "high"], ordered=True),
+            "at": pd.to_datetime(["2025-01-01", "2025-07-01"]).tz_localize("Europe/Oslo"),
+        },
+        index=pd.MultiIndex.from_tuples([("x", 7), ("y", 5)], names=["key", None]),
+    )
+    lazy = site.published(lambda: site.session.publish("typed", frame))
+    pd.testing.assert_frame_equal(lazy.compute().sort_index(), frame)
+
+
+def test_replacing_removes_the_old_files(site: UploadSite) -> None:
+    site.published(lambda: site.session.publish("goals", ROWS))
+    with pytest.raises(InvalidQuery):
+        site.session.publish("goals", ROWS, replace=False)
+    (old,) = site.stored("goals")
+    login = {"username": ADMIN, "password": token_of(ADMIN)}
+    with dbapi.connect(site.url, db_kwargs=login, autocommit=True) as adbc, adbc.cursor() as cursor:
+        with pytest.raises(dbapi.Error, match="INVALID_QUERY"):
+            cursor.adbc_ingest("goals", ROWS, mode="append")
+        assert site.published(lambda: cursor.adbc_ingest("goals", ROWS[:1], mode="replace")) == 1
+    assert site.rows(ADMIN, "SELECT id FROM goals") == [(1,)]
+    wait_until(lambda: not old.exists(), 30)
+    assert len(site.stored("goals")) == 1
+    site.role("planner", Grant(table="goals"))
+    with pytest.raises(PermissionDenied):
+        site.session.drop("goals")
+    site.role("planner")
+    site.define_view("all_goals", "SELECT * FROM goals")
+    with pytest.raises(PermissionDenied):
+        site.session.drop("goals")
+
+
+def test_only_administrators_upload_and_only_over_uploads(site: UploadSite) -> None:
+    other = site.user("other_admin", "admin")
+    disguised = FlightTransport(site.url, ADMIN, token_of(ADMIN), as_user=other)
+    with closing(Session(disguised)) as impersonating:
+        users = site.user("rita", "reader"), site.grantee(Grant(table="lake"))
+        for session in (impersonating, *map(site.login, users)):
+            with pytest.raises(PermissionDenied):
+                session.publish("denied", ROWS)
+            with pytest.raises(PermissionDenied):
+                session.drop("denied")
+    with pytest.raises(PermissionDenied):
+        site.session.publish("lake", ROWS)
+    with pytest.raises(PermissionDenied):
+        site.session.drop("lake")
+    with pytest.raises(UnknownTable):
+        site.session.drop("denied")
+    for name in ("LAKE", "a/b", "other.table", ""):
+        with pytest.raises(InvalidQuery):
+            site.session.publish(name, ROWS)
+    assert site.stored("denied") == site.stored("lake") == site.requests() == []
+
+
+def test_broken_upload_publishes_nothing(site: UploadSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flightsql_gateway.uploads.files.PART_BYTES", 1)
+    limit(site, monkeypatch, max_tenant_uploads=1)
+
+    def batches() -> Iterator[pa.RecordBatch]:
+        yield from ROWS.to_batches()
+        wait_until(lambda: any(file.suffix == ".parquet" for file in site.stored("broken")), 30)
+        with pytest.raises(ResourceExhausted):
+            site.session.publish("second", ROWS)
+        raise OSError("The local file is unreadable.")
+
+    with pytest.raises(OSError, match="unreadable"):
+        site.session._transport.upload("broken", ROWS.schema, batches(), replace=True)
+    assert site.stored("broken") == site.requests() == []
+
+
+@pytest.mark.parametrize(
+    "setting", ["max_upload_bytes", "upload_bytes_per_tenant", "max_uploaded_datasets"]
+)
+def test_limits(site: UploadSite, monkeypatch: pytest.MonkeyPatch, setting: str) -> None:
+    limit(site, monkeypatch, **{setting: 0})
+    with pytest.raises(QuotaExceeded, match=setting):
+        site.session.publish("large", pa.table({"id": np.arange(2_000_000)}))
+    assert site.stored("large") == site.requests() == []
+
+
+def test_columns_that_would_change_their_meaning_are_rejected(site: UploadSite) -> None:
+    for column in (pd.period_range("2025", periods=2), pd.Categorical([2, 1], [2, 1], True)):
+        with pytest.raises(SchemaUnsupported):
+            site.session.publish("odd", pd.DataFrame({"a": column}))
+    for frame in (pd.DataFrame({"a": [1, "x"]}), pd.DataFrame([[1, 2]], columns=[1, "1"]), [1]):
+        with pytest.raises(UnsupportedOperation):
+            site.session.publish("odd", frame)
+
+
+def test_sweep_spares_running_uploads_and_other_files(site: UploadSite, tmp_path: Path) -> None:
+    view, files = site.app.routing.view, UploadFiles(GatewaySettings(upload_dir=str(tmp_path)))
+    dataset = DatasetId(TenantId("deleted"), "t")
+    running = rules.UploadId(rules.cluster_of(view), dataset, 2**35, "0" * 32)
+    abandoned, foreign = running._replace(deadline=1), running._replace(cluster="x", deadline=1)
+    for upload in (running, abandoned, foreign):
+        files.write(upload, ROWS.schema, ROWS.to_batches())
+    files.sweep(view, lambda: view)
+    assert files.listing("").keys() == {running, foreign}
+    files.release(running)
+    files.sweep(view, lambda: view)
+    assert files.listing("").keys() == {foreign}
+
+
+def test_frames_of_other_libraries() -> None:
+    local = pd.DataFrame({"k": [1, 2, 3, 4], "v": pd.Series([None, None, "a", "b"], dtype="str")})
+    partitioned, columns = dd.from_pandas(local, npartitions=2), {"k": [3, 4], "v": ["a", "b"]}
+    for frame, index in (
+        (partitioned[partitioned.k > 2], ()),
+        (dd.from_pandas(local[2:].set_index("k"), npartitions=2), ("k",)),
+        (pl.DataFrame(columns).lazy(), ()),
+    ):
+        rows = rows_of(frame)
+        assert pa.Table.from_batches(rows.batches, rows.schema).to_pydict() == columns
+        assert rows.index == index
+
+
+def test_large_local_frames_in_a_merge(site: UploadSite) -> None:
+    ids = np.arange(3000)
+    times = pd.to_datetime(ids + 1_700_000_000_000_000_001)
+    first = pd.DataFrame(
+        {
+            "id": ids,
+            "text": [None if n == 2 else f"it's ${n}?" for n in ids],
+            "share": np.where(ids == 1, np.inf, np.where(ids == 2, np.nan, ids / 7)),
+            "at": times,
+            "zoned": times.floor("us").tz_localize("Asia/Tokyo"),
+            "day": dt.date(2025, 1, 31),
+            "price": Decimal("1.25"),
+        }
+    )
+    second = pd.DataFrame({"id": np.arange(20_000), "odd": np.arange(20_000) % 2 == 1})
+    for user in (ADMIN, site.grantee(Grant(table="lake", where="id > 0"))):
+        lake = site.login(user).table("lake")
+        large = lake.merge(first, on="id").merge(second, on="id").sort_values("id")
+        small = lake.merge(first[:5], on="id").merge(second[:5], on="id").sort_values("id")
+        assert len(large._compiled().lists) == 9
+        pd.testing.assert_frame_equal(large.compute(), small.compute())
+    with site.session.snapshot():  # The two queries differ only in their parameters.
+        lake = site.session.table("lake")
+        assert [len(lake.merge(second + n, on="id")) for n in (0, 3)] == [3, 1]
+    too_long = pa.array(np.arange(MAX_LIST_VALUES + 1))
+    with pytest.raises(UnsupportedOperation, match="publish"):
+        lake.merge(pd.DataFrame({"id": too_long}), on="id")
+    with pytest.raises(TextLimit):
+        site.session._transport.query(
+            "SELECT unnest($1)", timeout_ms=100_000, headers={}, name="n", lists=[too_long]
+        )
+
+
+def test_sql_parameters() -> None:
+    session, _ = local_session()
+    for text, values in (
+        ("SELECT ? AS a, -? AS b, '?' AS c", ["it's", -1]),
+        ("SELECT $2 AS a, -$1 AS b, '?' AS c", (-1, "it's")),
+        ("SELECT $Text AS a, -$n AS b, '?' AS c", {"text": "it's", "n": np.int64(-1)}),
+    ):
+        assert session.sql(text, values).to_arrow().to_pylist() == [{"a": "it's", "b": 1, "c": "?"}]
+    for text, wrong in (("SELECT ?", None), ("SELECT ?", [1, 2]), ("SELECT $a", {"b": 1})):
+        with pytest.raises(InvalidQuery):
+            session.sql(text, wrong)
+
+
+def test_overloaded_query_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    session, transport = local_session(timeout_ms=1_000_000)
+    query, timeouts = transport.query, []
+
+    def overloaded_once(sql: str, **options: Any) -> Any:
+        timeouts.append(options["timeout_ms"])
+        if len(timeouts) == 1:
+            raise ResourceExhausted("Wait, and retry after 1 ms.")
+        return query(sql, **options)
+
+    monkeypatch.setattr(transport, "query", overloaded_once)
+    assert len(session.sql("SELECT 1")) == 1
+    assert timeouts[1] < timeouts[0] == 1_000_000
+
+
+@pytest.mark.parametrize(("timeout_ms", "retries"), [(10**9, 2), (5000, 0)])
+def test_retries_honor_the_delay_and_the_timeout(
+    monkeypatch: pytest.MonkeyPatch, timeout_ms: int, retries: int
+) -> None:
+    delays: list[float] = []
+    canceled = threading.Event()
+    monkeypatch.setattr(canceled, "wait", delays.append)
+
+    def overloaded(_: int) -> None:
+        raise ResourceExhausted("Wait, and retry after 6000 ms.")
+
+    with pytest.raises(ResourceExhausted):
+        retry_on_overload(overloaded, Options(timeout_ms=timeout_ms, max_retries=2), canceled)
+    assert [delay >= 6 for delay in delays] == [True] * retries
+
+
+def test_cache_key_follows_steps_user_and_epoch(site: UploadSite) -> None:
+    def frame(session: Session, above: int = 1) -> Any:
+        lake = session.table("lake")
+        return lake[lake.id > above].groupby("id").size()
+
+    first = frame(site.session)
+    keys = [first.cache_key()]
+    assert len(pickle.loads(pickle.dumps(first)).compute()) == 2
+    assert frame(site.login(ADMIN)).__reduce__() == first.__reduce__() == (str, (keys[0],))
+    keys += frame(site.session, 2).cache_key(), first.rename("n").cache_key()
+    reader = frame(site.login(site.user("kim", "reader")))
+    keys.append(reader.cache_key())
+    site.user("kim", "reader", region="eu")
+    keys.append(reader.cache_key())
+    site.serve("lake", [ROWS])
+    site.switch()
+    keys.append(first.cache_key())
+    assert len(set(keys)) == len(keys)
