@@ -33,7 +33,7 @@ class Cacheable:
             UnsupportedOperation: If a step of the frame calls a function of your own.
 
         Examples:
-            >>> session.table("orders").head(3).cache_key() == orders.head(3).cache_key()
+            >>> orders.head(3).cache_key() == orders.head(3).cache_key()
             True
         """
         file = io.BytesIO()

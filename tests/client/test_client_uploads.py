@@ -249,7 +249,7 @@ def test_large_local_frames_in_a_merge(site: UploadSite) -> None:
         lake.merge(pd.DataFrame({"id": too_long}), on="id")
     with pytest.raises(TextLimit):
         site.session._transport.query(
-            "SELECT unnest($1)", timeout_ms=100_000, headers={}, name="n", lists=[too_long]
+            "SELECT unnest($1)", timeout_ms=100_000, headers={}, name="too-long", lists=[too_long]
         )
 
 

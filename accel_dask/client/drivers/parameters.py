@@ -39,7 +39,7 @@ def bind(sql: str, values: Sequence[object]) -> str:
     return "".join(f" {next(literals)} " if piece == "?" else piece for piece in pieces)
 
 
-def bind_any_style(sql: str, values: Sequence[object] | Mapping[str, object]) -> str:
+def bind_any_style(sql: str, values: object) -> str:
     """Replace `?` or `$1` with the values of a sequence, or `$name` with those of a mapping.
 
     Raises:

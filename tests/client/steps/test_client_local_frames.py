@@ -86,8 +86,8 @@ def test_merge_validation_rejects_duplicate_keys_as_pandas_does(
 def test_oversized_local_operands_are_rejected_with_advice(session: Session) -> None:
     df: Any = session.table("t")
     large = pd.DataFrame({"k": [f"key {i}" for i in range(9000)], "x": 1})
-    with pytest.raises(UnsupportedOperation, match=r"9,000 rows.*49,152.*dataset"):
-        df.merge(large, on="k")
+    with pytest.raises(UnsupportedOperation, match=r"135,000 rows.*250,000.*publish"):
+        df.merge(pd.concat([large] * 15), on="k")
     df.merge(large[large.x > 1], on="k").compute()
     with pytest.raises(TextLimit, match=r"dataset.*merge"):
         df.k.map({key: key for key in large.k}).compute()
