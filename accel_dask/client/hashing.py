@@ -15,7 +15,7 @@ from accel_dask.errors import UnsupportedOperation
 if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
-_CACHES: Final = frozenset({"_fetched", "_key"})
+_CACHES: Final = frozenset({"_fetched", "_fetch_sql", "_key"})
 """The attributes of a frame that do not affect its result."""
 
 
@@ -36,10 +36,13 @@ class Cacheable:
             >>> orders.head(3).cache_key() == orders.head(3).cache_key()
             True
         """
+        from accel_dask.client.hybrid.steps import in_sql
+
         file = io.BytesIO()
         try:
-            _StepPickler(file).dump(self)
-        except (pickle.PicklingError, AttributeError, TypeError) as error:
+            with in_sql():
+                _StepPickler(file).dump(self)
+        except (pickle.PicklingError, AttributeError, TypeError, RecursionError) as error:
             raise UnsupportedOperation(
                 f"The frame has no cache key, because one of its steps cannot be hashed: {error}. "
                 "Pass the frame without that step, and apply the step in the cached function."
@@ -65,12 +68,17 @@ class _StepPickler(pickle.Pickler):
         return sys.intern(obj) if type(obj) is str else None
 
     def reducer_override(self, obj: Any) -> Any:
+        from accel_dask.client.hybrid.steps import Step
         from accel_dask.client.session import Session
 
+        if isinstance(obj, Step):  # Calls with the same SQL can give different row labels.
+            return tuple, ((obj.name, obj.arguments if obj.function else obj.frame),)
         if isinstance(obj, Session):
             return str, (_version_of(obj),)
         if isinstance(obj, Cacheable):
-            state = sorted(item for item in vars(obj).items() if item[0] not in _CACHES)
+            own = vars(obj)
+            state = [(name, own[name]) for name in sorted(own.keys() - _CACHES)]
+            state = [item for item in state if item[1] is not None]
             return tuple, ((type(obj), state),)
         if isinstance(obj, FunctionType | type) and obj.__module__ == "__main__":
             # Pickle stores only the name, but the code and its global variables can change.

@@ -61,8 +61,9 @@ class UploadSite(AccessSite):
         self.switch()
         self.session = self.login(ADMIN)
 
-    def login(self, user: str) -> Session:
-        return self._stack.enter_context(connect(self.url, user=user, token=token_of(user)))
+    def login(self, user: str, *, strict: bool = False) -> Session:
+        session = connect(self.url, user=user, token=token_of(user), strict=strict)
+        return self._stack.enter_context(session)
 
     def published(self, upload: Callable[[], Any]) -> Any:
         with ThreadPoolExecutor(1) as pool:
@@ -236,13 +237,13 @@ def test_large_local_frames_in_a_merge(site: UploadSite) -> None:
     )
     second = pd.DataFrame({"id": np.arange(20_000), "odd": np.arange(20_000) % 2 == 1})
     for user in (ADMIN, site.grantee(Grant(table="lake", where="id > 0"))):
-        lake = site.login(user).table("lake")
+        session = site.login(user, strict=True)
+        lake = session.table("lake")
         large = lake.merge(first, on="id").merge(second, on="id").sort_values("id")
         small = lake.merge(first[:5], on="id").merge(second[:5], on="id").sort_values("id")
         assert len(large._compiled().lists) == 9
         pd.testing.assert_frame_equal(large.compute(), small.compute())
-    with site.session.snapshot():  # The two queries differ only in their parameters.
-        lake = site.session.table("lake")
+    with session.snapshot():  # The two queries differ only in their parameters.
         assert [len(lake.merge(second + n, on="id")) for n in (0, 3)] == [3, 1]
     too_long = pa.array(np.arange(MAX_LIST_VALUES + 1))
     with pytest.raises(UnsupportedOperation, match="publish"):
@@ -307,6 +308,7 @@ def test_cache_key_follows_steps_user_and_epoch(site: UploadSite) -> None:
     assert len(pickle.loads(pickle.dumps(first)).compute()) == 2
     assert frame(site.login(ADMIN)).__reduce__() == first.__reduce__() == (str, (keys[0],))
     keys += frame(site.session, 2).cache_key(), first.rename("n").cache_key()
+    keys.append(site.session.table("lake").cache_key())
     reader = frame(site.login(site.user("kim", "reader")))
     keys.append(reader.cache_key())
     site.user("kim", "reader", region="eu")

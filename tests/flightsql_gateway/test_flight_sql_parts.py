@@ -138,6 +138,7 @@ def test_sql_info_is_complete_and_typed() -> None:
     call = SimpleNamespace(
         table=build_routing(ClusterView(0, {})),
         principal=Principal("ann", "acme", roles=("admin",)),
+        uploads=SimpleNamespace(is_enabled=False),
     )
     table = get_sql_info.result(command, call)
     table.validate(full=True)

@@ -35,8 +35,8 @@ from accel_dask.errors import (
 F = TypeVar("F", bound=Callable[..., Any])
 
 _ALWAYS_SQL: Final = frozenset([
-    "name", "ndim", "pipe", "sql", "to_arrow", "to_dask_dataframe", "to_pandas_batches",
-    "to_polars",
+    "cache_key", "name", "ndim", "pipe", "sql", "to_arrow", "to_dask_dataframe",
+    "to_pandas_batches", "to_polars",
 ])  # fmt: skip
 _INDEXERS: Final = frozenset(["at", "iat", "iloc", "loc"])
 _ARITHMETIC: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor")

@@ -47,6 +47,7 @@ _INFO: Final[dict[int, Any]] = {
     7: "",
     8: _Flags(0),  # no transactions
     9: True,  # query cancellation
+    _BULK_INGESTION: False,  # unless uploads are enabled
     11: False,
     100: _Flags(0),  # default statement timeout
     101: _Flags(0),
