@@ -113,6 +113,7 @@ def demo(
     load. Then serves an example application with a live dashboard. Exits with a nonzero code if
     any check fails.
     """
+    from accel_dask.system import server_extra  # noqa: F401, I001 - must be imported first
     from accel_dask.demo.app.hosting import AppServer
     from accel_dask.demo.lakehouse import package_data
     from accel_dask.demo.servers.processes import NotInstalled
