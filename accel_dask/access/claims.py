@@ -37,10 +37,10 @@ def claim_name(use: str) -> str:
 
 
 def only_claims(principal: Principal, names: Container[str]) -> Claims:
-    """Return the user's claims that are in `names`, in a form that is independent of the user name.
+    """Return the user's claims that are in `names`.
 
-    The claim `sub` is always included, so that it does not default to the user's name. It has no
-    value unless it is in `names`.
+    The result always includes `sub`, because a missing `sub` would default to the user's name. If
+    `sub` is not in `names`, its value is empty.
     """
     known = {_SUBJECT: (principal.user,), **dict(principal.claims)}
     used = {name: values for name, values in known.items() if name in names}

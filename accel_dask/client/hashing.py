@@ -64,7 +64,7 @@ class _StepPickler(pickle.Pickler):
     """Serializes a frame's steps. A session is represented by the version of its data."""
 
     def persistent_id(self, obj: Any) -> Any:
-        # Pickle writes a reference for a repeated object, so equal strings must be one object.
+        # Intern strings, so that the key does not depend on whether equal strings are one object.
         return sys.intern(obj) if type(obj) is str else None
 
     def reducer_override(self, obj: Any) -> Any:

@@ -229,7 +229,7 @@ def wait_switched(mirror: Mirror, *tenants: TenantId) -> None:
 
 
 def switch_check(view: ClusterView, *tenants: TenantId) -> Callable[[ClusterView], bool]:
-    """Return a function that checks whether all gateways use the tenants' epochs of `view`."""
+    """Return a function that checks whether all gateways have switched to the epochs in `view`."""
     switches = [
         (tenant, view.entries[serving.path].mod_revision)
         for tenant in tenants

@@ -1,4 +1,4 @@
-"""Writes the effect of a session's time zone into a statement in DuckDB's SQL.
+"""Adds explicit conversions to a DuckDB statement, so that it follows the session's time zone.
 
 Executors always run in UTC. A statement from a session in another zone therefore gets explicit
 conversions before it is authorized and planned. Cache keys, rollups, partial queries and fallback
@@ -111,7 +111,7 @@ def not_in_zone(what: str, zone: str) -> UnsupportedQuery:
 def in_zone(
     parsed: ParsedQuery, zone: str, columns: Sequence[Column], parameters: Sequence[TimeKind]
 ) -> str:
-    """Return a statement that has in UTC the result that `parsed` has in `zone`.
+    """Rewrite `parsed` so that running it in UTC gives the same result as running it in `zone`.
 
     `columns` are the columns of all tables that the statement reads. `parameters` is empty if no
     values are bound.

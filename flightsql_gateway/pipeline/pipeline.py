@@ -298,7 +298,8 @@ class Pipeline:
     def _client_has_result(self, query: Query, plan: QueryPlan) -> bool:
         """Return whether the query can be skipped, because the client has its current result.
 
-        A cached result takes the usual path instead. It then stays popular, so it is warmed.
+        Return False if the result is cached. The request then counts as a use of the cache entry,
+        which keeps the entry eligible for warming.
         """
         options = query.options
         return (

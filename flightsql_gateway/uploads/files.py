@@ -1,8 +1,8 @@
 """Writes the Parquet files of uploads, and removes them when nothing refers to them.
 
-Gateways share the location without locks. An upload has a *marker* file from before its first file
-is written until its dataset has been declared. The marker keeps other gateways from removing files
-that the metastore does not mention yet.
+Gateways share the location without locks. An upload starts by writing a *marker* file, which stays
+until the dataset has been declared. The marker keeps other gateways from removing files that the
+metastore does not mention yet.
 """
 
 from __future__ import annotations
@@ -110,8 +110,9 @@ class UploadFiles:
     def sweep(self, cached: ClusterView, read_view: Callable[[], ClusterView]) -> None:
         """Remove the files that are no longer needed.
 
-        `cached` only selects the candidates. The decision uses a view that is read after the
-        markers, because an upload is declared before its marker is removed.
+        `cached` only selects the candidates. The markers are checked first, and then a fresh view
+        is read. An upload is declared before its marker is removed, so one of the two checks sees
+        it.
         """
         unused = {
             upload: names

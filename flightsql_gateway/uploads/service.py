@@ -105,7 +105,7 @@ class Uploads:
     def publish(
         self, caller: Caller, target: Target, schema: pa.Schema, batches: Iterable[pa.RecordBatch]
     ) -> int:
-        """Store `batches` as the dataset of `target`, and return the number of rows once it serves.
+        """Publish `batches` as the dataset of `target`. Return the row count once it is served.
 
         An error from `batches` publishes nothing. After the last batch has been stored and the
         dataset has been declared, the publish continues even if the caller stops waiting.
@@ -231,7 +231,7 @@ class Uploads:
         self._routing.catch_up(upload.dataset.tenant, [(upload.dataset.name, epoch.number)])
 
     def _undo(self, caller: Caller, view: ClusterView, failed: UploadId) -> None:
-        """Point the dataset at the upload that it serves. Delete it if it serves nothing."""
+        """Revert the dataset to the upload being served. If there is none, delete the dataset."""
         dataset, root = failed.dataset, self._files.root
         declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
         if declared is None or rules.upload_of(declared) != failed:

@@ -134,7 +134,7 @@ def run(call: Call) -> Any:
 
 
 def _after_success(call: Call, result: Any) -> Any:
-    """Record a lazy result of SQL. Replace a local result if pandas might give another one."""
+    """Record a call that is lazy or mutating. Rerun any other small, inexact call in pandas."""
     if call.is_mutating:
         _attach(call, call.args[0], partial(_on_copy, call.function))
         is_new = isinstance(result, Lazy) and result is not call.args[0]
@@ -190,7 +190,7 @@ def _attach(call: Call, result: Any, function: Callable[..., Any]) -> Any:
 
 
 def _is_exact_value(call: Call) -> bool:
-    """Return whether the local value that `call` obtained through SQL equals that of pandas."""
+    """Return whether SQL and pandas give the same value for `call`."""
     frame = call.inputs[0].frame
     if not call.is_faithful or frame is None:
         return False
@@ -284,7 +284,7 @@ def _in_pandas(call: Call) -> Any:
 
 
 def _check_labels(call: Call, fetched: list[Step]) -> None:
-    """Reject a call that would align rows by labels that are not their labels in the dataset."""
+    """Reject a call that would align its operands by the row numbers of separate queries."""
     renumbered = [step for step in fetched if not (step.is_dataset or step.frame._view.index)]
     renumbered = [step for step in renumbered if step.frame._view.finish is None]
     is_stacking = call.name == "concat" and call.kwargs.get("axis", 0) in {0, "index"}
@@ -674,7 +674,7 @@ def intercept(cls: Any) -> None:  # noqa: C901 - one short function for each spe
 
 
 def hybrid_function(name: str, own: Callable[..., Any] | None = None) -> Callable[..., Any]:
-    """Return pandas' function `name`, extended to lazy arguments. `own` is its SQL form."""
+    """Wrap pandas' function `name` to accept lazy frames. `own` implements it in SQL."""
 
     def refused(*_: Any, **__: Any) -> Any:
         raise unsupported_attribute(name, "module") or AttributeError(name)

@@ -145,7 +145,7 @@ def is_small(steps: Sequence[Step]) -> bool:
 
 
 def replay_plan(steps: Sequence[Step]) -> dict[Step, bool]:
-    """Return the steps that `steps` depend on, inputs first. True marks a step to fetch."""
+    """Map each required step to whether its rows are fetched. A step follows its inputs."""
     replays_all = is_small(steps)
     plan: dict[Step, bool] = {}
     pending = list(steps)

@@ -103,7 +103,7 @@ def column_of(field: Field) -> Column:
 def reliable_stats(
     column: Column, recorded: tuple[int | None, str | None, str | None], rows: int, is_whole: bool
 ) -> ColumnStats:
-    """Return those of a file's recorded statistics that hold for the rows that are loaded.
+    """Return a file's recorded statistics, omitting any that are invalid for the loaded rows.
 
     Args:
         recorded: The number of NULLs, the minimum and the maximum.

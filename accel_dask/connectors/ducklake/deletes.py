@@ -1,4 +1,4 @@
-"""Combines all that hides rows of a data file into one deletion vector.
+"""Builds one deletion vector that covers all hidden rows of a data file.
 
 DuckLake hides rows in three ways: with a delete file, with deletes that are inlined in the catalog,
 and with a column that says in which snapshot each row was inserted. Hosts cannot apply a delete

@@ -271,7 +271,7 @@ class TableMetadata:
         return f"table_id = {self.table.table_id} AND {_is_visible(snapshot)}"
 
     def _grouped(self, sql: str) -> defaultdict[Any, list[Any]]:
-        """Run a query, and group the remaining values of its rows by their first value."""
+        """Run a query, and group its rows by the first column. The groups omit that column."""
         groups = defaultdict(list)
         for row in self.catalog.rows(sql):
             groups[row[0]].append(row[1:])

@@ -94,7 +94,8 @@ class DuckLakeSource(SnapshotSource):
         store = self._store()
         retained = RetainedFiles(store)
         names = {store.name_of(file.path) for file in planned.files if file.partition == _INLINED}
-        # After a flush, the snapshot has other files, but an earlier epoch may need the copies.
+        # A flush moves inlined rows to data files, but an earlier epoch might still need our copies
+        # of those rows.
         if earlier := retained.pinned(planned.snapshot_id.snapshot):
             names.update(earlier.files)
         retained.pin(label, Pin(files=tuple(sorted(names)), read_ns=planned.committed_ns))

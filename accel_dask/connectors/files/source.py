@@ -69,7 +69,8 @@ class FileSource(ExtractedSource):
 
     @cached_property
     def _place(self) -> Place:
-        # This is not done in the constructor, because pins must be released even without the files.
+        # The path is resolved on first use, so that pins can be released even if the files are
+        # gone.
         return place_of(self._path, dict(self.dataset.source.options), self._suffixes)
 
     def tables(self) -> Sequence[FoundTable]:
@@ -97,7 +98,7 @@ class FileSource(ExtractedSource):
     def _unchanged(self, listing: Listing, *, is_preview: bool) -> Iterator[None]:
         """Raise `SourceUnavailable` if one of the listed files changes during the block.
 
-        This error replaces any error of the block, which the change has probably caused.
+        This error replaces any error from the block, because the change probably caused that error.
         """
         try:
             yield

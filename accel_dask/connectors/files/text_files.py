@@ -46,7 +46,7 @@ codecs.register_error(_MARK_ERRORS, _mark)
 
 
 class _ReadAhead(io.RawIOBase):
-    """Reads a file in large blocks. A small read from an object store would be one request."""
+    """Reads a file in large blocks, because each read from an object store costs one request."""
 
     def __init__(self, file: IO[bytes] | io.RawIOBase) -> None:
         self._file = file

@@ -30,7 +30,7 @@ _ALL_ROWS: Final = 2**60
 def selected(node: exp.Expr, scope: Scope, per_row: Sequence[Named] = ()) -> list[Named]:
     """Translate the select list, and name its columns as MySQL does.
 
-    If `scope` has groups, `per_row` is the result of an earlier call without them.
+    If `scope` has groups, `per_row` is the same select list, translated without grouping.
     """
     found: list[Named] = []
     for item in node.expressions:
@@ -137,7 +137,7 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
 
 
 def _repeatable(value: Value, key: Value) -> Value:
-    """Return `key`, which is derived from `value`, unless it would draw other random numbers."""
+    """Return `key`, which is derived from `value`. Reject a key that would call RAND() again."""
     if key.sql != value.sql and "random()" in key.sql:
         raise refused(
             "grouping or sorting by a string that depends on RAND()",

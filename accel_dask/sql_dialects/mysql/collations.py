@@ -50,7 +50,7 @@ def is_caseless(text: object) -> bool:
 def have_one_spelling(strings: Iterable[str]) -> bool:
     """Return whether it is certain that no two of `strings` differ only in case."""
     distinct = set(strings)
-    # Compare only the ASCII letters that no other character maps to.
+    # Mask non-ASCII characters. Also mask i and k, which are the lowercase forms of some of them.
     return len({re.sub(r"[^\0-~]|[iIkK]", "?", text).lower() for text in distinct}) == len(distinct)
 
 

@@ -529,7 +529,7 @@ def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _has_spellings(values: Sequence[Value]) -> bool:
-    """Return whether MySQL can consider different values of one of the expressions equal."""
+    """Return whether any of `values` can have several equal spellings, such as 'a' and 'A'."""
     return any(value.distinct_key != value for value in values)
 
 

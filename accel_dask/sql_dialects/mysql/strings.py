@@ -55,7 +55,7 @@ def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
         replace(x.decoded, collation=Collation.EXPLICITLY_BINARY) if x.decoded else as_text(x)
         for x in (value, pattern)
     )
-    # These signs would match one byte instead of one character.
+    # With BINARY, the wildcards `_` and `.` would match one byte instead of one character.
     if (value.decoded or pattern.decoded) and set(str(wanted.constant or "_")) & set("_."):
         raise refused("BINARY with this pattern", "use COLLATE utf8mb4_bin")
     return text, wanted

@@ -171,13 +171,13 @@ class Value:
 
     @property
     def distinct_key(self) -> Value:
-        """An expression whose values are identical exactly if MySQL considers them equal."""
+        """The expression to test for equality, so that DuckDB gives the same answer as MySQL."""
         is_exact = self.has_one_spelling or self.is_constant or self.type.engine == "INTERVAL"
         return self.lowercase if self.collation.ignores_case and not is_exact else self
 
     @property
     def comparison_key(self) -> Value:
-        """An expression that DuckDB orders as MySQL's `<`, MIN and MAX order this value."""
+        """The expression to use for `<`, MIN and MAX, so that DuckDB follows MySQL's order."""
         is_numeric = self.formatted and self.example and "?" not in self.example
         is_string = self.type.engine == TEXT.engine and not is_numeric
         return self.lowercase if self.collation.ignores_case and is_string else self

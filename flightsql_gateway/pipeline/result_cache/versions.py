@@ -1,4 +1,4 @@
-"""Result versions, with which a client finds out that its own copy of a result is current.
+"""Result versions, which let a client check whether its copy of a result is current.
 
 A version is a signed digest of the result cache's key. It is the same on every gateway of a
 cluster, and reveals nothing about the rewritten statement or the shards.

@@ -152,7 +152,7 @@ class Connection(HttpToolsProtocol):
             return
 
     def _should_upgrade(self) -> bool:
-        """Make uvicorn ignore a request that offers an upgrade, because it is parsed again."""
+        """Make uvicorn ignore an upgrade request. The request is parsed again without `Upgrade`."""
         return True
 
     def _head_without_upgrade(self) -> bytes:

@@ -147,7 +147,7 @@ def describe_dataset(parts: GatewayParts, principal: Principal, name: str) -> Da
 
 
 def exact_name(name: str, names: Iterable[str]) -> str | None:
-    """Return the one of `names` that `name` refers to, or None. As in SQL, case is ignored."""
+    """Find `name` in `names`, ignoring case as SQL does. Return None if absent or ambiguous."""
     alike = [one for one in names if folded(one) == folded(name)]
     return name if name in alike else alike[0] if len(alike) == 1 else None
 

@@ -27,7 +27,7 @@ _TIME_ZONES: Final = (
 
 
 def asks_for_public(text: str, context: Context) -> bool:
-    """Return whether the strings of a statement name the schema `public` before the tenant's.
+    """Return whether a statement's strings mention `public` before any mention of the tenant.
 
     `public` is an alias of the tenant's schema. If the catalog listed both names, tools would show
     every table twice. A statement therefore sees the schema under the name that it asks for.

@@ -405,7 +405,7 @@ def _parsed(kind: PgType, context: Context, text: Value, pattern: Value) -> Valu
         with suppress(ValueError, re.error):  # a constant lets the planner prune shards
             parsed = dt.datetime.strptime(text.text, layout)  # noqa: DTZ007
             return convert(context, constant(str(parsed), types.TIMESTAMP), kind)
-    # PostgreSQL's defaults are the year 1 BC, which is DuckDB's year 0, and the morning.
+    # In PostgreSQL, a missing year is 1 BC (DuckDB's year 0), and a missing AM or PM is AM.
     for is_missing, code, default in (
         (not codes & {"%Y", "%y", "%G"}, "%Y", "0000"),
         ("%I" in codes and "%p" not in codes, "%p", "AM"),

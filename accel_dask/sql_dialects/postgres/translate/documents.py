@@ -40,7 +40,7 @@ def member(context: Context, value: Value) -> Value:
         return value
     if value.type in types.FLOATS:
         word = "CASE WHEN isnan({0}) THEN 'NaN' WHEN {0} > 0 THEN 'Infinity' ELSE '-Infinity' END"
-        # A real would get the digits of its binary fraction.
+        # Cast a real through text. A direct cast would turn 0.1 into 0.10000000149011612.
         number = "CAST(CAST({0} AS VARCHAR) AS DOUBLE)" if kind == types.FLOAT4 else "{0}"
         template = f"CASE WHEN NOT isfinite({{0}}) THEN to_json({word}) ELSE to_json({number}) END"
         return composed(template, types.JSON, value)

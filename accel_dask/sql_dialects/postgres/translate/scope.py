@@ -60,7 +60,7 @@ class NumberedRows(NamedTuple):
 
 @dataclass(slots=True)
 class Presence:
-    """Records whether a FROM item needs a column that tells its rows from an outer join's NULLs."""
+    """Distinguishes a FROM item's own rows from the NULL rows that an outer join adds."""
 
     marker: str = "true"
     """SQL that is true for a row of the item, and NULL for a row that an outer join added."""

@@ -32,7 +32,7 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
     if is_instant and text and text.count(" ") > 1:
         raise not_supported("a timestamptz series with this step", "cast the bounds to timestamp")
     is_local = is_instant and context.zone != "UTC" and bool(re.search("month|day", text or ""))
-    # Catalog queries do not pass the planner.
+    # Catalog queries bypass the planner, so its restriction on series does not apply to them.
     reads_data = not context.reads_catalog and _READS_DATA.search(listed(bounds))
     if not (is_local or reads_data):
         return Value(f"unnest(generate_series({listed(one.bare for one in bounds)}))", start.type)
@@ -90,7 +90,7 @@ def _moments(context: Context, start: Value, stop: Value, step: str, zone: str) 
     first, end = local("_1"), local("_2")
     if months:
         last = f"date_diff('month', {first}, {end}) // ({months})"
-        # PostgreSQL adds each step to the previous value, so a short month lowers all later days.
+        # PostgreSQL adds each step to the previous value: January 31, February 28, March 28.
         plain = f"({first} + to_months(CAST(_3 * ({months}) AS INTEGER)))"
         lost = f"day({plain}) - min(day({plain})) OVER (ORDER BY _3)"
         moment = f"{plain} - to_days(CAST({lost} AS INTEGER))"

@@ -55,7 +55,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     Set `uses_match` if the caller needs the matched text. Patterns with alternatives are then
     rejected, because PostgreSQL prefers the longest alternative and RE2 prefers the first.
     """
-    # Among plain words, the first alternative that matches is the longest if they are sorted.
+    # If the alternatives are plain words, put the longest first. RE2 then agrees with PostgreSQL.
     if words := re.fullmatch(
         r"(\(\?i\))?(\()?([\w ,;:%/-]+(?:\|[\w ,;:%/-]+)+)((?(2)\)))", pattern
     ):

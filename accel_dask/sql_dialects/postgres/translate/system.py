@@ -135,7 +135,7 @@ def character_of_name(_: Context, name: Value, index: Value) -> Value:
 
 
 def expands_nothing(node: Expression) -> bool:
-    """Return whether `node` expands a catalog's list of privileges or options, which is NULL."""
+    """Return whether `node` expands a catalog's privileges or options. These lists are NULL."""
 
     def is_from_catalog(argument: Expression) -> bool:
         match argument:

@@ -148,7 +148,8 @@ class Tables:
     def _catalog_table(self, key: str, alias: str) -> Source:
         relation = RELATIONS[key]
         table = self._catalog_rows(relation_sql(self._context, key), alias, relation.columns)
-        # The value is NULL in the rows that an outer join adds. No first column is ever NULL.
+        # The OID must be NULL in the rows that an outer join adds. Only those rows have NULL in the
+        # first column.
         first = table.columns[0].value.sql
         oid = Value(f"CASE WHEN {first} IS NOT NULL THEN {relation.oid} END", types.OID)
         return table if relation.is_view else replace(table, table_oids={key: oid})

@@ -36,7 +36,7 @@ _CELL_BYTES: Final = 8
 
 
 def type_name(kind: pa.DataType) -> str:
-    """Return the name in DuckDB's SQL of the type that has the Arrow type `kind`.
+    """Return DuckDB's name for the Arrow type `kind`.
 
     Executors send ENUM, UUID and JSON values as strings, so these types are named VARCHAR.
     """
@@ -115,7 +115,7 @@ def portable_schema(schema: pa.Schema) -> pa.Schema:
 
 
 def slices(batches: Iterable[pa.RecordBatch], max_bytes: int) -> Iterator[list[pa.Array]]:
-    """Yield the portable columns of `batches`, in slices of one row or of up to `max_bytes`."""
+    """Yield `batches` as portable columns. A slice exceeds `max_bytes` only if it has one row."""
     for batch in batches:
         if batch.num_rows:
             yield from _split([portable(column) for column in batch.columns], max_bytes)

@@ -141,7 +141,8 @@ class Evaluation:
             msgspec.json.decode(self.statement, type=Statement),
         )
         previous, known = self.previous, ""
-        # A version does not cover the quota, so it would let the rows outlast a lowered limit.
+        # A result version does not depend on the quota. If the definitions have changed, run the
+        # tile again so that a lowered limit applies.
         if previous is not None and previous.definitions is self.snapshot.definitions:
             known = previous.result_version
         options = replace(self.options, known_versions=frozenset([known] if known else []))
@@ -164,7 +165,8 @@ class Evaluation:
 
     def _outcome(self, result: QueryResult) -> Outcome:
         parts, snapshot, plan, previous = self.parts, self.snapshot, result.plan, self.previous
-        # A transaction also accepts a merged epoch, or a dataset that it has not pinned.
+        # The transaction alone does not guarantee the snapshot's epochs. It can read a merged
+        # epoch, or a dataset that it has not pinned.
         if any(snapshot.epochs.get(used.dataset_id) != used.epoch for used in plan.datasets):
             raise EpochRetired(
                 "A dataset was refreshed while the tile ran. The tile will run again."

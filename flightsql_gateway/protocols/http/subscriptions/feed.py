@@ -277,8 +277,8 @@ class Feed:
 def rights_of(principal: Principal, claims_used: frozenset[str]) -> Principal:
     """Return `principal` with only the claims that can affect its results.
 
-    A shared tile runs with these claims. If a policy starts to use another claim while the tile
-    runs, the tile therefore reads no rows instead of one subscriber's rows.
+    A shared tile runs with these claims. A policy might start to use another claim during the run.
+    The tile then reads no rows, so it cannot send one subscriber's rows to the others.
     """
     return replace(principal, claims=only_claims(principal, claims_used))
 
