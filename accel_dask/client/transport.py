@@ -270,13 +270,17 @@ class FlightTransport:
 
             token = known_token(url, user)
         options = flight.FlightCallOptions(timeout=_CONNECT_SECONDS)
+        # The gateway appends the result of SET TimeZone to the token. It must outlast a new login.
+        _, separator, zone = self._headers.bearer.partition(";")
         try:
             if isinstance(token, str) and not is_jwt(token):
                 self._client.authenticate_basic_token(user, token, options)
             else:
-                self._use_jwt(token, rejected)
+                self._use_jwt(token, rejected.partition(";")[0])
         except FLIGHT_FAILURES as error:
             raise from_flight(error) from error
+        finally:
+            self._headers.bearer = self._headers.bearer.partition(";")[0] + separator + zone
 
     def _use_jwt(self, source: Token, rejected: str) -> None:
         """Get a JWT from `source`, verify it with the gateway, and use it for later calls."""

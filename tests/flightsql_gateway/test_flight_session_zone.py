@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import datetime as dt
+from contextlib import closing
 
 import duckdb
 import pyarrow as pa
 import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World
+from pyarrow import flight
+
+from accel_dask.client.transport import FlightTransport
+from flightsql_gateway.authentication.session_tokens import SessionTokens
+from flightsql_gateway.protocols.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
 
 ZONES = ["Europe/Berlin", "Asia/Kathmandu", "America/Havana"]
 STARTS = ["2024-03-09", "2024-03-30", "2024-10-26", "2024-11-02", "2024-12-30"]
@@ -148,6 +155,60 @@ def test_zone_belongs_to_the_session_and_applies_to_the_clock(gateway, cursor, m
         assert fetch(cursor, sql).to_pylist() == tokyo
     fetch(cursor, "RESET TimeZone")
     assert fetch(cursor, sql).to_pylist() == utc
+
+
+HOUR = "SELECT hour(min(ts)) AS h FROM events"
+
+
+def hour(cursor):
+    return fetch(cursor, HOUR)["h"][0].as_py()
+
+
+def test_zone_follows_the_session_to_another_gateway(gateway, cursor, monkeypatch):
+    find, elsewhere = OpenSessions.find, OpenSessions(gateway.app.pipeline)
+    fetch(cursor, "SET TimeZone = 'Asia/Tokyo'")
+    with monkeypatch.context() as patch:
+        patch.setattr(OpenSessions, "find", lambda _, *key: find(elsewhere, *key))
+        patch.setattr(OpenSessions, "store", lambda *_: None)
+        assert hour(cursor) == 9
+        fetch(cursor, "RESET TimeZone")
+    assert hour(cursor) == 0  # The first gateway still stores the earlier zone.
+
+
+def test_zone_survives_the_renewal_of_the_token(cursor, monkeypatch):
+    def renew(tokens, claims):
+        return tokens.issue(claims.user, claims.token_hash, claims.session_id)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SessionTokens, "renew", renew)
+        fetch(cursor, "SET TimeZone = 'Asia/Tokyo'")
+    assert hour(cursor) == 9
+    monkeypatch.setattr(SessionTokens, "renew", renew)
+    monkeypatch.setattr(
+        OpenSessions, "find", lambda s, user, _, f=OpenSessions.find: f(s, user, "")
+    )
+    assert [hour(cursor), hour(cursor)] == [9, 9]
+
+
+def test_zone_survives_a_new_login_of_the_python_client(gateway):
+    def rows(sql):
+        batches = transport.query(sql, timeout_ms=20_000, headers={}, name="time-zone").batches()
+        return [row for batch in batches for row in batch.to_pylist()]
+
+    with closing(FlightTransport(gateway.url, "acme", "secret-of-acme")) as transport:
+        rows("SET TimeZone = 'Asia/Tokyo'")
+        transport._authenticate()
+        assert rows(HOUR) == [{"h": 9}]
+
+
+def test_zone_cannot_be_set_without_a_session(gateway):
+    command = messages.new("CommandStatementQuery", query="SET TimeZone = 'Asia/Tokyo'")
+    options = flight.FlightCallOptions(headers=[(b"authorization", b"Bearer secret-of-acme")])
+    with (
+        flight.FlightClient(gateway.url) as client,
+        pytest.raises(pa.ArrowException, match="needs a session"),
+    ):
+        client.do_get(flight.Ticket(messages.wrap(command)), options).read_all()
 
 
 def test_parameters_without_an_offset_are_local_times(cursor):

@@ -14,7 +14,8 @@ from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
 from flightsql_gateway.protocols.flight_sql.open_sessions import FlightSession, OpenSessions
-from flightsql_gateway.protocols.sessions.commands import command_of
+from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting
+from flightsql_gateway.protocols.sessions.commands import SetTimeZone, command_of
 from flightsql_gateway.uploads.service import Caller, Uploads
 
 
@@ -40,6 +41,9 @@ class FlightCall:
     options: Options
     time_zone: str
     """The zone that the session has set, or else the zone in the call's header, or else UTC."""
+    zone_setting: ZoneSetting
+    send_zone: Callable[[ZoneSetting], None]
+    """Sends the client a token that carries the setting; see `SessionMiddleware.send_zone`."""
     uploads: Uploads
     caller: Caller
 
@@ -72,6 +76,16 @@ class FlightCall:
         """Execute `sql` if it is a session command, and return whether it was one."""
         with self.recording_errors(sql):
             command = command_of(sql, self.principal.tenant)
-            if command is not None:
+            if isinstance(command, SetTimeZone):
+                self.set_time_zone(command.zone)
+            elif command is not None:
                 self.sessions.apply(self.principal, self.session_id, command)
         return command is not None
+
+    def set_time_zone(self, name: str) -> None:
+        """Set the session's time zone, or reset it if `name` is empty."""
+        if name != self.zone_setting.name:
+            session, setting = self.session, ZoneSetting(self.zone_setting.changes + 1, name)
+            self.send_zone(setting)
+            session.zone = setting
+            self.sessions.store(self.session_id, session)

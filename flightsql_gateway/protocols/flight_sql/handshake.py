@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from pyarrow import flight
 
-from accel_dask.errors import AccelError
+from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.principal import Principal
 from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.authentication.authenticator import Authenticator
@@ -16,6 +16,7 @@ from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.pipeline.requests.options import AS_USER, TIME_ZONE
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
+from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting, split_zone
 from flightsql_gateway.protocols.sessions.commands import checked_zone
 
 log = logging.getLogger(__name__)
@@ -51,18 +52,44 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         self.headers = headers
         self.on_end: Callable[[], None] | None = None
         """A callback that runs when the RPC ends, while the RPC's context is still valid."""
-        self._bearer = login.bearer
+        self._credential, self._zone = _authorization(headers)
+        self._bearer = login.bearer and login.bearer + self._zone.suffix
+        self._has_sent_token = bool(login.bearer)
 
     @property
     def user_agent(self) -> str:
         return next(iter(self.headers.get("user-agent", ())), "")
 
-    @property
-    def time_zone(self) -> str:
-        """The zone in the `TIME_ZONE` header, or UTC. An unknown zone raises InvalidQuery."""
-        return (
-            checked_zone(",".join(self.headers[TIME_ZONE])) if TIME_ZONE in self.headers else "UTC"
-        )
+    def later_zone(self, stored: ZoneSetting) -> ZoneSetting:
+        """Return the later one of the `stored` setting and the setting in the token."""
+        return stored if stored.changes > self._zone.changes else self._zone
+
+    def time_zone(self, setting: ZoneSetting) -> str:
+        """Return the zone of `setting`, or else of the `TIME_ZONE` header, or else UTC.
+
+        An unknown zone raises InvalidQuery.
+        """
+        name = setting.name or ",".join(self.headers.get(TIME_ZONE, ["UTC"]))
+        return name if name == "UTC" else checked_zone(name)
+
+    def send_zone(self, context: flight.ServerCallContext, setting: ZoneSetting) -> None:
+        """Send the client a token that carries `setting`, unless its token already does.
+
+        A response can have only one token. If this one already has a token, the next call sends it.
+
+        Raises:
+            InvalidQuery: If the call has no session that could keep the zone.
+        """
+        if setting == self._zone:
+            return
+        if not self._has_sent_token:
+            context.add_header("authorization", self._credential + setting.suffix)
+            self._has_sent_token = True
+        elif self.login.bearer and not self.session_id and setting.name not in {"", "UTC"}:
+            raise InvalidQuery(
+                "SET TimeZone needs a session, but this call has no session token. Log in with a "
+                f"handshake first, or send the header {TIME_ZONE} with every call."
+            )
 
     def sending_headers(self) -> dict[str, str]:
         """Return the response headers.
@@ -87,7 +114,7 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
     def start_call(self, info: flight.CallInfo, headers: dict[str, list[str]]) -> SessionMiddleware:
         """Authenticate a call. The names in `headers` are lowercase, as in HTTP/2."""
         pin_thread_state()
-        header = AuthorizationHeader(next(iter(headers.get("authorization", ())), None))
+        header = AuthorizationHeader(_authorization(headers)[0])
         try:
             if info.method == flight.FlightMethod.HANDSHAKE:
                 login = self._authenticator.log_in(header, is_handshake=True)
@@ -106,3 +133,7 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
             log.exception("Authentication failed unexpectedly.")
             raised = without_repetition(to_flight(error))
         raise raised
+
+
+def _authorization(headers: dict[str, list[str]]) -> tuple[str, ZoneSetting]:
+    return split_zone(next(iter(headers.get("authorization", ())), ""))

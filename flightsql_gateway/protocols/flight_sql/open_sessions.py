@@ -13,7 +13,8 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.principal import Principal
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from flightsql_gateway.pipeline.pipeline import Pipeline
-from flightsql_gateway.protocols.sessions.commands import Command, SetTimeZone
+from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting
+from flightsql_gateway.protocols.sessions.commands import Command
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.tenant_state import TenantLocal
 
@@ -35,8 +36,8 @@ class FlightSession(Session):
 
     use_cache = True
     use_rollups = True
-    time_zone = ""
-    """The zone of the last `SET TimeZone`, or empty."""
+    zone = ZoneSetting()
+    """The last `SET TimeZone` on this gateway, for the clients that ignore new tokens."""
 
 
 class OpenSessions:
@@ -70,17 +71,14 @@ class OpenSessions:
             sessions.put(session_id, session)
             users.put(user, sessions, len(sessions))
 
-    def apply(self, principal: Principal, session_id: str, command: Command | SetTimeZone) -> None:
+    def apply(self, principal: Principal, session_id: str, command: Command) -> None:
         """Apply a session command.
 
         Raises:
             InvalidQuery: If the command is COMMIT and no transaction is active.
         """
         session = self.find(principal, session_id)
-        if isinstance(command, SetTimeZone):
-            session.time_zone = command.zone
-            self.store(session_id, session)
-        elif command is Command.BEGIN:
+        if command is Command.BEGIN:
             session.begin()
             self.store(session_id, session)
         elif command is Command.COMMIT and not session.in_transaction:

@@ -366,6 +366,8 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         session_id = session.session_id or peer
         self._logins.called(session.login.principal, peer)
         stored = self.sessions.find(session.principal, session_id)
+        zone = session.later_zone(stored.zone)
+        session.send_zone(context, zone)
         return FlightCall(
             principal=session.principal,
             table=table,
@@ -380,7 +382,9 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
                 session.login, session.principal
             ),
             user_agent=session.user_agent,
-            time_zone=stored.time_zone or session.time_zone,
+            time_zone=session.time_zone(zone),
+            zone_setting=zone,
+            send_zone=lambda setting: session.send_zone(context, setting),
             uploads=self._uploads,
             caller=Caller(
                 principal=lambda: (

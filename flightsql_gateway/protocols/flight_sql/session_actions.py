@@ -51,7 +51,7 @@ def close(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
     session = call.session
     session.close()
     session.use_cache = session.use_rollups = True
-    session.time_zone = ""
+    call.set_time_zone("")
     return _bytes(messages.new("CloseSessionResult", status=_CLOSED))
 
 
