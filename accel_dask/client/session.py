@@ -19,6 +19,7 @@ from accel_dask.client import display
 from accel_dask.client.connection_file import find_current
 from accel_dask.client.drivers.parameters import bind_any_style
 from accel_dask.client.frames.frame import DataFrame
+from accel_dask.client.hybrid.dispatch import Call, run
 from accel_dask.client.hybrid.steps import Step, dataset_step
 from accel_dask.client.lowering import dtypes, nodes
 from accel_dask.client.lowering.nodes import Field, Scan, Text
@@ -227,6 +228,8 @@ class Session:
         """The number of results that came from a fallback engine."""
         self.pandas_steps = 0
         """The number of steps that ran in pandas on fetched rows."""
+        self._uploads = 0
+        """The number of datasets that were published or dropped. Each one outdates row counts."""
         self._scans: dict[str, Scan] = {}
         self._datasets: dict[str, Step] = {}
         """The row count of each dataset, and its rows if they were fetched."""
@@ -350,12 +353,22 @@ class Session:
             )
         rows = rows_of(frame)
         self._transport.upload(name, rows.schema, rows.batches, replace=replace)
+        self._uploads += 1
         published = self.table(name)
         if not rows.index:
             return published
         view, depth = published._view, len(rows.index)
         index = tuple(map(Item, rows.index, (item.expr for item in view.columns)))
-        return DataFrame(self, View(view.rows, view.columns[depth:], index))
+        indexed = DataFrame(self, View(view.rows, view.columns[depth:], index))
+        if self.options.strict:
+            return indexed
+
+        def in_pandas(frame: Any) -> Any:
+            return frame.set_index(list(frame.columns[:depth])).rename_axis(list(rows.index))
+
+        # With the step recorded, later steps in pandas get the rows in their uploaded order.
+        recorded: DataFrame = run(Call("set_index", in_pandas, (published,), {}, lambda _: indexed))
+        return recorded
 
     def drop(self, name: str) -> None:
         """Delete a dataset that was uploaded with `publish`. This requires the role `admin`.
@@ -368,6 +381,7 @@ class Session:
             >>> session.drop("goals")  # doctest: +SKIP
         """
         self._transport.action("accel.drop", {"dataset": name})
+        self._uploads += 1
 
     def refresh(self) -> None:
         """Discard the cached column information of all datasets.

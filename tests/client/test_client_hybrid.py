@@ -71,6 +71,10 @@ def outcome(script: str, df: Any, module: Any) -> Any:
         "df[df.i > 3].reset_index()['index']",
         "df.k.value_counts(sort=False)",
         "df.groupby('k', sort=False).i.sum()",
+        "df.groupby('k', sort=False).i.sum().reset_index().sort_values('k')",
+        "df.groupby('k', sort=False, as_index=False).i.sum().sort_values('k')",
+        "x = df.dropna(ignore_index=True); pd.Series([(x.i * df.i).sum()])",
+        "x = df.set_index('f').sort_index().reset_index(); pd.Series([(x.i * df.i).sum()])",
         "df.groupby('k').i.apply(list)",
         "df.sort_values('t', ascending=False).groupby('k').agg('first')",
         "df.k.str.title()",
@@ -174,6 +178,29 @@ def test_renumbered_rows_are_never_aligned(large: Any) -> None:
         part.i + large[large.i < 3].i
     with pytest.raises(AlignmentError):
         part["x"] = part.sort_values("i").compute().i
+
+
+def test_pandas_result_of_another_query_is_not_aligned(large: Any) -> None:
+    part, other = large[large.i > 3], large[large.i > 7].i.apply(str)
+    with pytest.raises(AlignmentError):
+        part["x"] = other
+    part["x"] = large[large.i > 3].i.apply(str)
+    assert not isinstance(part, Lazy)
+    with pytest.raises(AlignmentError):
+        part["y"] = other
+    part["y"] = part.x * 2
+    assert part.y.tolist() == ["77", "88", "99", "55"]
+
+
+def test_large_merge_of_small_datasets_stays_in_sql() -> None:
+    with opened(max_local_rows=8) as session:
+        df = session.table("t")
+        pairs = df.merge(df, on="k")
+        assert len(pairs) == 18
+        assert pairs.groupby("k").size().compute().to_dict() == {"a": 9, "b": 4, "c": 4, "d": 1}
+        with pytest.raises(OrderRequired, match="18 rows"):
+            pairs.tail()
+        assert session.pandas_steps == 0
 
 
 def test_summaries_of_a_large_dataset_run_in_sql(large: Any) -> None:

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from client_world import local_session
 from waiting import wait_until
 
 from accel_dask.client import Session, connect
+from accel_dask.client.hybrid import steps
 from accel_dask.client.options import Options
 from accel_dask.client.retries import retry_on_overload
 from accel_dask.client.transport import FlightTransport
@@ -113,6 +115,42 @@ def test_round_trip_keeps_index_and_dtypes(site: UploadSite) -> None:
     )
     lazy = site.published(lambda: site.session.publish("typed", frame))
     pd.testing.assert_frame_equal(lazy.compute().sort_index(), frame)
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+def test_steps_in_pandas_see_the_latest_upload_in_its_order(
+    site: UploadSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(steps, "RECOUNT_SECONDS", 3600)
+    session = site.login(ADMIN)
+    for values in ([3, 1, 2], [6, 5, 4]):
+        frame = pd.DataFrame({"n": values}, index=["c", "a", "b"])
+        lazy = site.published(partial(session.publish, "ordered", frame))
+        pd.testing.assert_frame_equal(lazy.cumsum().compute(), frame.cumsum())
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+def test_fetched_rows_follow_a_change_of_access(
+    site: UploadSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(steps, "RECOUNT_SECONDS", 0)
+    site.role("one_row", Grant(table="lake", where="id = 1"))
+    lake: Any = site.login(site.user("moved", "one_row")).table("lake")
+    assert lake.id.tolist() == [1]
+    site.role("one_row", Grant(table="lake", where="id = 2"))
+    assert lake.id.tolist() == [2]
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+def test_fetched_rows_follow_a_dataset_that_only_isin_reads(site: UploadSite) -> None:
+    session = site.login(ADMIN)
+    session.options.max_local_rows = 3
+    for ids in ([1, 1, 1, 1], [1, 2, 2, 2]):
+        site.serve("many", [pa.table({"id": ids})])
+        site.switch()
+        if ids[-1] == 1:
+            found: Any = session.table("lake").id.isin(session.table("many").id)
+        assert sum(found.tolist()) == len(set(ids))
 
 
 def test_replacing_removes_the_old_files(site: UploadSite) -> None:

@@ -22,7 +22,6 @@ from accel_dask.client.hybrid.steps import IN_SQL, Step, in_sql, is_small, step_
 from accel_dask.client.unsupported import pandas_owner, refuse, unsupported_attribute
 from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_variables, warn_if_chained
 from accel_dask.errors import (
-    AlignmentError,
     ByteLimit,
     ClientError,
     InvalidQuery,
@@ -178,10 +177,14 @@ def _attach(call: Call, result: Any, function: Callable[..., Any]) -> Any:
     step = Step(
         call.name, steps.private_copy(result) if is_frame else None, function, call.recorded,
         tuple(call.inputs), tuple({one: None for given in call.inputs for one in given.sources}),
-        is_faithful=call.is_faithful and fidelity.is_faithful(call.name, _views(call.inputs)),
+        tuple({one: None for given in call.inputs for one in given.joins}),
+        is_faithful=call.is_faithful
+        and fidelity.is_faithful(call.name, _views(call.inputs), call.kwargs),
     )  # fmt: skip
     if not is_frame:
         return Intermediate(result, step)
+    if call.name in {"join", "merge"}:
+        step.joins += (step,)
     for given in call.inputs:
         if given.frame is not None and given.frame._view.rows is result._view.rows:
             step.size = given.size
@@ -198,7 +201,7 @@ def _is_exact_value(call: Call) -> bool:
         return fidelity.has_stored_dtypes(frame._view)
     if call.name in fidelity.LABELS:
         return not frame._is_series
-    return call.name in fidelity.REDUCTIONS and fidelity.is_faithful(call.name, [frame._view])
+    return call.name in fidelity.REDUCTIONS and fidelity.is_faithful(call.name, [frame._view], {})
 
 
 def _after_failure(call: Call, error: Exception) -> Any:
@@ -260,7 +263,7 @@ def _in_pandas(call: Call) -> Any:
 
     plan = steps.replay_plan(call.inputs)
     fetched = [step for step, is_fetched in plan.items() if is_fetched]
-    _check_labels(call, fetched)
+    numbering = _checked_numbering(call, fetched)
     session = fetched[0].frame._session
     args, kwargs = substitute(call.recorded, steps.replay(plan))
     session.pandas_steps += 1
@@ -276,34 +279,45 @@ def _in_pandas(call: Call) -> Any:
     origin = _describe(call.name, fetched)
     if call.is_mutating and isinstance(call.args[0], Lazy):
         _become(call.args[0], args[0])
-        vars(call.args[0])["_origin"] = origin
+        vars(call.args[0]).update(_origin=origin, _numbering=numbering)
         return call.args[0] if result is args[0] else result
     if isinstance(result, Local):
-        result._origin = origin
+        result._origin, result._numbering = origin, numbering
     return result
 
 
-def _check_labels(call: Call, fetched: list[Step]) -> None:
-    """Reject a call that would align its operands by the row numbers of separate queries."""
+def _checked_numbering(call: Call, fetched: list[Step]) -> frozenset[str]:
+    """Return the queries whose rows get new numbers when `call` runs in pandas.
+
+    Raises:
+        AlignmentError: If the call would align rows by the numbers from different queries.
+    """
+    from accel_dask.client.hybrid.local import check_numbering, misaligned
+
     renumbered = [step for step in fetched if not (step.is_dataset or step.frame._view.index)]
     renumbered = [step for step in renumbered if step.frame._view.finish is None]
     is_stacking = call.name == "concat" and call.kwargs.get("axis", 0) in {0, "index"}
+    numbering = frozenset(map(_fetch_sql, renumbered))
     if not renumbered or is_stacking or call.name in _NOT_ALIGNING:
-        return
+        return numbering
     if len(renumbered) > 1 and len(call.inputs) > 1 or call.has_computed_operand:  # noqa: RUF021
-        raise AlignmentError(
-            f"The operands of {call.name!r} come from separate queries, so their row numbers do "
-            "not identify the same rows. Merge them on a key, or call set_index() on each."
-        )
+        raise misaligned(call.name)
+    operands: list[Any] = []
+    substitute((call.args, call.kwargs), operands.append)
+    check_numbering(call.name, numbering, operands)
+    return numbering
+
+
+def _fetch_sql(step: Step) -> str:
+    if vars(step.frame).get("_fetch_sql") is None:
+        with in_sql():
+            vars(step.frame)["_fetch_sql"] = steps.fetched_frame(step).sql
+    return str(step.frame._fetch_sql)
 
 
 def _describe(name: str, fetched: list[Step]) -> str:
     lines = [f"pandas   {name}, and the steps between the fetched rows and {name}"]
-    for step in fetched:
-        if vars(step.frame).get("_fetch_sql") is None:
-            with in_sql():
-                vars(step.frame)["_fetch_sql"] = steps.fetched_frame(step).sql
-        lines.append(f"fetches  {step.size.rows:,} rows: {step.frame._fetch_sql}")
+    lines += [f"fetches  {step.size.rows:,} rows: {_fetch_sql(step)}" for step in fetched]
     return "\n".join(lines)
 
 

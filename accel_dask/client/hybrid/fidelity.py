@@ -7,8 +7,9 @@ step is *faithful* if it yields the same values and dtypes as pandas, in any row
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any, Final
 
 from accel_dask.client.lowering.expressions import Aggregation, Column, InRows, walk
 from accel_dask.client.lowering.nodes import (
@@ -41,10 +42,21 @@ _FAITHFUL: Final = REDUCTIONS | frozenset([
 ])  # fmt: skip
 
 
-def is_faithful(name: str, inputs: list[View]) -> bool:
-    """Return whether the step `name` yields the same values as pandas when applied to `inputs`."""
+def is_faithful(name: str, inputs: list[View], options: Mapping[str, Any]) -> bool:
+    """Return whether the step `name` yields the same values as pandas when applied to `inputs`.
+
+    A step that numbers the rows again changes how pandas aligns them, whereas SQL combines the
+    values of the same source row. `options` are the step's keyword arguments.
+    """
+    if options.get("ignore_index") or (name == "groupby" and not options.get("sort", True)):
+        return False
     if name == "reset_index":  # Without an index, pandas adds a column of row labels.
-        return all(view.index and not _depends_on_ties(view) for view in inputs)
+        return all(
+            view.index
+            and not _depends_on_ties(view)
+            and (is_in_stored_order(view) or is_in_group_order(replace(view, index=())))
+            for view in inputs
+        )
     return name == "limit_rows" or (name in _FAITHFUL and not any(map(_depends_on_ties, inputs)))
 
 

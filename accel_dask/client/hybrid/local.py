@@ -13,6 +13,7 @@ import pandas as pd
 
 from accel_dask.client.display import Text
 from accel_dask.client.frames.lazy import table_of
+from accel_dask.errors import AlignmentError
 
 
 class Local:
@@ -20,6 +21,8 @@ class Local:
 
     _origin = ""
     """The description of the step that left SQL, and of the queries that fetched its input."""
+    _numbering: frozenset[str] = frozenset()
+    """The queries whose rows were numbered from 0 when they were fetched."""
 
     def compute(self, *, dtype_backend: str = "numpy") -> Any:
         """Return the data as a plain pandas object. No query runs."""
@@ -51,17 +54,45 @@ class Local:
 class DataFrame(Local, pd.DataFrame):  # type: ignore[misc]
     """A pandas DataFrame that was computed from fetched rows."""
 
-    _metadata: ClassVar[list[str]] = ["_origin"]
+    _metadata: ClassVar[list[str]] = ["_numbering", "_origin"]
     _constructor = property(lambda _: DataFrame)
     _constructor_sliced = property(lambda _: Series)
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        check_numbering("setitem", numbering_of(self), [value])
+        pd.DataFrame.__setitem__(self, key, value)
 
 
 class Series(Local, pd.Series):  # type: ignore[misc]
     """A pandas Series that was computed from fetched rows."""
 
-    _metadata: ClassVar[list[str]] = ["_name", "_origin"]
+    _metadata: ClassVar[list[str]] = ["_name", "_numbering", "_origin"]
     _constructor = property(lambda _: Series)
     _constructor_expanddim = property(lambda _: DataFrame)
+
+
+def numbering_of(value: Any) -> frozenset[str]:
+    """Return the queries that numbered the rows of `value`, if its labels are row numbers."""
+    is_numbered = isinstance(value, Local) and _has_row_numbers(value)
+    return value._numbering if is_numbered else frozenset()
+
+
+def _has_row_numbers(value: Any) -> bool:
+    return bool(value.index.names == [None] and value.index.dtype.kind == "i")
+
+
+def check_numbering(name: str, numbering: frozenset[str], operands: list[Any]) -> None:
+    """Raise `AlignmentError` if the rows of an operand were numbered by other queries."""
+    if numbering and any(theirs and theirs != numbering for theirs in map(numbering_of, operands)):
+        raise misaligned(name)
+
+
+def misaligned(name: str) -> AlignmentError:
+    """Return the error for operands of the step `name` whose row numbers are unrelated."""
+    return AlignmentError(
+        f"The operands of {name!r} come from separate queries, so their row numbers do not "
+        "identify the same rows. Merge them on a key, or call set_index() on each."
+    )
 
 
 def as_local(value: Any) -> Any:

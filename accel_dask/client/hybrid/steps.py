@@ -16,9 +16,9 @@ from typing import Any, Final
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.dtypes import WITHOUT_ORDER
-from accel_dask.client.lowering.expressions import Key
+from accel_dask.client.lowering.expressions import InRows, Key, walk
 from accel_dask.client.lowering.nodes import Limit, Scan, Text, order_of, source_of
-from accel_dask.errors import FallbackForbidden, ScanLimit
+from accel_dask.errors import FallbackForbidden, InvalidQuery, ScanLimit, UnsupportedQuery
 
 RECOUNT_SECONDS = 0.1
 """How long a row count is reused. A loop over cells would otherwise send one query per cell."""
@@ -47,6 +47,8 @@ class Size:
     """A value that changes whenever the rows might have changed."""
     counted_at: float = 0.0
     pins: object = None
+    uploads: int = 0
+    """The number of datasets that the session had published or dropped at the time of the count."""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,6 +63,8 @@ class Step:
     """The arguments of the call, with a `Step` in place of each lazy object."""
     inputs: tuple[Step, ...] = ()
     sources: tuple[Step, ...] = ()
+    joins: tuple[Step, ...] = ()
+    """The merges that lead to this step. A merge of small datasets can be too large for pandas."""
     is_faithful: bool = True
     is_dataset: bool = False
     size: Size = field(default_factory=Size)
@@ -117,20 +121,25 @@ def fits(step: Step) -> bool:
     limit, pins = session.options.max_local_rows, session._snapshots.current()
     is_recent = time.monotonic() - size.counted_at < RECOUNT_SECONDS and size.pins == pins
     # A large frame is not counted again, so that its later queries have no extra cost.
-    if size.rows < 0 or (size.rows <= limit and not is_recent):
-        before = session.last_query
+    if size.rows < 0 or size.uploads != session._uploads or (size.rows <= limit and not is_recent):
+        before, uploads = session.last_query, session._uploads
         with in_sql():
             size.rows = int(step.frame._scalar(count_rows(), step.frame._view.rows))
         counted, session.last_query = session.last_query, before
         size.shards = sum(dataset.total_shards for dataset in counted.datasets)
-        size.counted_at, size.pins = time.monotonic(), pins
-        is_versioned = counted.epochs and counted.route != "olap"
-        size.version = (counted.epochs, size.rows) if is_versioned else object()
+        is_versioned = counted.epochs and counted.route != "olap" and size.rows <= limit
+        # A new mask or row policy can change the rows without changing their number.
+        size.version = (
+            (counted.epochs, size.rows, session._transport.action("accel.access_version", {}))
+            if is_versioned
+            else object()
+        )
+        size.counted_at, size.pins, size.uploads = time.monotonic(), pins, uploads
     return bool(size.rows <= limit)
 
 
 def is_small(steps: Sequence[Step]) -> bool:
-    """Return whether `steps` read only datasets, and all of these datasets can be fetched."""
+    """Return whether `steps` read only datasets, and these and their merges can be fetched."""
     sources = {source: None for step in steps for source in step.sources}
     if not all(source.is_dataset for source in sources):
         return False
@@ -141,7 +150,14 @@ def is_small(steps: Sequence[Step]) -> bool:
         except (ScanLimit, FallbackForbidden):  # Queries on parts of the dataset can still run.
             source.is_dataset = False
             return False
-    return True
+    return not any(_is_large_join(join) for step in steps for join in step.joins)
+
+
+def _is_large_join(step: Step) -> bool:
+    try:
+        return not fits(step)
+    except (InvalidQuery, UnsupportedQuery, FallbackForbidden):  # Only pandas can run this merge.
+        return False
 
 
 def replay_plan(steps: Sequence[Step]) -> dict[Step, bool]:
@@ -171,7 +187,7 @@ def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
 
     for step, is_fetched in plan.items():
         version = (
-            frozenset([(step, step.size.version, _pins(step))])
+            frozenset([(step, _version(step), _pins(step))])
             if is_fetched
             else frozenset().union(*(values[one][0] for one in step.inputs))
         )
@@ -186,6 +202,13 @@ def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
             cached = step.cached = version, as_local(value)
         values[step] = cached
     return value_of
+
+
+def _version(step: Step) -> object:
+    """Return a value that changes whenever the fetched rows of `step` might have changed."""
+    # The query that counts the rows omits the datasets that only a column's `isin` reads.
+    exprs = walk(*(item.expr for item in step.frame._view.items))
+    return object() if any(isinstance(expr, InRows) for expr in exprs) else step.size.version
 
 
 def _pins(step: Step) -> object:
