@@ -113,6 +113,13 @@ def test_types_are_inferred_without_changing_values(site: Site) -> None:
     assert "date_format" in notices["local_day"]
 
 
+def test_rows_keep_the_order_of_the_file(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 4096)
+    numbers = [number * 7919 % 20_011 for number in range(20_000)]
+    site.write("a.csv", "n\n" + "".join(f"{number}\n" for number in numbers))
+    assert rows(site.publish("csv")) == [(number,) for number in numbers]
+
+
 def test_late_value_decides_the_type(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 8)
     monkeypatch.setattr(f"{FILES}.inference.SAMPLE_ROWS", 2)

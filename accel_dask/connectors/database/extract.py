@@ -130,7 +130,7 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
             written = write_files(
                 schema_of(columns),
                 _counted(opened.read(columns, order.is_empty), monitor),
-                Order(by, sort_by),
+                Order(by, sort_by, opened.has_row_order and not by and not sort_by),
                 incoming,
             )
         store.adopt(incoming, written)

@@ -63,6 +63,8 @@ class OpenTable:
     """Messages for users about the table as a whole."""
     inferred: tuple[tuple[str, str], ...] = ()
     """The columns whose types were inferred from their values, as (name, type) pairs."""
+    has_row_order: bool = False
+    """Whether the rows have an order of their own, such as the order of a file's lines."""
 
     @property
     def refused(self) -> Mapping[str, str]:

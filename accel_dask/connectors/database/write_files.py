@@ -50,6 +50,8 @@ class Order:
     by day.
     """
     sort_by: tuple[str, ...]
+    keeps_rows_in_place: bool = False
+    """Whether the rows are written in the order in which they arrive, instead of being sorted."""
 
 
 def write_files(
@@ -93,7 +95,7 @@ def write_files(
                         "distinct values. Partition by a column with fewer values, such as a "
                         "date."
                     )
-        except duckdb.Error as error:
+        except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports late errors.
             if source.error is not None:
                 raise source.error from error
             raise
@@ -144,10 +146,11 @@ def _sorted_sql(schema: pa.Schema, order: Order) -> str:
         partition = f"coalesce({text}, '{HIVE_NULL}')"
     first = [f"c{schema.get_field_index(name)}" for name in order.sort_by]
     by = ", ".join(dict.fromkeys((*first, *names)))
+    order_by = "" if order.keeps_rows_in_place else f" ORDER BY part, {by}"
     return (
         f"SELECT {', '.join(names)}, {partition} AS part, "  # noqa: S608 - generated names
         f"hash({', '.join(names)}) % {_BOUNDARY_ROWS} = 0 AS picked "
-        f"FROM incoming ORDER BY part, {by}"
+        f"FROM incoming{order_by}"
     )
 
 

@@ -73,7 +73,9 @@ class DuckDbSource(DatabaseFileSource):
                 kinds = zip(relation.columns, map(str, relation.types), strict=True)
                 columns = tuple(_column(database, name, kind) for name, kind in kinds)
                 notices = (_COLLATION_NOTICE,) if " COLLATE " in definition else ()
-                yield OpenTable(columns, partial(_read, database, base), notices)
+                yield OpenTable(
+                    columns, partial(_read, database, base), notices, has_row_order=True
+                )
             finally:
                 timeout.cancel()
 

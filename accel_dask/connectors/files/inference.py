@@ -145,6 +145,7 @@ class _Table:
             self._read,
             notices=(sample,) if self._sampled_rows and candidates else (),
             inferred=tuple((name, kind) for name in names if (kind := self._inferred.get(name))),
+            has_row_order=True,
         )
 
     def _batches(self) -> Iterator[tuple[int, Rows]]:
