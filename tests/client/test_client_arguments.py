@@ -120,6 +120,7 @@ INTERNAL = (
     "display",
     "single_sign_on",
     "transport",
+    "uploads",
     "user_lines",
     "options",
 )

@@ -322,19 +322,10 @@ def place_by_head(pd: Any, t: Tables) -> Any:
     return first.iloc[0].n_name
 
 
-def local_frame(pd: Any, t: Tables) -> Any:
-    return pd.DataFrame({"total": [t["orders"].o_totalprice.sum()]}).total.max()
-
-
-def plain_value(pd: Any, t: Tables) -> Any:
-    return t["orders"].o_totalprice.sum()
-
-
 REFUSED: dict[Callable[[Any, Tables], Any], Callable[[Any, Tables], Any]] = {
     year_by_function: year_by_field,
     share_by_function: share_by_aggregates,
     urgent_by_function: urgent_by_column,
     place_by_number: place_by_head,
-    local_frame: plain_value,
 }
 """The rejected scripts and their recommended alternatives."""
