@@ -47,7 +47,7 @@ class CertificateReporter:
         self._closing.set()
 
     def report(self) -> None:
-        """Write or remove the record if the warnings have changed.
+        """Store the warnings if they have changed. Remove the record if there are no warnings.
 
         Raises:
             StoreError: If the metastore request failed.

@@ -139,7 +139,7 @@ def fits(step: Step) -> bool:
 
 
 def is_small(steps: Sequence[Step]) -> bool:
-    """Return whether `steps` read only datasets, and these and their merges can be fetched."""
+    """Return whether `steps` read only small datasets. Their merges must also be small."""
     sources = {source: None for step in steps for source in step.sources}
     if not all(source.is_dataset for source in sources):
         return False

@@ -61,7 +61,10 @@ def _row_groups(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> Iterato
 
 
 def _drained(sink: io.BytesIO) -> Iterator[bytes]:
-    """Yield the contents of `sink` in pieces, and empty it. Arrow counts the file position."""
+    """Yield the contents of `sink` in pieces, and empty it.
+
+    Emptying it is safe, because Arrow tracks the offset in the file itself.
+    """
     sink.seek(0)
     while piece := sink.read(PIECE_BYTES):
         yield piece
