@@ -7,7 +7,6 @@ nothing about the rewritten statement.
 
 from __future__ import annotations
 
-import copy
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -67,7 +66,10 @@ def locating_errors(
     except QueryError as error:
         if (span := _span(error, sql, replacements)) is None:
             raise
-        located = copy.copy(error)  # Concurrent queries with different SQL can share an error.
+        # Concurrent queries with different SQL can share an error, so change only a copy. If Dask
+        # is imported, `copy.copy` returns an exception that shares the original's attributes.
+        located = type(error).__new__(type(error), *error.args)
+        vars(located).update(vars(error))
         located.position = (*position(sql, span[0]), span[1] - span[0])
         raise located from error.__cause__
 
