@@ -458,6 +458,7 @@ def _statements(draw: st.DrawFn) -> str:
     return sql
 
 
+@pytest.mark.slow
 @settings(
     max_examples=EXAMPLES,
     deadline=None,

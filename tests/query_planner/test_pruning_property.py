@@ -424,6 +424,7 @@ def joins(draw: st.DrawFn) -> str:
     return f"SELECT {shown} FROM {text}{where}"
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, sql=joins())
 def test_joined_tables_give_the_same_rows_from_their_kept_shards(
@@ -467,6 +468,7 @@ def nested(draw: st.DrawFn) -> str:
     return draw(st.sampled_from(forms))
 
 
+@pytest.mark.slow
 @bounded
 @given(seed=seeds, sql=nested())
 def test_nested_queries_give_the_same_rows_from_the_kept_shards(
