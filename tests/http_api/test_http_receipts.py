@@ -13,7 +13,7 @@ from http_world import add_user, client_of
 from accel_dask.model.access.roles import Grant
 
 
-def texts(client: httpx.Client, fields: str = "") -> list[str]:
+def statements(client: httpx.Client, fields: str = "") -> list[str]:
     return [one["sql"] for one in client.get(f"/v1/queries?{fields}").json()["queries"]]
 
 
@@ -30,7 +30,7 @@ def test_users_see_only_the_receipts_that_they_may(world: World, client: httpx.C
         (redacted,) = ann.get("/v1/queries").json()["queries"]
         for other in (ann, rival):
             assert other.get(f"/v1/queries/{query_id}").status_code == 404
-            assert texts(other, "request=my-query-1") == []
+            assert statements(other, "request=my-query-1") == []
         assert ann.get(f"/v1/queries/{redacted['query_id']}").json() == redacted
     assert (redacted["sql"], redacted["route"], redacted["datasets"][0]["shards"]) == (
         of_ann,
@@ -38,9 +38,9 @@ def test_users_see_only_the_receipts_that_they_may(world: World, client: httpx.C
         0,
     )
     assert client.get(f"/v1/queries/{redacted['query_id']}").json()["route"] == "hot"
-    assert texts(client) == [of_ann, as_ann, own]
-    assert texts(client, "limit=1") == [of_ann]
-    assert texts(client, "mine=true") == texts(client, "request=my-query-1") == [own]
+    assert statements(client) == [of_ann, as_ann, own]
+    assert statements(client, "limit=1") == [of_ann]
+    assert statements(client, "mine=true") == statements(client, "request=my-query-1") == [own]
 
 
 def test_receipts_of_other_processes_are_included(
@@ -58,6 +58,6 @@ def test_receipts_of_other_processes_are_included(
     client.post("/v1/query", json={"sql": "SELECT min(id) FROM flights"})
     local, remote = client.get("/v1/queries").json()["queries"]
     assert local == remote
-    assert len(texts(client, "limit=1")) == 1
+    assert len(statements(client, "limit=1")) == 1
     with client_of(world.url, add_user(world, "ann", "reader")) as ann:
-        assert texts(ann) == []
+        assert statements(ann) == []

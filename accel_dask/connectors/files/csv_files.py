@@ -76,11 +76,11 @@ class CsvSource(TextSource):
     def _records(self, lines: Lines) -> Iterator[tuple[int, list[str]]]:
         """Yield the fields of each record, with the number of the line on which it starts."""
         csv.field_size_limit(MAX_LINE_CHARACTERS)
-        texts = iter(lines)
-        start = next((text for text in texts if text.strip("\r\n")), "")
+        remaining = iter(lines)
+        start = next((text for text in remaining if text.strip("\r\n")), "")
         number = lines.number
         reader = csv.reader(
-            itertools.chain([start], texts),
+            itertools.chain([start], remaining),
             delimiter=self._delimiter or self._default_delimiter(lines.path, start),
             quotechar=self._quote or None,
             quoting=csv.QUOTE_MINIMAL if self._quote else csv.QUOTE_NONE,
@@ -126,6 +126,6 @@ class CsvSource(TextSource):
     def _columns(self, names: Sequence[str], batch: Sequence[Sequence[str]]) -> dict[str, Values]:
         columns = {}
         for index, name in enumerate(names):
-            texts = pa.array([fields[index] for fields in batch], pa.string())
-            columns[name] = Values.fields(pc.if_else(pc.is_in(texts, self._nulls), None, texts))
+            strings = pa.array([fields[index] for fields in batch], pa.string())
+            columns[name] = Values.fields(pc.if_else(pc.is_in(strings, self._nulls), None, strings))
         return columns

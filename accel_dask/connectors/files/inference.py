@@ -49,12 +49,12 @@ class _Candidates:
     def add(self, rows: Rows, offset: int, converter: Converter) -> None:
         """Remove the types that do not fit `rows`, which come after `offset` other rows."""
         values = rows.values(self.name)
-        count = len(values.texts) - values.texts.null_count
+        count = len(values.strings) - values.strings.null_count
         if not count:
             return
         is_first = self.first_value is None
         if is_first:
-            self.first_value = pc.drop_null(values.texts)[0].as_py()
+            self.first_value = pc.drop_null(values.strings)[0].as_py()
         for kind in tuple(self.kinds):
             converted = converter.convert(values, kind, is_declared=False)
             index = values.first_rejected(converted)

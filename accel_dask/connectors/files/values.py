@@ -71,26 +71,26 @@ _DECLARED_BOOLEAN: Final = "(?i:true|false|t|f|yes|no|y|n|1|0)"
 class Values:
     """The values of one column in a batch of rows."""
 
-    texts: pa.Array
+    strings: pa.Array
     """Each value as a string, or NULL."""
     forms: pa.Array
     """The `Form` of each value."""
 
     @classmethod
-    def fields(cls, texts: pa.Array) -> Values:
+    def fields(cls, strings: pa.Array) -> Values:
         """Wrap an array of strings as fields of a CSV file."""
-        return cls(texts, pa.repeat(pa.scalar(int(Form.FIELD), pa.int8()), len(texts)))
+        return cls(strings, pa.repeat(pa.scalar(int(Form.FIELD), pa.int8()), len(strings)))
 
     @classmethod
     def of(cls, cells: Sequence[tuple[str | None, Form]]) -> Values:
-        texts, forms = [text for text, _ in cells], [form for _, form in cells]
-        return cls(pa.array(texts, pa.string()), pa.array(forms, pa.int8()))
+        strings, forms = [text for text, _ in cells], [form for _, form in cells]
+        return cls(pa.array(strings, pa.string()), pa.array(forms, pa.int8()))
 
     def first_rejected(self, converted: pa.Array) -> int | None:
         """Return the index of the first value that is missing in `converted`, if there is one."""
-        if converted.null_count == self.texts.null_count:
+        if converted.null_count == self.strings.null_count:
             return None
-        return int(pc.index(pc.and_(self.texts.is_valid(), converted.is_null()), True).as_py())
+        return int(pc.index(pc.and_(self.strings.is_valid(), converted.is_null()), True).as_py())
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,7 @@ class Rows:
 
     def describe(self, name: str, index: int) -> str:
         """Return a value and its position, for a message."""
-        text = self.columns[name].texts[index].as_py()
+        text = self.columns[name].strings[index].as_py()
         shown = repr(text[:_SHOWN_CHARACTERS]) + ("..." if len(text) > _SHOWN_CHARACTERS else "")
         form = Form(self.columns[name].forms[index].as_py())
         noun = {Form.STRING: "the string ", Form.BYTES: "the bytes "}.get(form, "")
@@ -165,18 +165,18 @@ class Converter:
         fits = _has_form(values, forms)
         pattern = None if self._formats.get(kind) else _pattern(kind, is_declared=is_declared)
         if labels := enum_labels(kind):
-            fits = pc.and_(fits, pc.is_in(values.texts, pa.array(labels)))
+            fits = pc.and_(fits, pc.is_in(values.strings, pa.array(labels)))
         elif pattern:
-            matches = pc.match_substring_regex(values.texts, f"^(?:{pattern})$")
+            matches = pc.match_substring_regex(values.strings, f"^(?:{pattern})$")
             if kind == "DOUBLE":
                 matches = pc.or_(matches, _has_form(values, [Form.FLOAT]))
             fits = pc.and_(fits, matches)
-        texts = pc.if_else(fits, values.texts, None)
+        strings = pc.if_else(fits, values.strings, None)
         if kind == "VARCHAR" or is_stored_as_string(kind):
-            return texts
-        if texts.null_count == len(texts):
-            return pa.nulls(len(texts), self.arrow_type(kind))
-        self._engine.register("cells", pa.table({"v": texts, "form": values.forms}))
+            return strings
+        if strings.null_count == len(strings):
+            return pa.nulls(len(strings), self.arrow_type(kind))
+        self._engine.register("cells", pa.table({"v": strings, "form": values.forms}))
         result = self._engine.sql(f"SELECT {self._cast(kind)} FROM cells").to_arrow_table()  # noqa: S608 - known types
         return result.column(0).combine_chunks().cast(self.arrow_type(kind))
 
