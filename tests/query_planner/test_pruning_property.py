@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import duckdb
 import pytest
 import sqlglot
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from planner_spread_world import field_stats
 from query_results import without_rewrites
@@ -202,10 +202,9 @@ def worlds() -> Iterator[list[World]]:
 
 CACHE = BoundsCache()
 ENGINE_FAULTS = ("Failed to bind column reference", "unordered_map::at")
-SEEN: Counter[str] = Counter()
 
 
-def note_fault(error: duckdb.Error) -> None:
+def note_fault(error: duckdb.Error, seen: Counter[str]) -> None:
     """Tolerate one known DuckDB error, and raise any other error again.
 
     DuckDB 2.0.0 fails to plan some outer joins whose condition compares a column with itself, even
@@ -213,10 +212,11 @@ def note_fault(error: duckdb.Error) -> None:
     """
     if not any(fault in str(error) for fault in ENGINE_FAULTS):
         raise error
-    SEEN["the engine failed"] += 1
+    seen["the engine failed"] += 1
 
 
-def check(world: World, sql: str) -> None:
+def check(world: World, sql: str, seen: Counter[str]) -> None:
+    """Compare the rows with and without pruning, and count the outcome in `seen`."""
     tree = sqlglot.parse_one(sql, dialect="duckdb")
     find_ctes(tree)
     tables = [
@@ -231,23 +231,23 @@ def check(world: World, sql: str) -> None:
     try:
         expected = world.rows(sql, every)
     except duckdb.ConversionException as error:  # converting a column to a constant's type
-        SEEN[f"refused by the engine: {type(error).__name__}"] += 1
+        seen[f"refused by the engine: {type(error).__name__}"] += 1
         return
     except duckdb.Error as error:
-        note_fault(error)
+        note_fault(error, seen)
         return
-    SEEN["pruned" if dropped else "all shards kept"] += 1
+    seen["pruned" if dropped else "all shards kept"] += 1
     if dropped:
-        SEEN["pruned, with rows"] += any(expected)
+        seen["pruned, with rows"] += any(expected)
         try:
             answer = world.rows(sql, kept)
         except duckdb.ConversionException:
             # With fewer rows, DuckDB may reorder the join conditions and first evaluate one that
             # compares strings with a number.
-            SEEN["refused by the engine on the kept shards alone"] += 1
+            seen["refused by the engine on the kept shards alone"] += 1
             return
         except duckdb.Error as error:
-            note_fault(error)
+            note_fault(error, seen)
             return
         assert answer == expected, (sql, kept)
 
@@ -339,22 +339,32 @@ def of(alias: str) -> list[str]:
     return [f"{alias}.{name.upper() if name == 'Index' else name}" for name in NAMES]
 
 
-seeds = st.integers(0, WORLDS - 1)
-bounded = settings(
-    max_examples=800,
-    deadline=None,
-    database=None,
-    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
-)
+def check_random_queries(worlds: list[World], queries: st.SearchStrategy[str]) -> None:
+    """Check many queries, and require that enough of them dropped shards to prove something."""
+    seen: Counter[str] = Counter()
+
+    @settings(
+        max_examples=800,
+        deadline=None,
+        database=None,
+        suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
+    )
+    @given(seed=st.integers(0, WORLDS - 1), sql=queries)
+    def check_one(seed: int, sql: str) -> None:
+        check(worlds[seed], sql, seen)
+
+    check_one()
+    total = seen["pruned"] + seen["all shards kept"]
+    assert total > 666, seen
+    assert seen["pruned"] > total // 3, seen
+    assert seen["pruned, with rows"] > total // 10, seen
+    assert seen["the engine failed"] <= total // 100, seen
 
 
-@bounded
-@given(seed=seeds, where=conditions(NAMES, depth=3))
-@example(seed=0, where="i IN (1, NULL)")
-def test_a_filtered_table_gives_the_same_rows_from_its_kept_shards(
-    worlds: list[World], seed: int, where: str
-) -> None:
-    check(worlds[seed], f"SELECT i, s, day, ts, m FROM t__1 WHERE {where}")
+def test_a_filtered_table_gives_the_same_rows_from_its_kept_shards(worlds: list[World]) -> None:
+    query = "SELECT i, s, day, ts, m FROM t__1 WHERE {}".format
+    check(worlds[0], query("i IN (1, NULL)"), Counter())
+    check_random_queries(worlds, conditions(NAMES, depth=3).map(query))
 
 
 KEYS = ["i", "day", "s", "m", "ok", "ok", "d", "f", "b"]
@@ -425,12 +435,8 @@ def joins(draw: st.DrawFn) -> str:
 
 
 @pytest.mark.slow
-@bounded
-@given(seed=seeds, sql=joins())
-def test_joined_tables_give_the_same_rows_from_their_kept_shards(
-    worlds: list[World], seed: int, sql: str
-) -> None:
-    check(worlds[seed], sql)
+def test_joined_tables_give_the_same_rows_from_their_kept_shards(worlds: list[World]) -> None:
+    check_random_queries(worlds, joins())
 
 
 @st.composite
@@ -469,20 +475,5 @@ def nested(draw: st.DrawFn) -> str:
 
 
 @pytest.mark.slow
-@bounded
-@given(seed=seeds, sql=nested())
-def test_nested_queries_give_the_same_rows_from_the_kept_shards(
-    worlds: list[World], seed: int, sql: str
-) -> None:
-    check(worlds[seed], sql)
-
-
-def test_the_random_queries_did_prune() -> None:
-    """Check, after the other tests, that they dropped shards and so were not vacuous."""
-    if sum(SEEN.values()) < 1000:
-        pytest.skip("the tests above did not run")
-    total = SEEN["pruned"] + SEEN["all shards kept"]
-    assert SEEN["pruned"] > total // 3, SEEN
-    assert SEEN["pruned, with rows"] > total // 10, SEEN
-    assert total > 2_000, SEEN
-    assert SEEN["the engine failed"] <= total // 100, SEEN
+def test_nested_queries_give_the_same_rows_from_the_kept_shards(worlds: list[World]) -> None:
+    check_random_queries(worlds, nested())
