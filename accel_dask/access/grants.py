@@ -190,8 +190,9 @@ class _Expression:
                     # Otherwise `a IN (SELECT a FROM mapping)` would include every row as soon as
                     # the mapping dataset lost its column.
                     raise InvalidQuery(
-                        f"The tables of the subquery have no column {last.name!r}. To refer to the "
-                        f"granted table, write {self._table.id.name}.{last.name}."
+                        f"No table in the subquery has a column {last.name!r}. If you meant the "
+                        "column of the table that the grant applies to, write "
+                        f"{self._table.id.name}.{last.name}."
                     )
                 yield Edit(start=start[0], end=end[1], replacement=holes.hole(holes.COLUMN, key[1]))
 

@@ -173,7 +173,8 @@ def find_role(view: ClusterView, tenant: str, name: str) -> Role:
     if name in BUILT_IN_ROLES:
         raise ConfigError(
             f"Role {name} is built in. It reads all of a tenant's tables, has no grants and "
-            "cannot be changed. To restrict users, give them a role from `accel-dask role create`."
+            "cannot be changed. To restrict users, create a role with `accel-dask role create` "
+            "and give them that role."
         )
     role = view.find(Role, role_path(TenantId(tenant), name))
     if role is None:

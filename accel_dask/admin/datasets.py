@@ -156,8 +156,9 @@ def _check_positive(dataset: Dataset, field: str) -> None:
 def _check_hot_shards(dataset: Dataset) -> None:
     if dataset.hot_shards is not None and dataset.cold is ColdPolicy.REFUSE:
         raise ConfigError(
-            f"Dataset {dataset.dataset_id}: hot_shards requires cold reads, because it keeps "
-            "only some shards in memory. Set cold=allow or remove hot_shards."
+            f"Dataset {dataset.dataset_id}: hot_shards requires cold reads. It keeps only some "
+            "shards in memory, so queries must be allowed to read the others from the source. Set "
+            "cold=allow or remove hot_shards."
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
@@ -219,8 +220,8 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
     if dataset.cold is ColdPolicy.REFUSE or dataset.hot_shards is not None:
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: pin_where and guaranteed_bytes require cold=allow "
-            "and cannot be used with hot_shards. Set cold=allow and remove hot_shards, or "
-            "clear both options with `pin_where= guaranteed_bytes=0`."
+            "and cannot be used with hot_shards. Either set cold=allow and remove hot_shards, or "
+            "clear pin_where and guaranteed_bytes by setting `pin_where= guaranteed_bytes=0`."
         )
     if dataset.guaranteed_bytes < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: guaranteed_bytes must be 0 or more.")

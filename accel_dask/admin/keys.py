@@ -123,8 +123,9 @@ def _wait(store: StateStore, key: str, revision: Revision, seconds: float) -> No
     while behind := lagging(read_view(store, Gateway, Executor), key, revision):
         if time.monotonic() > deadline:
             raise WaitTimedOut(
-                f"The new key was not applied within {seconds:g} s by: {', '.join(behind)}. The "
-                "old key is still valid, and queries are not affected. Check the logs and the "
-                "versions of these processes, and then run the command again."
+                f"These processes did not apply the new key within {seconds:g} s: "
+                f"{', '.join(behind)}. The old key is still valid, and queries are not affected. "
+                "Check the logs and the versions of these processes, and then run the command "
+                "again."
             )
         time.sleep(_POLL_SECONDS)

@@ -103,8 +103,8 @@ def _check_audience(view: ClusterView, provider: IdentityProvider) -> None:
         if is_same and other.path != provider.path:
             raise ConfigError(
                 f"Provider {other.tenant}.{other.name} already has the issuer {other.issuer} and "
-                f"the audience {other.audience}. This pair selects the tenant, so choose another "
-                "audience."
+                f"the audience {other.audience}. A token's issuer and audience determine its "
+                "tenant, so two providers cannot share both. Choose another audience."
             )
 
 

@@ -45,7 +45,8 @@ class Cacheable:
         except (pickle.PicklingError, AttributeError, TypeError, RecursionError) as error:
             raise UnsupportedOperation(
                 f"The frame has no cache key, because one of its steps cannot be hashed: {error}. "
-                "Pass the frame without that step, and apply the step in the cached function."
+                "If you pass the frame to a function whose results are cached, apply that step "
+                "inside the function instead."
             ) from error
         return hashlib.sha256(file.getvalue()).hexdigest()
 
@@ -82,7 +83,9 @@ class _StepPickler(pickle.Pickler):
             return tuple, ((type(obj), state),)
         if isinstance(obj, FunctionType | type) and obj.__module__ == "__main__":
             # Pickle stores only the name, but the code and its global variables can change.
-            raise pickle.PicklingError(f"{obj.__name__} is defined in the script")
+            raise pickle.PicklingError(
+                f"{obj.__name__} is defined in the script, not in an imported module"
+            )
         return NotImplemented
 
 

@@ -184,7 +184,8 @@ def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) ->
     if isinstance(objs, Mapping):
         raise refuse(
             "Calling concat() with a dict",
-            "Assign the key to a column of each frame, and pass a list.",
+            "Add a column to each frame that holds the frame's dict key, and pass the frames as a "
+            "list.",
         )
 
     if axis in {1, "columns"}:

@@ -349,7 +349,8 @@ class Session:
         if self._snapshots.current() is not None:
             raise UnsupportedOperation(
                 "A dataset cannot be published inside `with session.snapshot():`, because the "
-                "block reads only the epochs that it has pinned. Publish after the block."
+                "block keeps reading the same version (epoch) of each dataset. Publish after the "
+                "block."
             )
         rows = rows_of(frame)
         self._transport.upload(name, rows.schema, rows.batches, replace=replace)

@@ -140,8 +140,9 @@ def _type_of(
         invalid = sorted(text for text in strings if value_text(wanted, text) is None)
         if invalid:
             raise SchemaUnsupported(
-                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}. The "
-                "'schema' option declares that type. Declare the column as VARCHAR instead."
+                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}, which is the "
+                "type that the 'schema' option declares for the column. Declare the column as "
+                "VARCHAR instead."
             )
         return wanted
     in_files = next((kind for name, kind in stored.items() if folded(name) == folded(key)), "")

@@ -318,8 +318,8 @@ def _translated_errors(location: str) -> Iterator[None]:
         raise SnapshotGone(f"{location} does not exist. Publish the latest snapshot.") from error
     except exceptions.PreconditionError as error:
         raise SnapshotGone(
-            f"{location} was replaced or removed after the snapshot was planned. Publish the "
-            "latest snapshot."
+            f"{location} was replaced or removed after the snapshot's files were listed. Publish "
+            "the latest snapshot."
         ) from error
     except exceptions.BaseError as error:
         raise store_error(location, str(error)) from error

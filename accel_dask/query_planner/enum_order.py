@@ -183,8 +183,8 @@ class _Casts:
         enums = sorted(kinds - {_OTHER, _UNKNOWN})
         if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
-                f"A value of type {abbreviated(enums[0])} cannot be compared by order (<, >, "
-                "BETWEEN) with a value of another type. Cast the other value to this type, or "
+                f"A value of type {abbreviated(enums[0])} cannot be compared with a value of "
+                "another type by using <, > or BETWEEN. Cast the other value to this type, or "
                 "cast both to VARCHAR."
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
@@ -211,8 +211,9 @@ class _Casts:
             if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
                 raise UnsupportedQuery(
                     f"{node.sql('duckdb')[:60]} is used with an expression whose type cannot be "
-                    "determined and might be an ENUM. Cast that expression to its type, such as "
-                    "VARCHAR or ENUM('low', 'high')."
+                    "determined. The type is needed, because an ENUM has a different sort order "
+                    "than a string. Cast that expression explicitly, for example to VARCHAR or "
+                    "ENUM('low', 'high')."
                 )
 
     def _type(self, node: exp.Expr) -> str:

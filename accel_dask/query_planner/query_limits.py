@@ -51,7 +51,7 @@ def _series(draft: QueryDraft, context: PlanContext) -> tuple[Series, ...]:
         raise ScanLimit(
             f"The query would read {generated + read:,} rows, mostly from a series, but "
             f"{_limit_origin('max_scan_rows', limit, context)} is {limit:,} (max_scan_rows). "
-            "Use a larger step or narrower bounds."
+            "Use a larger step or narrower bounds in range() or generate_series()."
         )
     return series
 

@@ -207,8 +207,8 @@ def _check_stat(location: str, size_bytes: int, version: str = "") -> None:
     status = _stat(location)
     if version and (status.st_size, str(status.st_mtime_ns)) != (size_bytes, version):
         raise SnapshotGone(
-            f"{location} was replaced after the snapshot was planned (it had {size_bytes} bytes "
-            f"and now has {status.st_size}). Publish the newest snapshot."
+            f"{location} was replaced after the snapshot's files were listed (it had {size_bytes} "
+            f"bytes and now has {status.st_size}). Publish the newest snapshot."
         )
     if status.st_size != size_bytes:  # Files without a version are supposed to be immutable.
         raise SnapshotGone(

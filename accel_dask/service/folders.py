@@ -85,14 +85,14 @@ def add_hosts(
     if old.is_shared:
         raise ConfigError(
             f"The cluster in {directory} was created with --shared, so a new machine needs no "
-            "folder of its own. Give it the shared folder."
+            "folder of its own. Copy the shared folder to the new machine."
         )
     if not added:
         raise ConfigError("No machine was named. Pass --worker, --gateway or --master.")
     if masters and not old.etcd:
         raise ConfigError(
             "The masters of this cluster run etcd, so their number is fixed. Masters can be added "
-            "only to a cluster that was created with --etcd."
+            "only to a cluster that was created with --etcd, which uses a separate etcd."
         )
     for host in added:
         if host in old.hosts or (directory / host).exists():

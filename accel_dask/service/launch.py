@@ -196,7 +196,9 @@ def _wait_for_cluster(settings: Settings) -> None:
 
     def check_created(store: StateStore) -> None:
         if get_record(store, META_PATH) is None:
-            raise OSError(f"no master has started yet with the prefix {settings.store.prefix}")
+            raise OSError(
+                f"no master has started yet with store.prefix set to {settings.store.prefix}"
+            )
 
     _wait_for_store(settings, check_created)
 

@@ -75,8 +75,9 @@ class Layout:
                 )
         if reserved := {ADMIN, SHARED, AUTHORITY} & set(self.hosts):
             raise ConfigError(
-                f"A host cannot be called {min(reserved)}, because another folder has that name. "
-                "Use the host's full name or its IP address."
+                f"A host cannot be called {min(reserved)}, because each host gets a folder with "
+                "its name, and that folder name is reserved. Use the host's full name or its IP "
+                "address."
             )
         for hosts in (self.masters, self.workers, self.gateways, self._etcd_hosts):
             if len(set(hosts)) < len(hosts):
@@ -86,9 +87,9 @@ class Layout:
         if not self.etcd and len(self.masters) % 2 == 0:
             raise ConfigError(
                 "The number of masters must be odd, because each master runs an etcd member. "
-                f"{len(self.masters)} etcd members tolerate no more failures than "
-                f"{len(self.masters) - 1} would. List 1, 3 or 5 masters, or pass --etcd to use a "
-                "separate etcd."
+                f"With {len(self.masters)} members, etcd tolerates only as many failures as it "
+                f"does with {len(self.masters) - 1}. List 1, 3 or 5 masters, or pass --etcd to "
+                "use a separate etcd."
             )
 
     @property

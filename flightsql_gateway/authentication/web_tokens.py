@@ -119,16 +119,17 @@ class WebTokens:
         if self._clock() >= token.expires_at:
             raise _Rejected("it has expired")
         if provider is None or (provider is not known and provider.path != known.path):
-            raise _Rejected("its provider was dropped")
+            raise _Rejected("its identity provider was dropped")
         if principal.user in table.users:
             raise _Rejected("a user who was created in accel-dask has the same name")
         keys = self._keys_of(provider)
         if provider is not known or keys is not known_keys:
             if token.key not in keys:
-                raise _Rejected("its key was withdrawn")
+                raise _Rejected("the key that signed it was withdrawn")
             if 0 < provider.lifetime_limit < token.lifetime:
                 raise _Rejected(
-                    f"it has no iat, or its lifetime exceeds {provider.lifetime_limit:g} s"
+                    "it has no iat (issue time) claim, or its lifetime exceeds "
+                    f"{provider.lifetime_limit:g} s"
                 )
             principal = _principal(provider, principal.claims)
             token.latest = provider, keys, principal
@@ -149,7 +150,9 @@ class WebTokens:
             raise _Rejected("it is not valid yet")
         subject, claims = payload["sub"], user_claims(payload)
         if not (0 < len(subject) <= _MAX_SUBJECT_CHARACTERS and subject.isprintable()):
-            raise _Rejected(f"sub must have 1 to {_MAX_SUBJECT_CHARACTERS} printable characters")
+            raise _Rejected(
+                f"its sub claim must have 1 to {_MAX_SUBJECT_CHARACTERS} printable characters"
+            )
         if any(_NOT_TEXT.search(text) for name, values in claims for text in (name, *values)):
             raise _Rejected("a claim is not valid text")
         lifetime = expires_at - starts.get("iat", float("-inf"))
@@ -209,7 +212,7 @@ def _provider_of(payload: Mapping[str, Any], providers: Providers) -> IdentityPr
     issuer, audience = payload.get("iss"), payload.get("aud")
     audiences: list[Any] = audience if isinstance(audience, list) else [audience]
     if not isinstance(issuer, str) or not all(isinstance(one, str) for one in audiences):
-        raise _Rejected("iss or aud is missing or malformed")
+        raise _Rejected("its iss or aud claim is missing or malformed")
     found = {(issuer, one) for one in audiences if (issuer, one) in providers.by_token}
     if len(found) != 1:
         raise _Rejected(

@@ -165,8 +165,9 @@ class AuthorizationStage:
                 mapping
             ):
                 raise EpochRetired(
-                    "The query cannot pin an older epoch of a dataset that a row policy reads. "
-                    "Row policies always need the latest epoch. Run the query without that pin."
+                    "The query requests an older epoch of a dataset that a row policy reads. Row "
+                    "policies always need the latest epoch. Run the query without requesting an "
+                    "epoch of that dataset."
                 )
         _check_view_versions(known.relations, pins, pinned)
         if principal.is_restricted and options.limits:

@@ -87,7 +87,7 @@ def explained(sql: str) -> str | None:
         return None
     if match[1]:
         raise UnsupportedQuery(
-            "EXPLAIN ANALYZE is not supported. Run the query, then fetch its receipt with the "
-            "accel.receipts action."
+            "EXPLAIN ANALYZE is not supported. Run the query, then fetch its receipt (the record "
+            "of how it ran) with the accel.receipts action."
         )
     return sql[match.end() :]

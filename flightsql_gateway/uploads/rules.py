@@ -128,7 +128,8 @@ def check_target(view: ClusterView, target: Target, max_datasets: int) -> None:
         )
     if previous.hold is not None:
         raise PermissionDenied(
-            f"Dataset {name} is held at a snapshot. Ask an operator to release the dataset."
+            f"Dataset {name} is held at a snapshot, so it cannot be replaced. Ask an operator to "
+            "release the dataset."
         )
 
 
@@ -166,8 +167,9 @@ def check_schema(schema: pa.Schema) -> None:
             )
         if is_ordered(kind) and "string" not in str(kind.value_type):
             raise SchemaUnsupported(
-                f"Column {field.name!r} has ordered categories of type {kind.value_type}, but only "
-                "strings keep their order. Convert the categories or the column."
+                f"Column {field.name!r} has ordered categories of type {kind.value_type}, but the "
+                "order of categories can be stored only if they are strings. Convert the "
+                "categories to strings, or convert the column to a non-categorical type."
             )
 
 

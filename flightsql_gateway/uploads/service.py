@@ -224,8 +224,9 @@ class Uploads:
             raise
         if not rules.reads(epoch, self._files.root, upload):
             raise LoadError(
-                f"Dataset {upload.dataset} was changed by another request, and does not serve this "
-                "upload. Upload the rows again if they should replace that change."
+                f"Dataset {upload.dataset} was changed by another request at the same time, so it "
+                "does not contain the rows of this upload. To overwrite that change, upload the "
+                "rows again."
             )
         self._wait_briefly(switch_check(view, upload.dataset.tenant))
         self._routing.catch_up(upload.dataset.tenant, [(upload.dataset.name, epoch.number)])

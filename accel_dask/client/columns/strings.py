@@ -80,8 +80,8 @@ class Strings(ReadOnlyAttributes):
         if na is not False and dtypes.plain(na) is not None:
             raise refuse(
                 "na=True",
-                "To treat missing strings as matches, combine the result with isna(): result | "
-                "s.isna().",
+                "To treat missing strings as matches, omit the `na` argument and combine the "
+                "result with isna(), as in `result | s.isna()`.",
             )
         text = _without_other_letters(self._expr, edges_of)
         found = call("matches", dtypes.BOOL, text, literal(wanted), options=(name,))

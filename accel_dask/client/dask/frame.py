@@ -68,8 +68,9 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
         listing = session._transport.action("accel.shards", {"sql": compiled.sql}, pins)
     except PermissionDenied as error:
         raise PermissionDenied(
-            "to_dask_dataframe requires full access to a dataset, and does not work for views. "
-            "Compute the whole result in one task with dask.delayed(frame) instead."
+            "to_dask_dataframe requires full access to a dataset (all of its rows and columns), "
+            "and does not work for views. Compute the whole result in one task with "
+            "dask.delayed(frame) instead."
         ) from error
     _check_pin(pins or {}, listing)
     view, shards, divisions = _divided(view, listing["shards"])

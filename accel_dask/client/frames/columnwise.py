@@ -69,8 +69,9 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         if isinstance(other, Series):
             raise refuse(
                 f"Applying {op!r} to a frame and a lazy series",
-                "pandas would match the labels of the series with the frame's column names. "
-                "Operate on one column at a time instead, as in df[name] * other.",
+                "pandas would match the labels of the series with the frame's column names, but a "
+                "lazy series has no known labels until it is computed. Operate on one column at a "
+                "time instead, as in df[name] * other.",
             )
         return self._each(
             op,
@@ -163,8 +164,8 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         if isinstance(values, Lazy) or (hasattr(values, "index") and hasattr(values, "iloc")):
             raise refuse(
                 "Calling DataFrame.isin() with a frame or series",
-                "pandas would compare the two objects row by row, using the index. Test one "
-                "column instead: df[name].isin(other[name]).",
+                "pandas would compare the two objects row by row, using the index, which lazy "
+                "frames cannot do. Test one column instead: df[name].isin(other[name]).",
             )
         by_label = values if isinstance(values, Mapping) else None
         return self._each(

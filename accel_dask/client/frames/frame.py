@@ -143,8 +143,8 @@ class DataFrame(Aggregates, ColumnWise):
             self._columns_read = None
             raise refuse(
                 "Changing df.columns in place, as in df.columns.name = ...,",
-                "To rename the columns, assign a list to df.columns. To name the column axis, "
-                "call .compute() first.",
+                "To rename the columns, assign a list to df.columns. To set df.columns.name, call "
+                ".compute() first.",
             )
 
     @property

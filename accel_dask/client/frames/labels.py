@@ -119,7 +119,7 @@ def rows_at(owner: Any, key: Any) -> Any:
         raise refuse("Looking up a key in a map column", VALUE_OF_MAP)
     if not view.index:
         raise refuse(
-            "Looking up a label in rows without an index",
+            "Looking up a label in a frame or series that has no index",
             "Set an index with df.set_index(name).loc[...], or filter with df[df[name] == value].",
         )
     if isinstance(key, slice):
@@ -334,7 +334,7 @@ def _level_positions(view: View, level: Any) -> list[int]:
     """
     if not view.index:
         raise refuse(
-            "Selecting an index level of rows without an index",
+            "Selecting an index level of a frame or series that has no index",
             "Use a column name instead of a level.",
         )
     names: list[Hashable] = [item.label for item in view.index]

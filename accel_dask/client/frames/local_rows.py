@@ -87,7 +87,7 @@ def _field(column: Any, name: str) -> tuple[Field, pa.Array]:
         if column.dt.nanosecond.any():
             raise refuse(
                 f"Sending the local column {name!r}, which has nanoseconds and a time zone,",
-                "Round the column with .dt.floor('us') first.",
+                "Round the column to microseconds with .dt.floor('us') first.",
             )
         found = found.cast(pa.timestamp("us", found.type.tz)) if found.type.unit == "ns" else found
     dtype = dtypes.of_arrow(found.type)

@@ -62,7 +62,7 @@ def cut(
         bounds = x.agg(["min", "max"]).compute()
         if bounds.isna().any():
             raise refuse(
-                "Calling cut() with a number of bins on a column that is empty or has only "
+                "Calling cut() with an integer for `bins` on a column that is empty or has only "
                 "missing values",
                 "Pass the bin edges as a list.",
             )

@@ -382,7 +382,8 @@ class DataFrameGroupBy(Groups):
             if spec.args or spec.kwargs:
                 raise refuse(
                     "Using a NamedAgg that passes arguments to its aggregate",
-                    "Call the aggregate directly on its column.",
+                    "Call the aggregate directly on its column, as in "
+                    "df.groupby(key)[column].quantile(0.9).",
                 )
             column, func = spec.column, spec.aggfunc
         elif isinstance(spec, tuple) and len(spec) == 2:

@@ -73,7 +73,7 @@ def hist(frame: Any, *, bins: Any = 10, ax: Any = None, **options: Any) -> Any:
     import pandas as pd
 
     if options.keys() & {"by", "range", "weights"}:
-        raise refuse("A histogram with by, range or weights", COMPUTE_FIRST)
+        raise refuse("A histogram with the argument `by`, `range` or `weights`", COMPUTE_FIRST)
     if not frame._is_series:
         from matplotlib import pyplot as plt
 
@@ -96,7 +96,10 @@ def bin_counts(column: Any, bins: Any) -> tuple[Any, Any]:
     from accel_dask.client.lowering.view import Item
 
     if isinstance(bins, str) or not column._expr.dtype.is_number:
-        raise refuse("A histogram with a rule for the bins, or without numbers,", COMPUTE_FIRST)
+        raise refuse(
+            "A histogram of a non-numeric column, or with a string such as 'auto' for `bins`,",
+            COMPUTE_FIRST,
+        )
     bounds = column.agg(["min", "max"]).compute().dropna().to_numpy(float)
     edges = np.histogram_bin_edges(bounds, bins)
     # Only the last bin includes its right edge.
@@ -139,7 +142,7 @@ class LargePlot:
         import pandas as pd
 
         if options.keys() & {"by", "range", "weights"}:
-            raise refuse("A histogram with by, range or weights", COMPUTE_FIRST)
+            raise refuse("A histogram with the argument `by`, `range` or `weights`", COMPUTE_FIRST)
         edges, counts = bin_counts(self._frame, bins)
         starts = pd.Series(edges[:-1], name=self._frame.name)
         return starts.plot.hist(bins=edges, weights=counts, **options)

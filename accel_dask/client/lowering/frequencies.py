@@ -140,8 +140,9 @@ def zone_of_bins(frequency: Frequency, zone: str) -> str:
     if any(shift % frequency.microseconds for shift in shifts):
         raise refuse(
             f"Binning by {frequency.text!r} in time zone {zone}",
-            "In this zone, clock changes shift the boundaries of such bins. Use shorter bins "
-            "or whole days, or call .dt.tz_convert('UTC') first.",
+            "Changes of this zone's UTC offset, such as daylight saving time, would shift the "
+            "boundaries of such bins. Use shorter bins or bins of whole days, or call "
+            ".dt.tz_convert('UTC') first.",
         )
     return "UTC"
 

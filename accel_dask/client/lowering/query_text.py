@@ -178,6 +178,6 @@ class _Reader:
         if type(value).__module__.startswith("accel_dask.client."):
             return value
         raise refuse(
-            "Reading an attribute of a local value in query()",
+            "Reading an attribute of a Python variable in query(), as in @obj.value,",
             "Assign the attribute to a variable first, and refer to the variable as @name.",
         )

@@ -173,7 +173,8 @@ def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
         if time.monotonic() >= ends_at:
             raise SourceUnavailable(
                 f"{where} could not be read within {order.seconds:g} s. Increase the timeout "
-                "with option.seconds, or read fewer rows (from a database, with --query)."
+                "with option.seconds, or read fewer rows. For a database, --query selects the "
+                "rows to read."
             )
         if line and not (progress := decode(line, _Message)).is_last:
             monitor.report_rows(progress.rows)

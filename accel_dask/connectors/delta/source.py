@@ -226,7 +226,8 @@ class DeltaSource(SnapshotSource):
             if "Failed to parse value" in message:  # e.g. Trino's 12.5 for a decimal(4, 2)
                 raise NotAcceleratable(
                     f"{self._where}: deltalake cannot parse a value in the table's log: {message}. "
-                    "Rewrite the table with different partition columns."
+                    "The value is probably a partition value, so rewrite the table with different "
+                    "partition columns."
                 ) from error
             if is_remote(self._path):
                 with errors_prefixed(self._dataset):

@@ -91,7 +91,10 @@ def _exclusive(file: Path) -> Iterator[None]:
     """
     lock = _FILE_LOCKS.setdefault(file.resolve(), threading.Lock())
     if not lock.acquire(timeout=_SECONDS):
-        raise SourceUnavailable(f"Other datasets kept the catalog busy for {_SECONDS} s. Retry.")
+        raise SourceUnavailable(
+            "Other datasets that use the same catalog file kept the catalog busy "
+            f"for {_SECONDS} s. Retry later."
+        )
     try:
         yield
     finally:

@@ -301,7 +301,8 @@ class TableMetadata:
         if kinds != ["map_by_name"]:
             raise NotAcceleratable(
                 f"Column mapping {mapping_id} has the unsupported type {', '.join(kinds)!r}. "
-                "Insert the rows into the table instead of adding their files."
+                "Write the rows to the table with INSERT, instead of adding existing files with "
+                "ducklake_add_data_files()."
             )
         rows = self.catalog.rows(
             f"SELECT target_field_id, source_name, is_partition FROM ducklake_name_mapping {where}"

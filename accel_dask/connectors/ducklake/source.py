@@ -188,9 +188,10 @@ class DuckLakeSource(SnapshotSource):
     def _copy(self, inlined: InlinedRows) -> DataFile:
         if not self._copies:
             raise ConfigError(
-                "The table has rows that are inlined in the catalog. Set extract_dir in the "
-                "[master] settings to a location that all hosts can read, or write the rows to "
-                "files with ducklake_flush_inlined_data()."
+                "The table has rows that are inlined in the catalog database, and they must be "
+                "copied to files before they can be loaded. Set extract_dir in the [master] "
+                "settings to a location that all hosts can read, or write the rows to files with "
+                "ducklake_flush_inlined_data()."
             )
         store = self._store()
         with tempfile.TemporaryDirectory(dir=store.workspace) as directory:
@@ -277,7 +278,8 @@ def _path_value(path: str, key: str) -> str | None:
     # Whether the empty string and the word NULL stand for NULL depends on the version of DuckDB.
     if len(values) != 1 or any(one is not None and one.upper() in {"", "NULL"} for one in values):
         raise NotAcceleratable(
-            f"The path {path} has no unambiguous value for the partition column {key!r}. Insert "
-            "the rows into the table instead of adding the file."
+            f"The path {path} has no unambiguous value for the partition column {key!r}. Write "
+            "the rows to the table with INSERT, instead of adding the file with "
+            "ducklake_add_data_files()."
         )
     return values.pop()

@@ -63,7 +63,7 @@ class CsvSource(TextSource):
             if fields and len(fields) != len(names):
                 raise lines.error(
                     f"The row has {counted(len(fields), 'field')} instead of {len(names)}. "
-                    "Correct the row, or check the options delimiter and quote.",
+                    "Correct the row, or check the 'delimiter' and 'quote' options.",
                     number,
                 )
             batch.append(fields or [""])
@@ -92,8 +92,9 @@ class CsvSource(TextSource):
                 number = lines.number + 1
         except csv.Error as error:
             raise lines.error(
-                f"A quoted field is not closed correctly ({error}). Double each quote inside a "
-                "field. If the file does not quote fields, set the option quote=none.",
+                f"A quoted field is not closed correctly ({error}). Inside a quoted field, write "
+                "each quote character twice. If the file does not quote fields, set the option "
+                "quote=none.",
                 number,
             ) from error
 
@@ -118,7 +119,7 @@ class CsvSource(TextSource):
         name, count = Counter(map(folded, names)).most_common(1)[0]
         if count > 1:
             raise lines.error(
-                f"Several columns are named {name!r}. Rename them with the option names. If the "
+                f"Several columns are named {name!r}. Rename them with the 'names' option. If the "
                 "file has no header, set the option header=false."
             )
         return names

@@ -80,7 +80,7 @@ class Lines:
                 if _UNDECODABLE in line or "\0" in line:
                     raise self.error(
                         "The line is not valid text in the file's encoding, which is UTF-8 by "
-                        "default. Set the option encoding, such as encoding=cp1252 or "
+                        "default. Set the 'encoding' option, as in encoding=cp1252 or "
                         "encoding=utf-16. If the file is an archive other than gzip, unpack it."
                     )
                 if len(line) == MAX_LINE_CHARACTERS:
@@ -197,8 +197,8 @@ class TextSource(FileSource):
                     if not self.is_sparse and (different := first[1] ^ set(rows.columns)):
                         raise lines.error(
                             f"The columns differ from those of {first[0]}. Only one of the files "
-                            f"has {', '.join(map(repr, sorted(different)))}. Select the files of "
-                            "one table with a glob pattern.",
+                            f"has {', '.join(map(repr, sorted(different)))}. Use a glob pattern "
+                            "that matches only files with the same columns.",
                             1,
                         )
                     yield rows
@@ -212,7 +212,10 @@ class TextSource(FileSource):
                 columns[key] = Values.fields(pa.repeat(pa.scalar(text, pa.string()), count))
         if name := self._option("row_number"):
             if folded(name) in map(folded, columns):
-                raise ConfigError(f"The column {name!r} exists. Choose another row_number.")
+                raise ConfigError(
+                    f"The column {name!r} exists already. Set the 'row_number' option to another "
+                    "column name."
+                )
             numbers = pa.array(range(offset, offset + count), pa.int64())
             columns = {name: Values.fields(numbers.cast(pa.string())), **columns}
         return replace(rows, columns=columns)

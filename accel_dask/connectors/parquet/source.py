@@ -492,8 +492,9 @@ def _data_file(
             if value is None and text is not None:
                 raise SchemaUnsupported(
                     f"{file.path}: The directory value {name}={text} is not a {kind}. It must "
-                    f"match the type of column {name!r} in the other files. Set the option "
-                    "hive=false or hive_conflict=directory."
+                    f"match the type of column {name!r} in the other files. To ignore directory "
+                    "names, set the option hive=false. To take the column from the directory "
+                    "names for all files, set hive_conflict=directory."
                 )
             types[name] = kind
             constants += ((name, value),)

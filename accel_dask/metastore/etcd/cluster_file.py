@@ -129,10 +129,10 @@ def with_tls(cluster: ClusterFile, *, has_tls: bool) -> ClusterFile:
     """
     if cluster.has_tls != has_tls and cluster.etcd_cluster_id and len(cluster.members) > 1:
         raise StoreMismatch(
-            f"The {len(cluster.members)} members of this etcd were created "
+            f"The {len(cluster.members)} members of this etcd cluster were created "
             f"{'with' if cluster.has_tls else 'without'} certificates and cannot run "
-            f"{'without' if cluster.has_tls else 'with'} them. Start with an empty directory "
-            "and publish again."
+            f"{'without' if cluster.has_tls else 'with'} them. Start with an empty directory and "
+            "publish again."
         )
     return replace(cluster, has_tls=has_tls)
 

@@ -227,9 +227,9 @@ def check_rollup(dataset: DatasetId, rollup: Rollup) -> None:
     duplicate = next((name for name, count in columns.items() if count > 1), None)
     if duplicate is not None:
         raise ConfigError(
-            f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the "
-            "dimension with the smaller time unit. The rollup will still work for queries "
-            "that group by larger units."
+            f"{where}: Column {duplicate!r} is used in two dimensions, for example by day and by "
+            "month. Keep only the dimension with the smaller time unit. The rollup will still "
+            "work for queries that group by larger units."
         )
     for text in rollup.measures:
         _measure(where, text)
@@ -322,7 +322,8 @@ def _dimension(where: str, text: str) -> Dimension:
     grain = (match["grain"] or match["width"] or "").lower()
     if grain and grain not in GRAINS:
         raise ConfigError(
-            f"{where}: {grain!r} in {text!r} is not a grain. Use one of {', '.join(GRAINS)}."
+            f"{where}: {grain!r} in {text!r} is not a grain (a time unit). Use one of "
+            f"{', '.join(GRAINS)}."
         )
     return Dimension(_unquoted(match["over"] or match["plain"]), grain)
 

@@ -186,7 +186,7 @@ class BlockReader:
         parts = _clauses(select)
         block = self._rows_of(select, _CLAUSES, parts)
         if not self._is_complete(block):
-            raise NotMergeable("a group has rows on several executors")
+            raise NotMergeable("the rows of one GROUP BY group can be on several executors")
         self._check_deterministic(parts)
         self._check_subqueries(parts)
         if not self._names.is_closed(select):
@@ -409,7 +409,7 @@ class BlockReader:
                 continue
             count = count_of(node)
             if count is None:
-                raise NotMergeable(f"{clause.upper()} is not an integer literal")
+                raise NotMergeable(f"the value of {clause.upper()} is not an integer literal")
             total += count
         if block.select.args.get("limit") is not None:
             block.limit = total

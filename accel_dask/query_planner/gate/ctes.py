@@ -63,7 +63,8 @@ def find_ctes(tree: exp.Expr) -> None:
             node.meta[_CTE] = visible[folded(node.name)]
             if cte_of(node) is None:
                 raise UnsupportedQuery(
-                    f"The recursive CTE {node.name} cannot refer to itself before its UNION. "
-                    "If you meant a table of the same name, rename the CTE."
+                    f"The recursive CTE {node.name} cannot refer to itself in the SELECT that "
+                    "comes before its UNION. If you meant a table of the same name, rename the "
+                    "CTE."
                 )
         pending += [(child, visible) for child in node.iter_expressions() if child is not with_]

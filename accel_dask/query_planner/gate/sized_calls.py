@@ -96,10 +96,10 @@ def _check_series(call: exp.Anonymous) -> None:
         isinstance(part, _VARYING) or called(part) in _VARYING_CALLS for part in parts
     ):
         raise UnsupportedQuery(
-            "range() and generate_series() cannot be used inside a lambda. Their bounds "
-            "can use only constants, parameters, current_date and now(). If the bounds depend "
-            "on the data, generate a series that is long enough and filter it: WHERE d BETWEEN "
-            "(SELECT min(day) FROM t) AND (SELECT max(day) FROM t)."
+            "The bounds of range() and generate_series() can use only constants, parameters, "
+            "current_date and now(). These functions also cannot be used inside a lambda. If the "
+            "bounds depend on the data, generate a series that is long enough and filter it: "
+            "WHERE d BETWEEN (SELECT min(day) FROM t) AND (SELECT max(day) FROM t)."
         )
 
 
@@ -108,7 +108,8 @@ def _format_width(name: str, pattern: exp.Expr) -> float:
     from_argument = "{" if name == "format" else "*"
     if not pattern.is_string or from_argument in fields:
         raise UnsupportedQuery(
-            f"{name}() requires a literal format string that includes its widths, as in "
+            f"{name}() requires a literal format string. Write any field widths in that string, "
+            "not in separate arguments, as in "
             "format('{:8.2f}', x) or printf('%8.2f', x)."
         )
     return sum(map(float, _NUMBER.findall(fields)))
@@ -141,9 +142,9 @@ def check_lambda(node: exp.Lambda) -> None:
         node.find(exp.Column) and not _is_short_list(call.this)
     ):
         raise UnsupportedQuery(
-            "A lambda can refer to table columns only if its list is a series or a literal such "
-            "as [a, b]. Use only the lambda's parameters and constants, or unnest the list "
-            "instead: FROM t, unnest(t.items) AS u(item)."
+            "A lambda can refer to table columns only if it is applied to a series, such as "
+            "range(10), or to a list literal, such as [a, b]. Use only the lambda's parameters "
+            "and constants, or unnest the list instead: FROM t, unnest(t.items) AS u(item)."
         )
     size = sum(1 for _ in node.walk())
     if size > MAX_LAMBDA_SIZE:

@@ -114,7 +114,7 @@ class _Periods:
                 continue
             period, cut, first = self._cut(match, scan, column.name, dimension.grain)
             if cut.is_short:
-                raise NoMatch(f"the period contains no whole bucket of {dimension}")
+                raise NoMatch(f"the query's time range contains no whole bucket of {dimension}")
             rows += sum(rows_in(period, edge) for edge in cut.edges)
             buckets += [
                 EdgeBucket(
@@ -129,12 +129,14 @@ class _Periods:
             ]
         if len(buckets) > _MAX_EDGES:
             raise NoMatch(
-                f"the query's filters cover more than {_MAX_EDGES} time buckets only in part"
+                f"more than {_MAX_EDGES} time buckets are only partly within the query's filters"
             )
         if not buckets:
             return None, 0
         if rows >= (rows_of(scan) or math.inf):
-            raise NoMatch("all rows are in time buckets that the period covers only in part")
+            raise NoMatch(
+                "all rows are in time buckets that are only partly within the query's time range"
+            )
         return Edges(route=scan.route, buckets=tuple(buckets), measures=_RowSql(table)), rows
 
     def rows_read(self, rollup: _Chosen) -> float:

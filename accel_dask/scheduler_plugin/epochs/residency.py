@@ -144,10 +144,11 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
     if ledger.cold_hosts:
         return
     raise QuotaExceeded(
-        f"Cannot serve the cold shards of {dataset.dataset_id}. No host has "
+        f"Cannot serve the cold shards of {dataset.dataset_id}, which are the shards that queries "
+        "read from the source instead of memory. No host has "
         f"{mib(ledger.quota.cold_memory_bytes)} free for a cold executor of tenant "
-        f"{dataset.tenant}. Add a host or memory, or lower cold_memory_bytes. The shards would "
-        f"be cold because {because.rstrip('.')}."
+        f"{dataset.tenant}. Add a host or memory, or lower cold_memory_bytes. The shards would be "
+        f"cold because {because.rstrip('.')}."
     )
 
 

@@ -109,7 +109,8 @@ def _together(
             chosen.append(worker)
         elif is_fixed:
             raise _no_room(
-                dataset, f"{shortage}; it must share that host with the tenant's other datasets"
+                dataset,
+                f"{shortage}; this dataset must share that host with the tenant's other datasets",
             )
     if len(chosen) < wanted:
         raise _no_room(dataset, _shortages(ledger, shard_ids, chosen))

@@ -307,7 +307,11 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
     is_sorted_by_itself = all(key.sql == value.sort_key.sql for key, _ in keys)
     if is_distinct and not value.is_constant and value.collation.ignores_case:
         if not is_sorted_by_itself:
-            raise refused("GROUP_CONCAT(DISTINCT a ORDER BY b)", "order by the same expression")
+            raise refused(
+                "GROUP_CONCAT(DISTINCT a ORDER BY b)",
+                "order by the expression that is concatenated, as in "
+                "GROUP_CONCAT(DISTINCT a ORDER BY a)",
+            )
         return _distinct_strings(rows, value, separator, keys[0][1] if keys else "ASC")
     if is_distinct and not value.is_constant:
         # With DISTINCT, DuckDB can sort only by the aggregated value itself. The values are

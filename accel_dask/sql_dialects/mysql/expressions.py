@@ -248,7 +248,9 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
 def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
     """Translate `(a, b) IN (SELECT ...)`."""
     if has_aggregate(node.this):
-        raise refused("an aggregate in a row before IN (SELECT ...)", "aggregate in a CTE first")
+        raise refused(
+            "an aggregate on the left side of (a, b) IN (SELECT ...)", "aggregate in a CTE first"
+        )
     values = [scope.value(part) for part in node.this.expressions]
     rows = scope.translator.query(query, scope, Use.VALUES)
     if len(rows.columns) != len(values):
@@ -258,7 +260,8 @@ def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
     columns = [column.value("s") for column in rows.columns]
     if any(as_shown(column) != column for column in columns):
         raise refused(
-            "a row IN a subquery that returns a division or AVG", "apply ROUND to both sides"
+            "(a, b) IN (SELECT ...) where the subquery returns the result of a division or AVG",
+            "apply ROUND to both sides",
         )
     test = " AND ".join(calls.compare("=", *pair).sql for pair in zip(values, columns, strict=True))
     matches = f"EXISTS (SELECT 1 FROM ({rows.sql}) AS s WHERE"

@@ -361,7 +361,7 @@ class QueryTranslator:
             return f"({_grouped(source.columns, source.sql).sql})"
         if not is_distinct:
             raise refused(
-                f"{node.key.upper()} ALL of strings that ignore case",
+                f"{node.key.upper()} ALL of strings with a case-insensitive collation",
                 "omit ALL, or add COLLATE utf8mb4_bin to the strings",
             )
         names = ", ".join(column.engine_name for column in columns)
@@ -457,7 +457,8 @@ class QueryTranslator:
         only(join, "this", "on", "side", "kind", "using", *["method"] * (join.method == "NATURAL"))
         if join.side == "FULL" or join.kind not in {"", "INNER", "OUTER", "CROSS", "STRAIGHT_JOIN"}:
             raise refused(
-                f"{join.side or join.kind} JOIN", "use LEFT JOIN, and UNION for a full join"
+                f"{join.side or join.kind} JOIN",
+                "use LEFT JOIN. For a full join, combine two LEFT JOINs with UNION",
             )
         right = self._table(join.this, scope)
         columns, visible = [*left.columns, *right.columns], [*left.visible, *right.visible]

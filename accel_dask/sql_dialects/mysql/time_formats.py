@@ -134,7 +134,8 @@ def _str_to_date(value: Value, form: Value) -> Value:
     if not all(part & set(pieces) for part in _DATE_PARTS) or set(pieces) - _READ_PATTERNS.keys():
         raise refused(
             f"STR_TO_DATE with {written!r}",
-            "use %Y, %m or %M, and %d, and optionally %H, %i, %s and %f",
+            "use a format that has the year (%Y), the month (%m or %M) and the day (%d). It can "
+            "also have %H, %i, %s and %f",
         )
     has_time = "%k" in pieces or _TIME_SPECIFIERS.intersection(pieces)
     kind = datetime(6 if "%f" in pieces else 0) if has_time else DATE

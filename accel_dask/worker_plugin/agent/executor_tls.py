@@ -41,8 +41,9 @@ class HostTls:
             other = replace(tls.pem, ca=read_file_bytes(file, "the CA of Dask or etcd"))
             if not ExecutorTls(other).why_untrusted():
                 raise ConfigError(
-                    f"The certificate is trusted by {file}, the CA of Dask or etcd. Executors run "
-                    "tenants' SQL and must not have access to Dask or etcd. Issue the executors' "
-                    "certificate from a separate CA."
+                    f"The executors' certificate is trusted by {file}, the CA of Dask or etcd, so "
+                    "executors could connect to those services. They must not have that access, "
+                    "because they run tenants' SQL. Issue the executors' certificate from a "
+                    "separate CA."
                 )
         self._pem = tls.pem

@@ -76,8 +76,9 @@ def plan_fallback(request: FallbackRequest, table: RoutingTable, quota: Quota) -
         raise _forbidden(error)
     if query.authorization is not None and query.authorization.has_barrier:
         raise NotPortable(
-            "The query cannot use a fallback engine, because it has a condition that can fail. "
-            "The engine might evaluate that condition on rows that a policy hides."
+            "The query cannot use a fallback engine, because it has a condition that can fail "
+            "with an error, such as a cast. The engine might evaluate that condition on rows that "
+            "a policy hides, and the error could reveal their values."
         )
     quota = lowered_at_engine(quota, query.options.limits)
     target = target_of(request, table)

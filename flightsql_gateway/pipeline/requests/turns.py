@@ -172,8 +172,8 @@ class Turn:
             if time.monotonic() > deadline:
                 raise ResourceExhausted(
                     f"New statements of tenant {self._tenant} are parsed one at a time, and this "
-                    f"one has waited {MAX_WAIT_SECONDS:g} s. Send fewer large statements or raise "
-                    "gateway.compile_cpu_percent, and retry after 1000 ms."
+                    f"one has waited {MAX_WAIT_SECONDS:g} s for its turn. Send fewer large "
+                    "statements or raise gateway.compile_cpu_percent, and retry after 1000 ms."
                 )
         if not self._held:
             self._cpu_at_start = time.thread_time()

@@ -70,7 +70,8 @@ class FlightEndpoint:
                     self._stop_all_but(MAX_SERVERS)
                     return
         raise ConfigError(
-            f"Flight SQL cannot switch to the certificate: {self._obstacle}. Restart the gateway."
+            f"Flight SQL cannot switch to the new certificate: {self._obstacle}. Restart the "
+            "gateway."
         )
 
     def _start(self, address: ServerAddress, pem: Pem) -> FlightSqlServer:

@@ -30,7 +30,8 @@ def ingest(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchRea
     options = {option.key for option in command.options}
     if command.temporary or command.transaction_id or options - {CONFIRM_OPTION}:
         raise UnsupportedQuery(
-            "An upload cannot be temporary, be part of a transaction or have options of its own."
+            "An upload cannot create a temporary table, be part of a transaction or have "
+            "driver-specific ingestion options."
         )
     if folded(command.catalog) not in {"", "accel"} or command.schema not in {"", tenant}:
         raise InvalidQuery(

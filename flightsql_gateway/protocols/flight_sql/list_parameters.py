@@ -29,7 +29,10 @@ def count_lists(stream: bytes) -> int:
     except (pa.ArrowException, OSError, StopIteration) as error:
         raise InvalidQuery("The parameters are not valid Arrow data.") from error
     if not is_one_row or not all(map(_is_flat_list, row.schema.types)):
-        raise InvalidQuery("The parameters must be one row of lists that are not nested.")
+        raise InvalidQuery(
+            "The parameters must be exactly one row, and each value must be a list that is "
+            "not nested."
+        )
     _check_limit(row.nbytes, MAX_LIST_BYTES, "bytes")  # The stream can be compressed.
     _check_limit(sum(len(column.values) for column in row.columns), MAX_LIST_VALUES, "values")
     return int(row.num_columns)

@@ -108,8 +108,9 @@ class Publisher:
         epoch, held_at = published.checked().epoch, _held_at(view, dataset)
         if options.snapshot not in {None, held_at}:
             raise LoadError(
-                f"{dataset} is not held at snapshot {options.snapshot}. Either the snapshot failed "
-                "to load, or another request changed the hold in the meantime."
+                f"{dataset} is not held at snapshot {options.snapshot}, although this request "
+                "asked for the hold. Either the snapshot failed to load, or another request "
+                "changed the hold in the meantime."
             )
         await self._switched(call, view, dataset, epoch.number)
         outcome = PublishOutcome(

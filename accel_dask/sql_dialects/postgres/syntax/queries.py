@@ -187,5 +187,8 @@ class QueryParser:
             tokens.expect("bernoulli (", "system (")
             table = replace(table, sample=tokens.closed(self._expression()))
             if tokens.take("repeatable"):
-                raise not_supported("REPEATABLE", "filter by a hash, as in md5(id::text) < '1a'")
+                raise not_supported(
+                    "REPEATABLE",
+                    "for a repeatable sample, filter by a hash, as in md5(id::text) < '1a'",
+                )
         return table

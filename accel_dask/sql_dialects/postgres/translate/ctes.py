@@ -95,7 +95,8 @@ class WithClause:
         if self._unfinished[-1] != name:
             raise not_supported(
                 f'mutual recursion between "{name}" and "{self._unfinished[-1]}"',
-                "if one of these WITH queries has the same name as a table, rename the WITH query",
+                "if you meant a table that has the same name as one of these WITH queries, rename "
+                "that WITH query",
             )
         is_in_first_term = self._unfinished.count(name) > 1
         if is_in_first_term or not (isinstance(body, SetOperation) and "UNION" in body.operator):

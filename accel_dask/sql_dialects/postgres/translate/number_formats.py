@@ -160,7 +160,10 @@ def _to_number(_: Context, text: Value, pattern: Value) -> Value:
         whole += rf"|\d{{1,{layout.whole.index(',')}}}(,\d{{3}}){{{groups}}}"
     fraction = rf"(\.\d{{0,{places}}})?" if places else ""
     if len(layout.prefix) > 1 or re.search(r"[-+\d.,]", layout.prefix + layout.suffix):
-        raise not_supported(f"the number format {known[:60]}", "remove the text with replace()")
+        raise not_supported(
+            f"the number format {known[:60]}",
+            "remove the text around the number with replace(), and omit that text from the format",
+        )
     symbol = "[$€£¥]?" if layout.prefix else ""
     digits = "ltrim({0}, '$€£¥')" if layout.prefix else "{0}"
     digits = f"rtrim({digits}, ' %€')" if layout.suffix else digits

@@ -65,7 +65,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_supported(
             "extracting or replacing the match of a pattern that contains | or *?",
-            "use a separate call for each alternative. Replace .*?x with [^x]*x",
+            "instead of |, use a separate call for each alternative. Instead of .*?x, write [^x]*x",
         )
     pieces, in_class = [], False
     for piece in _PIECE.findall(pattern):
