@@ -2,7 +2,8 @@
 
 The reservation is a socket that is bound but not listening. The kernel does not hand out such a
 port as a free port. A server can still listen on the port by setting SO_REUSEADDR (see socket(7)).
-A `LivenessMarker` stops other accel-dask processes from reserving the same port explicitly.
+Another accel-dask process could still ask for the port by its number, so the reservation also holds
+a `LivenessMarker` that makes such a request fail.
 """
 
 from __future__ import annotations

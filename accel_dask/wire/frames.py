@@ -10,11 +10,12 @@ BATCH contain Arrow IPC encapsulated messages without dictionaries. END contains
 measurements and ERROR a code and a message, both as JSON. A response that has neither END nor ERROR
 is incomplete, and means that the executor was lost. A connection carries one ticket at a time, and
 closing the connection cancels the query. The connection can be encrypted; see the `tls` module. The
-ticket states the sender's protocol version, and the response can contain only frames that this
-version knows.
+ticket states the sender's protocol version, and the response uses only the kinds of frames that
+exist in that version.
 
-Unauthenticated callers can use few resources. A large ticket is authenticated from its first bytes
-before a buffer is allocated, and a connection that sends no signed ticket is soon closed.
+The resources that an unauthenticated caller can consume are strictly limited. A large ticket is
+authenticated from its first bytes before a buffer is allocated, and a connection that sends no
+signed ticket is soon closed.
 
 This protocol is used instead of Flight for two reasons. A round trip between two processes takes
 0.03 ms (0.08 ms after a pause), against 0.16 ms (0.32 ms) with Flight. Also, a thread that waits on

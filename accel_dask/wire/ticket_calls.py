@@ -436,7 +436,7 @@ class Connections:
         """Return whether the latest ping to `address` failed.
 
         Callers should try such an executor last. This method also repeats a failed ping in the
-        background, so that no query has to test whether the executor has recovered.
+        background, so that a recovery is noticed without risking a query on the executor.
         """
         succeeded_at, failed_at = self._pings.get(address, _NEVER)
         if failed_at <= succeeded_at:

@@ -1,4 +1,4 @@
-"""What the Python client and the gateway add to Flight SQL to send local data."""
+"""Extensions to Flight SQL that let the Python client send local data to the gateway."""
 
 from __future__ import annotations
 

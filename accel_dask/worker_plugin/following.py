@@ -37,7 +37,7 @@ then closes the nanny too, and the executors stop.
 _POLL_SECONDS: Final = 0.25
 _RETRY_SECONDS: Final = 1.0
 _GREETING_SECONDS: Final = 2.0
-"""How often a host greets each master to show that the master is reachable. See
+"""How often a host contacts each master, so that the master knows that hosts can reach it. See
 `scheduler_plugin.candidacy`.
 """
 _GREETERS: Final = 50
@@ -61,8 +61,8 @@ def greeting_delay(hosts: int) -> float:
     """Return how many seconds a host waits before it greets a master again.
 
     `hosts` is the number of hosts in the cluster. In a large cluster, the delay is long and random.
-    If all hosts greeted at the same moment, the master would seem unreachable during the long
-    pauses.
+    The randomness spreads the greetings over time. Without it, the master would hear from no host
+    between two rounds, and would conclude that it is unreachable.
     """
     spread = 2 * max(0, hosts / _GREETERS - 1)
     return _GREETING_SECONDS * (1 + spread * random.random())  # noqa: S311 - not a secret
@@ -208,7 +208,10 @@ class LeaderFollower:
                 self._greetings[address] = asyncio.create_task(self._greet(address))
 
     async def _greet(self, address: str) -> None:
-        """Greet a master repeatedly to show that it is reachable. Stop at the first failure."""
+        """Contact a master repeatedly, so that it knows that this host can reach it.
+
+        Stop at the first failure.
+        """
         try:
             async with rpc(address, connection_args=self._nanny.connection_args) as scheduler:
                 while True:

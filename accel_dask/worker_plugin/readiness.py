@@ -18,7 +18,7 @@ from accel_dask.model.serving.executor import (
 from accel_dask.model.serving.placement import Serving
 
 ASSIGNMENT_SECONDS: Final = 15.0
-"""How long a new host waits to be assigned the cluster's missing replicas.
+"""How long a new host waits for the master to assign it any replicas that the cluster lacks.
 
 Without this limit, a host that is too small for those replicas would wait forever.
 """

@@ -33,9 +33,9 @@ def next_builds(
 ) -> Iterator[BuildRollups]:
     """Yield at most two builds: one that a new epoch is waiting for, and one background build.
 
-    Hot shards come before cold ones. The epoch with the fewest builds comes first, so that a
-    dataset with many shards does not delay other datasets. Within an epoch, the last shard comes
-    first.
+    Hot shards come before cold ones. The epoch with the fewest remaining builds comes first, so
+    that a dataset with many shards does not delay other datasets. Within an epoch, the last shard
+    comes first.
 
     Args:
         verified: The host's verified files.

@@ -41,7 +41,7 @@ class Authenticator:
             routing: The source of users, quotas and the cluster's signing key.
             session_seconds: See `GatewaySettings.token_seconds`.
             clock: Returns the time in Unix seconds.
-            tenants: The owner of each tenant's login rate limit.
+            tenants: Stores the state of each tenant's login rate limit.
         """
         self._routing = routing
         self._users = UserDirectory(routing, clock)

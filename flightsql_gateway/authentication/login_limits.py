@@ -9,8 +9,8 @@ Logins above the rate are delayed rather than rejected, because a rejected clien
 immediately. Failed logins are delayed in the same way. This limits the load from a client that
 guesses tokens or keeps retrying with a revoked token.
 
-The users of an identity provider do not trust each other. Each of them, called a *subject*, can
-therefore use only a part of the tenant's rate.
+The users of an identity provider do not trust each other. Each such user is called a *subject*, and
+can use only a part of the tenant's login rate.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Selects the queries that operators see: running, slowest and failed queries.
 
 Error messages are never shown, because they can quote statements and rows. SQL text is shown with
-its literals removed, and only if the statement was planned. Any other statement might contain an
-unbalanced quote, so its literals cannot be found reliably.
+its literals removed, and only if the statement was planned. A statement that was not planned might
+contain an unbalanced quote, so its literals cannot be found reliably.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 MAX_REPORTED: Final = 20_000
 """The maximum number of shards in one round of reports.
 
-If a dataset does not fit, it goes first in the next round.
+If a dataset's shards would exceed this limit, that dataset is reported first in the next round.
 """
 _MAX_QUEUED: Final = 20_000
 _STALE_SECONDS: Final = 600.0

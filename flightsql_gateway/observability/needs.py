@@ -36,9 +36,9 @@ IDLE_SHARE: Final = 0.002
 QUERY_SHARE: Final = 0.005
 """Each query adds this fraction of its own CPU time to the budget for the analysis."""
 PROMISING_SHARE: Final = 0.08
-"""Replaces `QUERY_SHARE` for the scans of a tenant that already uses rollups.
+"""The fraction that is used instead of `QUERY_SHARE` if a query is worth more analysis.
 
-A scan is a query that reads no rollup.
+This is the case if the query reads no rollup, although other queries of its tenant do.
 """
 BURST_SECONDS: Final = 0.2
 """The analysis can save up at most this much unused CPU time."""
@@ -47,11 +47,12 @@ _SLICE_SECONDS: Final = 0.1
 registration.
 """
 MAX_REPORTED: Final = 512
-"""The maximum number of needs in one round of reports. A need describes a useful rollup."""
+"""The maximum number of useful rollups (called needs) that one round of reports can describe."""
 _MAX_QUEUED: Final = 64
 _MAX_NEED_BYTES: Final = 1000
-"""The maximum length of the SQL that describes a needed rollup. With this limit, reports and
-ledgers fit in one etcd transaction.
+"""The maximum length of the SQL that describes a needed rollup.
+
+The limit keeps the records that list these rollups small enough for one etcd transaction.
 """
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
@@ -93,7 +94,7 @@ class _TenantQueries:
     """
     others: _Queue = field(default_factory=_Queue)
     columns: object = None
-    """The dataset columns at the time `needs` was filled. If they change, `needs` is cleared."""
+    """The dataset columns that the cache `needs` is based on. A change clears the cache."""
     needs: BoundedCache[Hashable, tuple[FoundNeed, ...]] = field(
         default_factory=lambda: BoundedCache(_CACHE)
     )

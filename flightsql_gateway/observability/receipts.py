@@ -37,7 +37,10 @@ class DatasetReceipt:
     cold_shards: int = 0
     """The number of shards that were read from the source's files instead of memory."""
     same_rows_as: int | None = None
-    """If `epoch` was created by merging shards, the published epoch that has the same rows."""
+    """The number of the published epoch that has the same rows as `epoch`.
+
+    It is set only if `epoch` was created by merging shards.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,7 +173,8 @@ class Receipt:
     rollup_saved_cpu_ms: float = 0.0
     """An estimate of the CPU time that the query saved by reading a rollup instead of scanning.
 
-    It is 0 if no comparable scan was measured. Only the full receipt is certain to include it.
+    It is 0 if no comparable scan was measured. The short receipt that accompanies a result might
+    not include the estimate, but the full receipt does.
     """
     repeats: int = 1
     """The number of queries that this receipt represents. Repeated cache hits share a receipt."""
@@ -229,14 +233,17 @@ class FallbackNote:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceiptFilter:
-    """Selects receipts by `query_id`, or else by `request`, or else by age."""
+    """Selects receipts by `query_id` or, if that is not set, by `request`.
+
+    If neither is set, the newest receipts are selected, and `last` is their number.
+    """
 
     query_id: str | None = None
     request: str | None = None
     """A name from the `x-accel-request` header. It selects the user's latest query of that name."""
     last: int = 1
     is_own: bool = False
-    """Whether `last` skips the receipts of other users, even for an administrator."""
+    """Whether to list only the caller's own newest receipts, even for an administrator."""
 
 
 class Receipts:

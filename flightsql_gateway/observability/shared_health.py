@@ -56,7 +56,8 @@ def combined_metrics(own: CollectorRegistry, siblings: Siblings) -> CollectorReg
 def share_documents(server: HealthServer, siblings: Siblings) -> None:
     """Make `server` also serve the documents of the other gateway processes.
 
-    Each document still requires its own token.
+    A document is a page that is served at a fixed path. A request must still have the token that
+    protects the document.
     """
     siblings.handle("document", server.find_document)
     server.find_elsewhere = lambda path, authorization: next(

@@ -68,7 +68,10 @@ class _KnownForm:
     """
 
     fixed: tuple[int, ...]
-    """The positions of the literals that cannot be substituted; see `ParsedQuery.fixed`."""
+    """The positions of the literals that must match for these facts to apply.
+
+    An example is a LIMIT count; see `ParsedQuery.fixed`.
+    """
     relations: tuple[Relation, ...]
     parameter_count: int
     tables: tuple[str, ...]
@@ -422,7 +425,7 @@ def _check_unchanged(
     verify: Callable[[QueryPlan], None] | None,
     plan: QueryPlan,
 ) -> None:
-    """Raise an error if a table's columns changed between the query's rewrite and `plan`."""
+    """Raise an error if a table's columns changed between authorizing and planning the query."""
     named = {name for one in relations for name in (*one.datasets, *one.mappings)}
     for route in plan.routes:
         if route.dataset_id.name not in named:
@@ -437,5 +440,5 @@ def _check_unchanged(
 
 
 def _signature(columns: Sequence[Column]) -> list[tuple[str, str, bool]]:
-    """Return the names and types of `columns`, without the labels of ENUM types."""
+    """Return the names and types of `columns`, ignoring which values an ENUM type allows."""
     return [(one.name, without_enums(one.type), "ENUM(" in one.type) for one in columns]

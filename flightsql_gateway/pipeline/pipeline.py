@@ -268,7 +268,10 @@ class Pipeline:
             QueryRecord(query, self._parts.observations).finish(error)
 
     def record_receipt(self, principal: Principal, receipt: Receipt, text: str) -> None:
-        """Record that `principal` received a result without running the statement `text`."""
+        """Store a receipt for a result that `principal` received although no query ran for it.
+
+        `text` is the statement that the result belongs to.
+        """
         self._parts.observations.add(principal, lambda: receipt, text)
 
     @contextmanager
@@ -298,8 +301,9 @@ class Pipeline:
     def _client_has_result(self, query: Query, plan: QueryPlan) -> bool:
         """Return whether the query can be skipped, because the client has its current result.
 
-        Return False if the result is cached. The request then counts as a use of the cache entry,
-        which keeps the entry eligible for warming.
+        A query whose result is in the result cache is never skipped. It is served from the cache
+        instead, which counts as a hit. The hits keep the entry popular enough to be recomputed when
+        the data changes.
         """
         options = query.options
         return (

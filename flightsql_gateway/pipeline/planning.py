@@ -204,7 +204,10 @@ class Planner:
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
-        """Return a cache key for `query`. The key ignores literals in conditions."""
+        """Return a cache key for `query`.
+
+        Two queries have the same key if they differ only in the literals of their conditions.
+        """
         context = self._context(query.principal, query.options.limits)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)

@@ -59,7 +59,10 @@ class QueryResult:
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether the rows are omitted, because of `Options.known_versions`."""
+        """Whether the rows are omitted because the client already has them.
+
+        See `Options.known_versions`.
+        """
         return isinstance(self._stream, UnchangedStream)
 
     @property

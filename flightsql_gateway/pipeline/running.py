@@ -142,7 +142,10 @@ class RunningQuery:
         )
 
     def unchanged(self, plan: QueryPlan) -> QueryResult:
-        """Return the empty result for a client whose own copy is current. It counts as a hit."""
+        """Return an empty result, because the client already has the current rows.
+
+        The query counts as a cache hit.
+        """
         self.record.saved_cpu_ms = 0.0
         self.record.note = "the client already has the result"
         return self.result(UnchangedStream(plan))

@@ -43,7 +43,7 @@ class HostReports(Protocol):
     """
 
     def last_change(self) -> int:
-        """Return the revision of the latest change that every gateway is required to apply."""
+        """Return the revision of the latest change that makes older routing tables unsafe."""
 
     def is_isolated(self) -> bool:
         """Return True if executors exist but none of them responds."""

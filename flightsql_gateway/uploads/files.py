@@ -1,8 +1,8 @@
 """Writes the Parquet files of uploads, and removes them when nothing refers to them.
 
 Gateways share the location without locks. An upload starts by writing a *marker* file, which stays
-until the dataset has been declared. The marker keeps other gateways from removing files that the
-metastore does not mention yet.
+until the dataset has been declared. Until then, the metastore does not refer to the upload's files,
+and only the marker keeps other gateways from removing them.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class UploadFiles:
         return rows
 
     def _parts(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.Table]:
-        """Group `batches` into the tables for the files. There is at least one table."""
+        """Group `batches` into one Arrow table per Parquet file. Yield at least one table."""
         ordered = [field.name for field in schema if is_ordered(field.type)]
         categories: dict[str, pa.Array] = {}
         buffered: list[pa.RecordBatch] = []
@@ -110,9 +110,10 @@ class UploadFiles:
     def sweep(self, cached: ClusterView, read_view: Callable[[], ClusterView]) -> None:
         """Remove the files that are no longer needed.
 
-        `cached` only selects the candidates. The markers are checked first, and then a fresh view
-        is read. An upload is declared before its marker is removed, so one of the two checks sees
-        it.
+        The cluster view `cached` might be outdated, so it is used only to find candidates. A
+        candidate is kept if it has a valid marker file. After that check, a fresh view is read, and
+        a candidate is also kept if that view refers to it. An upload removes its marker only after
+        it is recorded in the metastore, so a needed upload always passes one of the two checks.
         """
         unused = {
             upload: names

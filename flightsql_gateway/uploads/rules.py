@@ -51,7 +51,7 @@ class UploadId(NamedTuple):
     cluster: str
     dataset: DatasetId
     deadline: int
-    """The Unix time in seconds after which the upload can no longer be declared."""
+    """The deadline for recording the upload in the metastore, in Unix seconds."""
     nonce: str
 
     def __str__(self) -> str:
@@ -60,7 +60,7 @@ class UploadId(NamedTuple):
 
     @classmethod
     def parse(cls, directory: str) -> UploadId | None:
-        """Return the upload with this directory, or None if no upload can have the directory."""
+        """Parse the path of an upload's directory. Return None if the path has another form."""
         if (found := _DIRECTORY.fullmatch(directory)) is None:
             return None
         return cls(found[1], DatasetId(TenantId(found[2]), found[3]), int(found[4]), found[5])
@@ -68,7 +68,7 @@ class UploadId(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """The dataset that a client wants to upload, and what the upload may do."""
+    """The dataset that a client wants to upload, and whether it may be created or replaced."""
 
     dataset: DatasetId
     may_create: bool = True
@@ -146,7 +146,7 @@ def _uploaded(view: ClusterView, dataset: DatasetId) -> Dataset:
 
 
 def check_schema(schema: pa.Schema) -> None:
-    """Raise `SchemaUnsupported` if a column would be served with another meaning.
+    """Raise `SchemaUnsupported` if storing a column as Parquet would change its meaning.
 
     The Parquet connector checks everything else when the upload is published.
     """

@@ -50,7 +50,11 @@ log = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.02
 _SWEEP_SECONDS: Final = 600.0
-"""The interval between sweeps that no change has triggered. They clean up after killed gateways."""
+"""The interval between periodic sweeps, which remove the uploaded files that are not needed.
+
+A change in the metastore also triggers a sweep. The periodic sweeps find the files that killed
+gateways have left behind.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,7 +176,10 @@ class Uploads:
                 yield batch
 
     def _check_wanted(self, caller: Caller, upload: UploadId, outcome: str) -> None:
-        """Raise an error if the call must end. `outcome` says what happens to the upload then."""
+        """Raise an error if the call was canceled, has timed out or cannot continue.
+
+        `outcome` is a sentence for the error message. It says what has happened to the upload.
+        """
         if caller.is_cancelled():
             raise QueryCancelled(f"The upload of {upload.dataset} was canceled. {outcome}")
         if self._stopping.is_set():
@@ -189,7 +196,8 @@ class Uploads:
     ) -> Requested:
         """Point the dataset at `upload` and request a publish, in one transaction.
 
-        An earlier publish must end first. The master would otherwise load this upload in its place.
+        If an earlier publish of the dataset is in progress, wait for it to end. Otherwise, that
+        publish would load this upload's files instead of its own.
         """
         dataset = target.dataset
 
@@ -258,7 +266,7 @@ class Uploads:
         return commit_records(audited(self._store, commit.because, actor), commit, idempotent=True)
 
     def _wait_briefly(self, is_done: Callable[[ClusterView], bool]) -> None:
-        """Wait for a change to reach the gateways. A gateway that is down must not block this."""
+        """Wait for a change to reach the gateways. Give up soon, in case a gateway is down."""
         deadline = time.monotonic() + SWITCH_SECONDS
         while not is_done(self._routing.view) and time.monotonic() < deadline:
             if self._stopping.wait(_POLL_SECONDS):

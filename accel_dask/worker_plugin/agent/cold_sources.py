@@ -191,8 +191,8 @@ def _remote_paths(task: LoadTask) -> frozenset[str]:
 def _needed(view: ClusterView, epoch: Epoch | None) -> frozenset[ShardId]:
     """Return the cold shards that must be readable for the epoch to become READY.
 
-    The result is empty once the epoch is READY. From then on, a missing file must not stop the
-    executor from serving the other shards.
+    The result is empty once the epoch is READY. From then on, a missing file should affect only its
+    own shard, and the executor must keep serving the other shards.
     """
     if epoch is None or epoch.state is not EpochState.VALIDATING:
         return frozenset()

@@ -60,8 +60,8 @@ _REPORT_SECONDS: Final = 5.0
 _URGENT_SECONDS: Final = 2.0
 """The time after which a rollup build reaches the highest urgency.
 
-This applies only to builds that an epoch is waiting for. The time is short, because the epoch waits
-only briefly.
+This applies only to builds that an epoch is waiting for. The epoch waits only briefly for its
+rollups, so such a build must gain CPU priority quickly.
 """
 
 _T = TypeVar("_T")
@@ -253,8 +253,9 @@ class HostLoads:
     def _is_wanted(self, order: LoadOrder, placement: Unchanged) -> bool:
         """Return whether this host still needs the shard that it is loading.
 
-        `placement` identifies the record that requested the load. If the host has not seen that
-        record yet, return True. While the metastore is unreachable, the result does not change.
+        `placement` identifies the metastore record that requested the load. If the host's copy of
+        the cluster state is older than that record, assume that the shard is needed. While the
+        metastore is unreachable, the result does not change.
         """
         view = self._view()
         return (

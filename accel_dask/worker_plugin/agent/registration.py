@@ -20,9 +20,9 @@ logger = logging.getLogger(__name__)
 class HostRegistration:
     """A host's `Worker` record in the metastore. If the record is lost, it is created again.
 
-    The caller must hold the lock on the host's shard directory. An existing record with this host's
-    address and directory can then only come from a process that has exited. Such a record is
-    replaced immediately.
+    The caller must hold the lock on the host's shard directory. The lock proves that no other agent
+    is using the directory. If a record with this host's address and directory already exists, it
+    was therefore left by a process that has exited, and it is replaced immediately.
     """
 
     def __init__(

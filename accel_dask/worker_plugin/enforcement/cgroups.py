@@ -2,7 +2,8 @@
 
 A `Tree` contains one host agent's groups. These groups share a parent directory and a name prefix,
 but are deliberately not nested in one common group. A common group would get a single share of the
-machine's CPU. One tenant's load would then reduce the other tenants' part of that share.
+machine's CPU. All tenants would have to divide that one share, so a busy tenant would leave less
+CPU time for the others.
 
 A group is identified by a relative path whose first component represents the tenant. In version 1,
 each controller has its own hierarchy, so a group consists of one directory per controller.

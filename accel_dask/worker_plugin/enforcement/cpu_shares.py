@@ -24,13 +24,14 @@ TOLERANCE: Final = 1.2
 BURST_SECONDS: Final = 0.1
 """The amount of excess CPU use at which a tenant's priority is lowered.
 
-The value is multiplied by the tenant's CPU share in cores, which gives CPU seconds.
+The threshold in CPU seconds is this value times the number of cores that the tenant is entitled to.
+For example, with 0.1 and two cores, the threshold is 0.2 CPU seconds.
 """
 MAX_DEBT_SECONDS: Final = 2.0
 """The maximum amount of excess CPU use that is recorded for a tenant.
 
-The value is multiplied by the tenant's CPU share in cores, which gives CPU seconds. A tenant that
-is idle for this many seconds always regains its normal priority.
+The limit in CPU seconds is this value times the number of cores that the tenant is entitled to. A
+tenant that is idle for this many seconds always regains its normal priority.
 """
 FULL_WEIGHT: Final = 200
 """The CPU weight of the tenant with the largest share. Unrelated processes on the host have a

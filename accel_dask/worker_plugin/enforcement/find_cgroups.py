@@ -158,8 +158,9 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
 def weigh_agent(is_behind: bool, proc: Path = PROC) -> None:
     """Set the CPU weight of the host agent's control group.
 
-    The weight is low if `is_behind` is True, and normal otherwise. The call has an effect only if
-    `find_tree` has moved the process into a separate group. Errors are ignored.
+    If `is_behind` is True, the group gets a low weight, so that queries take precedence over the
+    agent. Otherwise, it gets the normal weight. The call has an effect only if `find_tree` has
+    moved the process into a separate group. Errors are ignored.
     """
     with contextlib.suppress(OSError):
         own = parse_own_groups((proc / "self" / "cgroup").read_text()).get("", "")

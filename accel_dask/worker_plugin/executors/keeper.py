@@ -58,7 +58,7 @@ class HostContext(Protocol):
         """Return whether the metastore responded recently. If it did not, a request might block."""
 
     def last_change(self) -> Revision:
-        """Return the revision of the latest change that gateways must not miss."""
+        """Return the revision of the latest change that makes older routing tables unsafe."""
 
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
         """Start the executor that `plan` describes, and wait until it is READY.

@@ -26,7 +26,8 @@ def check_each_file(
 ) -> Iterator[Contradiction]:
     """Compare each source file's statistics with its rows, and yield any mismatches.
 
-    A column is checked only if its value ranges in at least two files do not overlap.
+    A column is checked only if it can distinguish between files: there must be two files whose
+    ranges of values in that column do not overlap.
     """
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}

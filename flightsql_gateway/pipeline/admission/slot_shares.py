@@ -6,8 +6,9 @@ the share from memory and checks that its lease has not expired.
 
 If the lease might have expired, the gateway stops admitting queries. The exception is an
 unreachable metastore. The gateway then keeps its last shares until its routing table is too old to
-use (see `RoutingCache.current`). If only this gateway is cut off, other gateways take over the same
-slots. Each executor still enforces the tenant's limit on its own host.
+use (see `RoutingCache.current`). If the other gateways can still reach the metastore, they take
+over this gateway's slots, so the same slots can be in use twice. Even then, each executor enforces
+the tenant's limit on its own host.
 """
 
 from __future__ import annotations

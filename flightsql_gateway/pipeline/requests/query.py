@@ -40,8 +40,10 @@ class Authorization:
     """The datasets and views that the statement names."""
     is_rewritten: bool = False
     has_barrier: bool = False
-    """Whether the statement keeps rows hidden only if it is evaluated in the same order as in
-    DuckDB.
+    """Whether the statement relies on DuckDB to apply row policies before the user's conditions.
+
+    Such a statement must not run on a fallback engine. That engine might evaluate the conditions on
+    hidden rows, and an error could reveal those rows.
     """
 
 
@@ -73,8 +75,8 @@ class Query:
     """Whether a second translation of the same request could produce a different query.
 
     This is True if the translation read a varying input, such as the clock or the connection's ID.
-    All inputs count as varying, except the principal, the text, the parameters, the session's
-    settings and the routing table.
+    It is False only if the translation depends on nothing but the principal, the text, the
+    parameters, the session's settings and the routing table.
     """
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
@@ -85,6 +87,6 @@ class Query:
 
     @property
     def is_protected(self) -> bool:
-        """Whether the query reads rows or values that are hidden from its user."""
+        """Whether the query was rewritten to hide some rows or values from its user."""
         authorization = self.authorization
         return self.principal.is_restricted and bool(authorization and authorization.is_rewritten)

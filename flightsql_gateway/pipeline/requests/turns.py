@@ -59,7 +59,7 @@ class _Account:
 
     lock: threading.RLock = field(default_factory=threading.RLock)
     paid_at: float = 0.0
-    """The monotonic time at which the tenant stops being over its share of CPU time."""
+    """The monotonic time at which the tenant's CPU use will be back within its share."""
 
 
 class Turns:

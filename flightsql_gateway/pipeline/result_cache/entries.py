@@ -48,7 +48,7 @@ class CachedResult:
     hits: int = 0
     """The number of cache hits. Some are carried over from earlier versions of the result."""
     hits_when_spared: int = 0
-    """The value of `hits` at the last time that eviction spared this entry."""
+    """The value of `hits` when this entry was last considered for eviction and was kept."""
     shortcuts: set[Hashable] = field(default_factory=set)
     """The keys of the encoded responses that were made from this result."""
 

@@ -35,8 +35,9 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 _UNCONFIRMED_SECONDS: Final = 1.0
 """How long a cached result stays usable when the routing table might be outdated.
 
-With an outdated table, the gateway notices a new epoch only when an executor rejects a query. This
-limit makes sure that some queries still reach the executors.
+With an outdated table, the gateway notices a new epoch only when an executor rejects a query. If
+every query were served from the cache, that would never happen. This limit makes sure that some
+queries still reach the executors.
 """
 
 

@@ -29,7 +29,8 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 _MAX_VARIANTS: Final = 8
 """The maximum number of cache entries for one statement form.
 
-Statements of one form need separate entries if they differ in a literal such as a time zone.
+Statements have the same form if they differ only in their literals. They normally share an entry,
+but some literals, such as a time zone, require a separate entry for each value.
 """
 
 

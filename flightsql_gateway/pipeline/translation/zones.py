@@ -27,7 +27,9 @@ def with_zone(
     context: TranslationContext,
     is_cancelled: Callable[[], bool],
 ) -> Query:
-    """Return a query that has in UTC the result that `query` has in `zone`.
+    """Rewrite `query` so that it behaves as if it ran in the time zone `zone`.
+
+    The rewritten query runs in UTC, like every other query.
 
     Raises:
         QueryError: If the statement is invalid or cannot be rewritten.

@@ -91,7 +91,8 @@ class _Comparison:
     def _determined_rows(self) -> range:
         """Return the positions of the rows that every correct result must contain.
 
-        Other rows might tie with a row that LIMIT or OFFSET has cut off.
+        A row at any other position might have the same sort key as a row that LIMIT or OFFSET has
+        cut off. A correct result could contain either of the two.
         """
         limit, count = self._expected.limit, self._row_count
         steps = [row for row in range(1, count) if self._sorts_after_previous(row)]

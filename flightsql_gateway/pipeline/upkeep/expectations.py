@@ -220,7 +220,7 @@ def _clause_of(node: exp.Expr, tree: exp.Expr) -> exp.Expr:
 def _is_aggregated(column: exp.Column) -> bool:
     """Return whether `column` is inside an aggregate call. Window functions do not count.
 
-    Inside an aggregate call, a name cannot be the alias of another aggregate.
+    Aggregates cannot be nested, so such a name cannot refer to the alias of another aggregate.
     """
     is_argument = column.find_ancestor(exp.AggFunc, exp.Filter) is not None
     return is_argument and column.find_ancestor(exp.Window) is None
@@ -252,7 +252,7 @@ def _tolerance(node: exp.Expr, text: SplicedText) -> str:
 
 
 def _order(statement: _Statement, names: list[str]) -> Iterator[int]:
-    """Yield the result column of each sort key. Stop at the first key that has none."""
+    """Yield the position in the result of each sort key, until a key is not a result column."""
     order = statement.tree.args.get("order")
     for ordered in order.expressions if order else ():
         key = ordered.this

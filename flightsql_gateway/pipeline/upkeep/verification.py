@@ -74,7 +74,7 @@ class _Tenant:
     combination of rollups.
     """
     wrong_rollups: dict[tuple[DatasetId, str], str] = field(default_factory=dict)
-    """How the result of each wrong rollup differed."""
+    """For each wrong rollup, a description of how its result differed from the correct one."""
     wrong_result: tuple[float, str] | None = None
     """The most recent wrong result in the cache: the time of its discovery, and a description."""
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)

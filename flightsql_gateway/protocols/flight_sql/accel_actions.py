@@ -73,7 +73,7 @@ def datasets(body: bytes, call: FlightCall) -> bytes:
 
 
 def access_version(body: bytes, call: FlightCall) -> bytes:
-    """Return a string that changes with the definitions that decide what the caller sees.
+    """Return a string that changes whenever the caller's roles or claims, or any views, change.
 
     Clients use it in cache keys. It is a keyed hash, because policies are secret. The request body
     is ignored.

@@ -43,7 +43,10 @@ class FlightCall:
     """The zone that the session has set, or else the zone in the call's header, or else UTC."""
     zone_setting: ZoneSetting
     send_zone: Callable[[ZoneSetting], None]
-    """Sends the client a token that carries the setting; see `SessionMiddleware.send_zone`."""
+    """A function that sends the client a new bearer token, which includes the time zone.
+
+    See `SessionMiddleware.send_zone`.
+    """
     uploads: Uploads
     caller: Caller
 

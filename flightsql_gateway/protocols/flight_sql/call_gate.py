@@ -2,8 +2,9 @@
 
 At shutdown, gRPC lets running calls finish and notifies clients that they must reconnect. If a
 client sends a call before the notice arrives, the call fails with CANCELLED, and clients do not
-retry that error. A client sends nothing while its call is paused. The notice therefore arrives
-before the client's next call.
+retry that error. To prevent this, the gateway pauses each incoming call before it shuts down. A
+client sends nothing while it waits for its paused call, so it receives the notice before it makes
+another call.
 """
 
 from __future__ import annotations

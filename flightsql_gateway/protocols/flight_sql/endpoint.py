@@ -23,7 +23,8 @@ MAX_SERVERS: Final = 16
 """The maximum number of Flight servers that keep running after certificate changes.
 
 Old servers keep running until this limit is reached, because pyarrow does not reveal whether they
-still have connections. A shutdown can also cancel a call that is just starting.
+still have connections. Another reason is that shutting down a server can cancel a call that is just
+starting.
 """
 
 

@@ -61,11 +61,14 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         return next(iter(self.headers.get("user-agent", ())), "")
 
     def later_zone(self, stored: ZoneSetting) -> ZoneSetting:
-        """Return the later one of the `stored` setting and the setting in the token."""
+        """Return the newer of two time zone settings: `stored` and the one in the bearer token."""
         return stored if stored.changes > self._zone.changes else self._zone
 
     def time_zone(self, setting: ZoneSetting) -> str:
-        """Return the zone of `setting`, or else of the `TIME_ZONE` header, or else UTC.
+        """Return the call's time zone.
+
+        This is the zone in `setting`, if there is one. Otherwise it is the zone in the `TIME_ZONE`
+        header. The default is UTC.
 
         An unknown zone raises InvalidQuery.
         """
@@ -73,9 +76,11 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         return name if name == "UTC" else checked_zone(name)
 
     def send_zone(self, context: flight.ServerCallContext, setting: ZoneSetting) -> None:
-        """Send the client a token that carries `setting`, unless its token already does.
+        """Send the client a bearer token that includes the time zone `setting`.
 
-        A response can have only one token. If this one already has a token, the next call sends it.
+        Nothing is sent if the client's token already includes the setting. A response can have only
+        one token. If the current response already has one, the new token is sent with the response
+        to the next call.
 
         Raises:
             InvalidQuery: If the call has no session that could keep the zone.

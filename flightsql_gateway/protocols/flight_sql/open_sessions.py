@@ -37,7 +37,10 @@ class FlightSession(Session):
     use_cache = True
     use_rollups = True
     zone = ZoneSetting()
-    """The last `SET TimeZone` on this gateway, for the clients that ignore new tokens."""
+    """The time zone that the session last set on this gateway.
+
+    The zone is also sent to the client in a new bearer token, but some clients ignore new tokens.
+    """
 
 
 class OpenSessions:

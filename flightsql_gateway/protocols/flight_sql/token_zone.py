@@ -1,4 +1,4 @@
-"""Carries the result of `SET TimeZone` at the end of the client's bearer token.
+"""Stores the session's time zone (`SET TimeZone`) as a suffix of the client's bearer token.
 
 The zone then survives a restart of the gateway, and reaches every other gateway. The suffix is not
 signed, because a client can choose any zone.
@@ -16,7 +16,11 @@ class ZoneSetting(NamedTuple):
     """The result of a session's last `SET TimeZone`."""
 
     changes: int = 0
-    """The number of changes so far. It tells whether a gateway or the token has the later one."""
+    """The number of times that the session has changed its time zone.
+
+    If a gateway and the bearer token have different settings, the one with the higher number is
+    newer.
+    """
     name: str = ""
     """The name of the zone, or empty if the session has none."""
 

@@ -48,7 +48,10 @@ _REJECTED: Final = (
 
 
 class Caller:
-    """The state that all requests with the same bearer token share. Use it only on the loop."""
+    """The state that is shared by all requests with the same bearer token.
+
+    Use this class only on the event loop.
+    """
 
     def __init__(self, parts: GatewayParts, login: Login) -> None:
         self.login: Final = login
@@ -66,7 +69,7 @@ class HttpCall:
     connection: Connection
     caller: Caller
     principal: Principal
-    """The principal that the request runs as. With `x-accel-as`, it is not the caller's own."""
+    """The principal that the request runs as. The header `x-accel-as` can select another user."""
     options: Options
     threads: CapacityLimiter
 
@@ -199,8 +202,8 @@ class Callers:
 class RequestLimit:
     """Limits the number of open requests of one kind. Use this class only on the event loop.
 
-    A proxy sends the requests of many users over one connection. HTTP therefore counts open
-    requests where the other protocols count connections.
+    A proxy sends the requests of many users over one connection. The limit for HTTP therefore
+    applies to open requests, whereas the other protocols limit connections.
     """
 
     def __init__(self, parts: GatewayParts, noun: str, per_tenant: str, in_total: str) -> None:

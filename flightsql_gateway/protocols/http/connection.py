@@ -1,7 +1,7 @@
 """One HTTP connection: uvicorn's protocol, with limits on what a client can make it buffer.
 
-uvicorn expects a reverse proxy to protect it. It waits indefinitely for a request, for a client
-that does not read, and for the end of an oversized header. A gateway can be exposed directly, so
+uvicorn expects a reverse proxy to protect it. It has no timeout for a client that sends no request
+or reads no response, and no limit on the size of a header. A gateway can be exposed directly, so
 this module adds those limits.
 """
 

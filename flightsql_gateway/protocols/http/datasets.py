@@ -59,9 +59,9 @@ class DatasetInfo(Struct, frozen=True):
     epoch: int | None = None
     """The epoch that queries read. A view has no epoch."""
     data_as_of: dt.datetime | None = None
-    """The time at which the source committed the data, or else the time of the publish."""
+    """The time at which the source committed the data, or the publish time if that is unknown."""
     stale_seconds: float | None = None
-    """How long the source has had newer data. It is 0 if no newer data is known."""
+    """How long newer data has been waiting in the source. It is 0 if no newer data is known."""
     rows: int | None = None
 
 
@@ -114,8 +114,8 @@ def list_datasets(
 ) -> DatasetPage:
     """Return the first `limit` of the user's tables whose names sort after `after`.
 
-    Only the names that contain `containing` are listed, and case is ignored. This function blocks.
-    `limit` must be positive.
+    The argument `containing` limits the list to names that include this text, ignoring case. This
+    function blocks. `limit` must be positive.
 
     Raises:
         ResourceExhausted: If the user exceeds the rate limit.

@@ -30,7 +30,7 @@ class DatasetVersion(Struct, frozen=True):
     dataset: str
     epoch: int
     data_as_of: dt.datetime | None
-    """The time at which the source committed the data, or else the time of the publish.
+    """The time at which the source committed the data, or the publish time if that is unknown.
 
     It is null if a fallback engine read the source's current data.
     """
@@ -49,11 +49,14 @@ class Provenance(Struct, frozen=True):
 
     datasets: tuple[DatasetVersion, ...]
     source: ResultSource | None
-    """It is null for a user with restricted access, because it depends on hidden data."""
+    """How the result was produced.
+
+    It is null for a user with restricted access, because it depends on hidden data.
+    """
 
 
 class Position(Struct, frozen=True):
-    """A part of the statement that the client sent. The unit is one Unicode code point."""
+    """A range of text in the client's statement. Columns and lengths count Unicode code points."""
 
     line: int
     """The first line is 1. Only a line feed ends a line."""
@@ -76,4 +79,4 @@ class Problem(Struct, frozen=True, omit_defaults=True):
     query_id: str = ""
     retry_after_ms: int = 0
     position: Position | None = None
-    """The cause of the error in the statement. It is omitted unless it is certain."""
+    """The place in the statement that caused the error. It is omitted if it is uncertain."""

@@ -73,7 +73,10 @@ class QueryResponse(Struct, frozen=True):
     row_count: int
     datasets: list[DatasetVersion]
     source: ResultSource | None
-    """It is null for a user with restricted access, because it depends on hidden data."""
+    """How the result was produced.
+
+    It is null for a user with restricted access, because it depends on hidden data.
+    """
 
 
 _TILE_TYPES: Final = (TileResult, TileFailure)
@@ -93,7 +96,7 @@ class UpdateEvent(Struct, frozen=True):
 
 
 class StatementFields(Struct, frozen=True):
-    """The fields in the URL that give a statement."""
+    """The URL query parameters that specify a statement."""
 
     sql: str
     """A query in DuckDB's SQL."""
@@ -166,7 +169,7 @@ RESULT_HEADERS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Operation:
-    """The messages of one method of one route. Each message is given as an example."""
+    """An example request and example responses for one HTTP method of one route."""
 
     name: str
     responses: Mapping[int, object]
@@ -177,9 +180,12 @@ class _Operation:
     examples: Mapping[str, str] = field(default_factory=dict)
     """Examples of the fields and of the path's parameters."""
     statuses: Sequence[int] = ()
-    """The statuses of problems, in addition to the common ones."""
+    """The error statuses that this operation can return in addition to the common ones."""
     is_stream: bool = False
-    """Whether the response consists of server-sent events, which have the example as data."""
+    """Whether the response is a stream of server-sent events.
+
+    If so, the example response shows the data of one event.
+    """
 
 
 _AS_OF: Final = dt.datetime(2026, 1, 1, 6, tzinfo=dt.UTC)
@@ -250,7 +256,10 @@ _OPERATIONS: Final = {
 
 
 def openapi_route(routes: Sequence[BaseRoute]) -> Route:
-    """Return the route that describes `routes`. The document is built for the first request."""
+    """Return the route that serves the OpenAPI document for `routes`.
+
+    The document is built when it is first requested.
+    """
     encoded = cache(lambda: msgspec.json.encode(document(routes)))
 
     async def describe(_: Request) -> Response:
@@ -366,7 +375,7 @@ def _events(example: object, schemas: Json) -> Json:
 
 
 def _schema(kind: type, schemas: Json) -> Json:
-    """Return a reference to the schema of `kind`, and add all that it needs to `schemas`."""
+    """Return a reference to the schema of `kind`, and add the types that it uses to `schemas`."""
     (reference,), components = msgspec.json.schema_components([kind], ref_template=_SCHEMAS)
     for record in _records(kind):
         if record.__name__ not in schemas:

@@ -20,7 +20,10 @@ from accel_dask.sql_text.placeholders import original_span, replaced
 from accel_dask.sql_text.tokens import tokens
 
 _MAX_SEARCHED: Final = 50_000
-"""Names are not searched for in a longer statement, because the search has no CPU limit."""
+"""The maximum length of a statement that is searched for the name that caused an error.
+
+The length is limited because the search has no CPU time limit.
+"""
 _UNKNOWN_COLUMN: Final = re.compile(
     r'(?:Binder Error: )?(?:Referenced column "(?P<name>.+?)" (?:was )?not found'
     r'|(?:Table|Values list) "(?P<table>.+?)" does not have a column named "(?P<member>.+?)"(?:$| )'
@@ -119,7 +122,7 @@ def _only(names: Sequence[_Name]) -> _Name | None:
 
 
 def _names(sql: str) -> Iterator[_Name]:
-    """Yield each word or quoted name of `sql`, together with the names that dots attach to it."""
+    """Yield each word or quoted name in `sql`. A qualified name such as `a.b` is one item."""
     edge = _Token("", "", 0, 0)
     found = [edge, *_tokens(sql), edge, edge]
     first, clause = 1, ""

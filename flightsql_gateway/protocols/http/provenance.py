@@ -30,7 +30,7 @@ def provenance_of(record: QueryRecord, view: ClusterView) -> Provenance:
 
 
 def data_as_of(view: ClusterView, dataset: DatasetId, number: int) -> dt.datetime | None:
-    """Return the time up to which an epoch has the source's data, or None if that is unknown."""
+    """Return the time as of which an epoch's data is current, or None if that is unknown."""
     epoch = view.epoch(dataset, EpochNumber(number))
     at_ns = epoch.data_as_of_ns if epoch else 0
     return dt.datetime.fromtimestamp(at_ns // 10**9, dt.UTC) if at_ns else None

@@ -47,7 +47,9 @@ class PublishOptions(Struct, frozen=True, forbid_unknown_fields=True):
     """The snapshot to publish, and how long to wait for it. The body can also be empty."""
 
     snapshot: Annotated[str, Meta(pattern="^[0-9A-Za-z_.:-]+$", max_length=200)] | None = None
-    """The ID of a snapshot. The dataset is held at it until an operator releases the dataset.
+    """The ID of the snapshot to publish.
+
+    The dataset then stays at this snapshot (it is held) until an operator releases it.
 
     By default, the newest snapshot is published, unless the dataset is held.
     """
@@ -72,7 +74,7 @@ class PublishOutcome(Struct, frozen=True):
     epoch: int
     snapshot: str | None
     is_new: bool
-    """It is false if the snapshot was already being served."""
+    """Whether the snapshot is new. It is false if the snapshot was already being served."""
     data_as_of: dt.datetime | None
     notices: tuple[str, ...]
     """Warnings about the source."""
@@ -182,7 +184,7 @@ class Publisher:
     async def _switched(
         self, call: HttpCall, view: ClusterView, dataset: DatasetId, epoch: int
     ) -> None:
-        """Wait for the gateways to warm their caches, and make sure that this one has switched."""
+        """Wait for the gateways to warm their caches, then switch this gateway to `epoch`."""
         routing, have_switched = call.parts.routing, switch_check(view, dataset.tenant)
         await self._until(call, lambda: have_switched(routing.view), SWITCH_SECONDS)
         await call.in_thread(routing.catch_up, dataset.tenant, [(dataset.name, epoch)])

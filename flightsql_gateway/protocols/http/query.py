@@ -33,7 +33,7 @@ _MIN_COMPRESSED_BYTES: Final = 1024
 _GZIP_WINDOW: Final = 31
 _ETAG: Final = re.compile(r'"([0-9a-f]{32})-([a-z]+)"')
 _REQUEST_HEADERS: Final = (b"accept", b"if-none-match", b"x-accel-")
-"""The prefixes of the request headers that affect the response, except for the token."""
+"""The name prefixes of the request headers that affect the response, apart from `Authorization`."""
 _CACHE_HEADERS: Final = {
     "cache-control": "private, no-cache",
     "vary": "Authorization, Accept, Accept-Encoding, X-Accel-As",

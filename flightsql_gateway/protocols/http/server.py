@@ -80,7 +80,7 @@ class HttpServer:
             log.exception("The HTTP server failed unexpectedly.")
 
     def is_alive(self) -> bool:
-        """Return False if the server has stopped although `shutdown` was not called."""
+        """Return False if the server has stopped unexpectedly, without a call of `shutdown`."""
         return self._thread.is_alive() or self._stop.done()
 
     async def _serve(self) -> None:

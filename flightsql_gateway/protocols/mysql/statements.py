@@ -256,7 +256,10 @@ class Statements:
             self._session.end()
 
     def _evaluate(self, expression: exp.Expr) -> Constant:
-        """Compute the value of a SET statement as a query, as for `REPLACE(@@sql_mode, ...)`."""
+        """Evaluate the expression that a SET statement assigns, by running it as a query.
+
+        An example of such an expression is `REPLACE(@@sql_mode, ...)`.
+        """
         query, _ = self._translate(f"SELECT {expression.sql('mysql')}", ())
         with self._session.run(query, self._process.is_cancelled) as result:
             values: list[Constant] = [

@@ -95,7 +95,10 @@ class Portal:
     declared: Portal | None = None
     """For DECLARE, the cursor that the statement opens."""
     copied: tuple[Field, ...] = ()
-    """For COPY, the columns of `rows`. `columns` is empty, because COPY has no RowDescription."""
+    """The result columns of a COPY statement.
+
+    They are not stored in `columns`, because COPY sends no RowDescription message.
+    """
     held_from: int | None = None
     """The sequence number of the transaction that declared the cursor. It is set only for a cursor
     WITH HOLD.

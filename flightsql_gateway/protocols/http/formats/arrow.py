@@ -15,10 +15,11 @@ _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 
 
 def _encode(schema: pa.Schema, batches: Iterable[pa.RecordBatch], _: Provenance) -> Iterator[bytes]:
-    """Yield the stream in pieces that end inside a message, except for the last piece.
+    """Yield the Arrow IPC stream in pieces, split so that readers can detect a failed query.
 
-    Readers accept a stream that ends between two messages as a complete, shorter table. The last
-    byte of each message is therefore sent with the next message.
+    If a stream breaks off between two messages, readers mistake it for a complete, shorter table.
+    The last byte of each message is therefore held back and sent with the next message. A stream
+    that breaks off then always ends with an incomplete message.
     """
     schema = portable_schema(schema)
     message = schema.serialize().to_pybytes()

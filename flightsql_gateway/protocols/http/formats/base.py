@@ -28,10 +28,10 @@ class Format:
     media_type: str
     encode: Encoder
     invalid_ending: bytes = b""
-    """Bytes that make readers reject a body that ends after any piece.
+    """The bytes to append if a query fails in mid-response, so that readers reject the body.
 
-    They protect clients that save a failed response and ignore the HTTP error. A format needs none
-    if its body is invalid until the last piece.
+    They protect clients that save a failed response and ignore the HTTP error. A format needs no
+    such bytes if an incomplete body is invalid anyway.
     """
     is_compressed: bool = False
 

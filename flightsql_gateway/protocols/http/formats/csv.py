@@ -17,7 +17,9 @@ from flightsql_gateway.protocols.http.messages import Provenance
 from flightsql_gateway.protocols.rows.cells import contiguous
 
 _INVALID_ENDING: Final = b'ERROR: The query failed. This result is incomplete.\n\xff,"\n'
-"""CSV readers tolerate different mistakes, so this ending has three. Its two lines have different
+"""The text that is appended to the CSV of a failed query, so that readers reject it.
+
+Each CSV reader tolerates some mistakes, so the text contains three. Its two lines have different
 numbers of fields, one byte is not valid in UTF-8, and a quote is not closed.
 """
 

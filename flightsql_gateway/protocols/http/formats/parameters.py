@@ -35,7 +35,10 @@ _MAX_DIGITS: Final = 38
 _INT64: Final = range(-(2**63), 2**63)
 _JSON_TYPES: Final = {bool: "booleans", int: "numbers", float: "numbers", str: "strings"}
 _ARROW_TYPES: Final = {bool: pa.bool_(), float: pa.float64(), int: pa.int64(), str: pa.string()}
-"""An array of floats and integers has the type that is listed first."""
+"""The Arrow type for each Python type.
+
+The first match is used, so an array that mixes floats and integers becomes an array of floats.
+"""
 
 _Key = int | str
 
@@ -57,8 +60,8 @@ class _WithValues:
 def request_of(statement: Statement, principal: Principal, options: Options) -> Request[None]:
     """Return the request that runs `statement`, or raise `InvalidQuery` for invalid parameters.
 
-    The request's dialect contains some of the values. Its `text` and `parameters` alone therefore
-    do not identify the query.
+    Some parameter values are stored in the request's `dialect` object instead of in `parameters`.
+    Two requests with the same `text` and `parameters` can therefore be different queries.
     """
     sql = statement.sql
     # The planner rejects a statement that is too long, so there is no need to search it.
@@ -96,7 +99,7 @@ def replacements_of(request: Request[None]) -> Mapping[_Key, str]:
 
 
 def _by_key(given: list[Any] | dict[str, Any], keys: Collection[_Key]) -> Mapping[_Key, Any]:
-    """Return the value of each of the statement's parameters, which are `keys`."""
+    """Map each parameter in `keys` to its value in `given`. A key is a position or a name."""
     values: dict[_Key, Any]
     if isinstance(given, list):
         values = dict(enumerate(given, start=1))
@@ -145,7 +148,7 @@ def _check(key: _Key, value: Any) -> None:
 
 
 def _has_literal(value: Any) -> bool:
-    """Return whether `value` has a literal that needs no escapes other than doubled quotes."""
+    """Return whether `value` can be written as an SQL literal in which only quotes are escaped."""
     if isinstance(value, list):
         return len(value) <= _MAX_LITERAL_ITEMS and all(map(_has_literal, value))
     if isinstance(value, float):

@@ -17,7 +17,10 @@ from flightsql_gateway.protocols.http.messages import Provenance
 _ROW_GROUP_BYTES: Final = 4 * 1024 * 1024
 """The uncompressed size of a row group. Each response keeps one row group in memory."""
 _INVALID_ENDING: Final = b"\nERROR: The query failed. This result is incomplete.\n"
-"""Without this ending, the last value in a failed response could be mistaken for a footer."""
+"""The text that is appended to the response of a failed query.
+
+Without it, a reader could mistake the last value in the response for a Parquet footer.
+"""
 
 
 def _encode(schema: pa.Schema, batches: Iterable[pa.RecordBatch], _: Provenance) -> Iterator[bytes]:

@@ -60,7 +60,7 @@ def type_name(kind: pa.DataType) -> str:
 
 
 def portable_type(kind: pa.DataType) -> pa.DataType:
-    """Return the equivalent of `kind` that the most Arrow libraries read correctly.
+    """Return the most widely supported Arrow type that is equivalent to `kind`.
 
     The result has no dictionaries, views, 64-bit offsets or narrow decimals. JavaScript libraries
     reject or misread those types.

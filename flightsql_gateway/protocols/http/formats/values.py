@@ -46,7 +46,10 @@ _MAX_PLAIN_SCALE: Final = 6
 
 
 def json_values(column: pa.Array) -> list[Any]:
-    """Return the values of a portable column as objects that have an exact form in JSON."""
+    """Convert a column to Python objects that can be written as JSON without losing precision.
+
+    The column must have a type that `portable_type` returns.
+    """
     kind = column.type
     if kind.id in _UNCHANGED:
         return list(column.to_pylist())
@@ -69,7 +72,10 @@ def json_values(column: pa.Array) -> list[Any]:
 
 
 def text_column(column: pa.Array) -> pa.Array:
-    """Format a portable column as strings, preserving NULLs. Nested values become JSON."""
+    """Format a column as strings, preserving NULLs. Nested values become JSON.
+
+    The column must have a type that `portable_type` returns.
+    """
     kind = column.type
     if is_time(kind):
         return iso_column(column)

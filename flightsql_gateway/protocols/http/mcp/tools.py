@@ -224,7 +224,7 @@ def first_rows(
 
 
 def _size_of(rows: pa.RecordBatch) -> int:
-    """Return the size of `rows` in memory, without the labels that all rows of an ENUM share."""
+    """Return the size of `rows` in memory, excluding the dictionaries of ENUM columns."""
     return sum(one.nbytes for one in rows.columns if not pa.types.is_dictionary(one.type))
 
 

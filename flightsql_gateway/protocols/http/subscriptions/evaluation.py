@@ -1,4 +1,4 @@
-"""Runs one tile through the pipeline, and encodes its result once for all subscribers."""
+"""Runs the query of one dashboard tile, and encodes its result once for all subscribers."""
 
 from __future__ import annotations
 

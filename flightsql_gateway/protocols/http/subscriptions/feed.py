@@ -24,16 +24,18 @@ from flightsql_gateway.protocols.http.subscriptions.snapshots import Snapshot
 T = TypeVar("T")
 
 _SILENT_RETRIES: Final = 3
-"""How often a tile is retried after a transient error before its subscribers see the error."""
+"""How many times a tile is retried after a transient error before its subscribers see the error."""
 _SILENT_SECONDS: Final = 2.0
-"""A tile is not retried silently if its evaluation has already taken this long."""
+"""The time limit for retrying a failed tile before its subscribers see the error."""
 _TURNS: Final = 32
 """How many of a tenant's subscribers can proceed in one iteration of the event loop."""
 _OVERHEAD_BYTES: Final = 2048
-"""The approximate memory that accompanies a statement or a result, such as its receipt."""
+"""The approximate memory overhead of each statement or result, for objects such as its receipt."""
 _USER_PARTS: Final = 4
-"""The users of an identity provider do not trust each other. The unshared tiles of one such user
-are therefore limited to `subscription_bytes_per_tenant / _USER_PARTS`.
+"""Limits the memory of one single sign-on user to `subscription_bytes_per_tenant / _USER_PARTS`.
+
+The limit exists because these users do not trust each other. Tiles that several users share are not
+counted.
 """
 
 
@@ -118,7 +120,10 @@ class Feed:
         return self._snapshot
 
     def refresh(self) -> None:
-        """Follow the routing table. End all subscriptions if the table cannot be trusted."""
+        """Update the snapshot from the routing table.
+
+        End all subscriptions if the routing table cannot be trusted.
+        """
         try:
             self.snapshot()
         except AccelError as error:
@@ -126,7 +131,7 @@ class Feed:
                 member.end(error)
 
     async def turn(self) -> None:
-        """Wait for a turn, so that a large fan-out leaves time for other requests."""
+        """Wait for a turn, so that updating many subscribers does not block other requests."""
         async with self._turns:
             await asyncio.sleep(0)
 
@@ -155,7 +160,10 @@ class Feed:
         return definition
 
     def acquire(self, definition: Definition, rights: Principal, options: Options) -> Tile:
-        """Return the shared tile for a principal from `rights_of`. The caller must release it."""
+        """Return the tile that is shared by all subscribers with the same arguments.
+
+        `rights` must be a result of `rights_of`. The caller must release the tile.
+        """
         key = definition, _roles(rights), rights.claims, options
         if (tile := self._tiles.get(key)) is None:
             tile = self._tiles[key] = Tile(key, definition, options)
@@ -278,7 +286,8 @@ def rights_of(principal: Principal, claims_used: frozenset[str]) -> Principal:
     """Return `principal` with only the claims that can affect its results.
 
     A shared tile runs with these claims. A policy might start to use another claim during the run.
-    The tile then reads no rows, so it cannot send one subscriber's rows to the others.
+    Because that claim has been removed, the policy then matches no rows. The tile therefore cannot
+    send one subscriber's rows to the others.
     """
     return replace(principal, claims=only_claims(principal, claims_used))
 

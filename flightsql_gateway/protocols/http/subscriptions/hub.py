@@ -19,12 +19,18 @@ from flightsql_gateway.protocols.http.subscriptions.feed import Feed, Member
 log = logging.getLogger(__name__)
 
 _CHECK_SECONDS: Final = 0.5
-"""How often tokens are checked. Neither an expiry nor a metastore outage changes the routes."""
+"""How often the subscribers' tokens are checked.
+
+Polling is needed, because neither an expired token nor a metastore outage causes a routing update.
+"""
 _CHECKS_PER_ITERATION: Final = 256
 _MAX_DELIVERIES: Final = 20_000
-"""If this many deliveries have no receipts yet, subscribers wait before they send more."""
+"""The maximum number of updates whose receipts are still waiting to be written.
+
+At the limit, subscribers wait before they send further updates.
+"""
 _RECORD_DELAY_SECONDS: Final = 0.5
-"""Receipts are written after this delay, so that they do not compete with the fan-out."""
+"""Receipts are written after this delay, so that they do not slow down sending the updates."""
 
 
 class Reading(NamedTuple):

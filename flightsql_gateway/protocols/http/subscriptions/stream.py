@@ -34,8 +34,10 @@ _HEADERS: Final = [
 ]
 _HEARTBEAT: Final = b":\n\n"
 _MAX_RESTARTS: Final = 3
-"""How often in a row an update restarts because a publish overtook it. The next time, the client
-receives the errors of the affected tiles.
+"""The maximum number of consecutive restarts of an update.
+
+An update restarts if a publish replaces an epoch that the update still needs. At the limit, the
+client receives errors for the affected tiles instead.
 """
 
 
@@ -191,7 +193,7 @@ class Subscriber:
             self.end(error)
 
     async def _update(self, *, may_restart: bool) -> float | None:
-        """Bring the client up to date, and return the monotonic time at which a tile expires.
+        """Bring the client up to date, and return the monotonic time when the next tile expires.
 
         Return None if the update must start again.
         """
@@ -241,7 +243,8 @@ class Subscriber:
     async def _deliver(self, outcomes: Mapping[str, Outcome], logged: Collection[str]) -> None:
         """Send the outcomes that the client lacks, and record who received them.
 
-        The tiles in `logged` ran in this subscriber's name, so they already have a receipt.
+        The queries of the tiles in `logged` ran as this subscriber's user, so they already have a
+        receipt.
         """
         changed = {
             n: one for n, one in outcomes.items() if one.content.version != self._versions[n]

@@ -23,7 +23,10 @@ from flightsql_gateway.protocols.rows.cells import contiguous, joined
 _BINARY_HEADER: Final = b"PGCOPY\n\xff\r\n\0" + bytes(8)
 _BINARY_TRAILER: Final = b"\xff\xff"
 _ESCAPES: Final = dict(zip("\\\b\f\n\r\t\v", "\\bfnrtv", strict=True))
-"""The letter that follows the backslash, by character. The backslash must be replaced first."""
+"""Maps each special character to the letter of its escape sequence, such as `n` for a newline.
+
+The backslash itself must be escaped before the other characters.
+"""
 
 
 class CopyEncoder:
@@ -132,9 +135,10 @@ class CopyEncoder:
 
 
 def _present(column: pa.Array, characters: Sequence[str]) -> list[str]:
-    """Return the distinct `characters` that can occur in `column`, in the given order.
+    """Return those of `characters` that might occur in `column`, in order and without repeats.
 
-    Most columns contain none. One search of all bytes is much faster than a search of each value.
+    Most columns contain none of them. Searching the column's whole buffer once is much faster than
+    searching each value.
     """
     data = bytes(contiguous(column)) if column.null_count < len(column) else b""
     return [character for character in dict.fromkeys(characters) if ord(character) in data]
