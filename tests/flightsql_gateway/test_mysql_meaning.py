@@ -98,6 +98,12 @@ def test_unsupported_expression_is_rejected(client, expression, named):
     assert named in refusal.value.args[1]
 
 
+def test_error_that_the_translation_raises_arrives_without_duckdbs_words(client):
+    with pytest.raises(pymysql.Error) as refusal:
+        ask(client, "SELECT PERIOD_DIFF(k, 202001) FROM t")
+    assert refusal.value.args[1] == "INVALID_QUERY: PERIOD_DIFF requires months in the form YYYYMM"
+
+
 @pytest.mark.parametrize(
     "setting",
     [

@@ -13,6 +13,7 @@ from typing import Final
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql_dialects.raised_errors import failing_cast
 
 Constant = int | Decimal | float | str | bytes | dt.date | dt.time | None
 MAX_DIGITS: Final = 38
@@ -251,7 +252,7 @@ def null_of(*operands: object) -> Value:
 
 def failure(message: str) -> str:
     """Return a SQL condition that fails the query with `message` when DuckDB evaluates it."""
-    return f"CAST({quoted_text(f'error: {message}')} AS BOOLEAN)"
+    return failing_cast(message, "BOOLEAN")
 
 
 def guarded(value: Value, is_invalid: str, message: str) -> Value:

@@ -11,6 +11,7 @@ from mysql_mimic.types import Capabilities, ServerStatus, uint_2
 
 from accel_dask import errors
 from accel_dask.errors import AccelError, InvalidQuery, TextLimit
+from accel_dask.sql_dialects.raised_errors import raised_message
 from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
 from flightsql_gateway.protocols.tcp.link import Link
 
@@ -144,7 +145,7 @@ class Channel:
         if isinstance(error, errors.GatewayShuttingDown):
             self._sequence = 1  # The client reads this packet as the response to its next command.
         number, state = next(_ERROR_CODES[c] for c in type(error).__mro__ if c in _ERROR_CODES)
-        text = f"#{state}{error.code}: {error}"
+        text = f"#{state}{error.code}: {raised_message(error) or error}"
         self.send(b"\xff" + uint_2(number) + text.encode(errors="replace"))
 
     def flush(self) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,14 +10,9 @@ from typing import Final
 from accel_dask.errors import AccelError
 from accel_dask.sql_dialects.postgres.sqlstate import State, sqlstate_of
 from accel_dask.sql_dialects.postgres.types import Field, PgType
+from accel_dask.sql_dialects.raised_errors import raised_message
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
-_RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
-"""A pattern that extracts the message from a DuckDB error.
-
-Translated SQL raises some errors on purpose, and the pattern matches only these; see
-`translate.values.raising`.
-"""
 
 
 class Body:
@@ -100,8 +94,7 @@ def command_complete(tag: str) -> bytes:
 
 def error_response(error: AccelError, severity: str = "ERROR") -> bytes:
     """Build an ErrorResponse. Its detail field contains the code of `error`."""
-    raised = _RAISED.search(str(error))
-    text = raised[1] if raised else str(error)[:4000]
+    text = raised_message(error) or str(error)[:4000]
     # This routine name makes asyncpg and PgJDBC prepare the statement again.
     routine = ["RRevalidateCachedQuery"] if text == STALE_STATEMENT else []
     return message(

@@ -29,6 +29,7 @@ from accel_dask.sql_dialects.postgres.translate.values import (
     raising,
 )
 from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql_dialects.raised_errors import failing_cast
 
 _WITHIN_DAY: Final = ("microsecond", "millisecond", "second", "minute", "hour")
 _TRUNCATED: Final = (*_WITHIN_DAY, "day", "week", "month", "quarter", "year", "decade")
@@ -213,11 +214,13 @@ def _failure(message: str, kind: str, *operands: str) -> str:
     infinite input, and only then does `coalesce` evaluate the template. No error is raised if an
     operand is NULL.
     """
-    text = (
-        " || ".join((f"'error: {message}: '", *operands)) if operands[1:] else f"'error: {message}'"
+    error = (
+        failing_cast(f"{message}: ", kind, *operands)
+        if operands[1:]
+        else failing_cast(message, kind)
     )
     is_infinite = " OR ".join(f"isinf({one})" for one in operands)
-    return f"CASE WHEN {is_infinite} THEN CAST({text} AS {kind}) END"
+    return f"CASE WHEN {is_infinite} THEN {error} END"
 
 
 def _days_between(_: Context, end: Value, start: Value) -> Value:

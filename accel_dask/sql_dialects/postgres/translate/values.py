@@ -26,6 +26,7 @@ from accel_dask.sql_dialects.postgres.literals import (
 )
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql_dialects.raised_errors import failing_cast
 
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
@@ -164,7 +165,7 @@ def raising(condition: str, message: str, otherwise: str) -> str:
     If the condition is not true, the expression evaluates to `otherwise`, which must be SQL for a
     number.
     """
-    return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
+    return f"CASE WHEN {condition} THEN {failing_cast(message, 'SMALLINT')} ELSE {otherwise} END"
 
 
 def null(kind: PgType) -> Value:

@@ -1,0 +1,31 @@
+"""Errors that translated SQL raises on purpose while it runs.
+
+The gate does not allow DuckDB's `error()`. The SQL instead casts a marked string to another type.
+The cast fails, and DuckDB quotes the string in its error message.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from accel_dask.errors import AccelError
+from accel_dask.model.names import quoted_text
+
+_MARK: Final = "error: "
+_QUOTED: Final = re.compile(rf"Could not convert string ['\"]{_MARK}([^'\"]+)")
+
+
+def failing_cast(message: str, to: str, *details: str) -> str:
+    """Return SQL of the type `to` that fails the query with `message` when DuckDB evaluates it.
+
+    The message must not contain quotes. `details` are SQL expressions whose values are appended to
+    the message. If one of them is NULL, the result is NULL and the query does not fail.
+    """
+    return f"CAST({' || '.join((quoted_text(_MARK + message), *details))} AS {to})"
+
+
+def raised_message(error: AccelError) -> str | None:
+    """Return the message of the `failing_cast` that caused `error`, or None for any other error."""
+    found = _QUOTED.search(str(error))
+    return found[1] if found else None
