@@ -62,8 +62,9 @@ class AccelError(Exception):
     """The remedy for errors of this class, as shown in the error reference."""
     code: ClassVar[str] = "ACCEL_ERROR"
     query_id: str = ""
-    """The ID of the failed query. The gateway first records the error in the query's receipt, and
-    then sets this ID.
+    """The ID of the failed query.
+
+    It is empty until the gateway has added the error to its record of the query (the receipt).
     """
 
     def __init__(self, *args: object, **kwargs: Any) -> None:
@@ -261,7 +262,7 @@ class SchemaUnsupported(LoadError):
 
 
 class SchemaIncompatible(LoadError):
-    """The snapshot's columns would invalidate a view, row policy, mask or grant."""
+    """The snapshot changes the columns in a way that breaks a view, row policy, mask or grant."""
 
     advice = (
         "Change the views and grants named in the message, or restore the columns at the source. "
@@ -458,7 +459,7 @@ class ScanLimit(LimitExceeded):
     reads: tuple[Any, ...] = ()
     """The shards that the query would have read, as `ShardReads`.
 
-    This is set only if the query was rejected for reading too many cold shards.
+    This is set only if the query was rejected for reading too many shards that are not in memory.
     """
 
 
@@ -537,7 +538,7 @@ class ColdReadFailed(RoutingError):
 
 
 class ColdStoreUnavailable(ColdReadFailed):
-    """The dataset's object store is not responding, so its cold shards cannot be read."""
+    """The dataset's object store is not responding, so data outside memory cannot be read."""
 
     advice = (
         "Restart the object store, or check the network between it and the hosts with "

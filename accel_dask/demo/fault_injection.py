@@ -1,8 +1,8 @@
 """Fault injection for tests and benchmarks: make an executor exhaust memory, hang or crash.
 
-These faults test the safeguards around executors, without relying on bugs in DuckDB. A query
-requests a fault with a string: `SELECT 'accel-fault memory 300'`. Executors load this module only
-if their host was started with `ACCEL_EXECUTOR_HOOK` set to `FAULT_HOOK`.
+These faults test the safeguards around executors, without relying on bugs in DuckDB. To trigger a
+fault, include a special string in a query, such as `SELECT 'accel-fault memory 300'`. Executors
+load this module only if their host was started with `ACCEL_EXECUTOR_HOOK` set to `FAULT_HOOK`.
 """
 
 from __future__ import annotations

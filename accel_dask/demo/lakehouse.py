@@ -71,7 +71,8 @@ class Lakehouse:
     def commit(self, name: str, change: Callable[[Any], None]) -> None:
         """Apply `change` to a table, and retry after a commit conflict.
 
-        The master's commits can cause a conflict. It commits whenever it tags a served snapshot.
+        Conflicts can occur because the master also commits to the table. It does so to add an
+        Iceberg tag to each snapshot that it serves.
         """
         from pyiceberg.exceptions import CommitFailedException
 
@@ -169,7 +170,7 @@ def refresh_flights(lakehouse: Lakehouse) -> str:
 def append_next_day(lakehouse: Lakehouse) -> dt.date:
     """Append flights for the day after the table's last day, and return that day.
 
-    The real data ends with 2013, so the new flights are copies of those 52 weeks earlier.
+    The real data ends in 2013, so the new day is a copy of the day that lies 52 weeks before it.
     """
     import pyarrow as pa
     import pyarrow.compute as pc

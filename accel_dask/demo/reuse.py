@@ -36,7 +36,7 @@ _VIEWS: Final = 5
 
 
 class TileResult(NamedTuple):
-    """One query's receipt, and its latency as measured by the client."""
+    """The gateway's record of a query (its receipt), and the latency that the client measured."""
 
     client_ms: float
     receipt: dict[str, Any]
@@ -48,10 +48,11 @@ _View = Sequence[TileResult]
 
 
 def show_reuse(run_query: RunQuery, console: Console, wait_seconds: float) -> None:
-    """Load a dashboard for new and repeated periods, and print how its results were produced.
+    """Run a dashboard's queries in three rounds, and print how the results were produced.
 
-    Before the last round, wait up to `wait_seconds` until all of the dashboard's queries use a
-    rollup. While waiting, keep loading the dashboard for new periods.
+    The first round queries new date ranges, and the second repeats those ranges. The function then
+    keeps querying new ranges until all of the queries use a rollup, or until `wait_seconds` have
+    passed. The third round queries new ranges again.
     """
 
     def load(period: str) -> _View:

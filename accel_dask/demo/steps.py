@@ -440,7 +440,7 @@ class Demo:
             yield connection
 
     def _receipt(self, tenant: str) -> dict[str, Any]:
-        """Return the receipt of the tenant's latest query."""
+        """Return the gateway's record of how the tenant's latest query ran (its receipt)."""
         gateway = FlightTransport(self._cluster.gateway_urls[0], tenant, self._tokens[tenant])
         with closing(gateway):
             receipt: dict[str, Any] = gateway.action("accel.receipts", {"last": 1})[0]

@@ -40,8 +40,8 @@ class Inspection:
     shards: tuple[tuple[ShardId, str | None], ...]
     """A pair (shard, maximum) for each shard that is not in memory.
 
-    The maximum is that of the `watermark` column, according to the source's statistics. It is None
-    if unknown.
+    `maximum` is the shard's largest value in the `watermark` column, according to the source's
+    statistics. It is None if unknown.
     """
     watermark: str = ""
     """The column whose maximum is to be measured, if any."""
@@ -96,10 +96,14 @@ class ExecutorSpec:
     grace_seconds: float = 300.0
     """How long the executor keeps serving after the host's lease has expired.
 
-    If the host has not yet reported an expiry time, the period starts when the executor starts.
+    Until the host first reports when its lease expires, this time is counted from the executor's
+    start.
     """
     stuck_seconds: float = 1.0
-    """The executor exits if a query uses this much CPU time after being interrupted."""
+    """The CPU time that a query may still use after an interrupt.
+
+    A query that uses more is considered stuck, and the executor exits.
+    """
     join_files: tuple[str, ...] = ()
     """The `cgroup.procs` files of the control groups that the executor joins at startup."""
     address_space_slack_bytes: int = 512 * MIB

@@ -1,8 +1,11 @@
 """The zygote, a single-threaded process that forks executors. It preloads DuckDB and Arrow.
 
-`worker_plugin.executors` starts it as `python -m ... <socket> <life line>`. Each request on the
-SEQPACKET socket is `{"fork": <incarnation>}`, with the executor's control socket attached. The
-zygote responds with `{"forked": ...}` and later `{"exited": ...}`.
+`worker_plugin.executors` starts it as `python -m ... <socket> <life line>`. The life line is a pipe
+that terminates the zygote when the host exits.
+
+To start an executor, the host sends `{"fork": <incarnation>}` on the SEQPACKET socket, where the
+incarnation is the new executor's ID. The executor's control socket is attached to the message. The
+zygote responds with `{"forked": ...}`, and sends `{"exited": ...}` when the executor exits.
 """
 
 from __future__ import annotations

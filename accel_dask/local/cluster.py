@@ -370,8 +370,8 @@ class LocalAccelCluster:
     def wait_for_rollups(self, tenant: str, name: str, timeout_seconds: float = 60.0) -> None:
         """Wait until every gateway has applied the latest change to the dataset's rollups.
 
-        By then, each rollup is either in use or has been left out. `ClusterView.rollups` reports
-        the state of each rollup.
+        When this method returns, no rollup is still being built, but some may be unavailable.
+        `ClusterView.rollups` reports the state of each rollup.
         """
         key, revision = DatasetId(TenantId(tenant), name), self.store.read("gateway/").revision
         self.mirror.wait_for(
@@ -541,10 +541,11 @@ def _is_fully_served(view: ClusterView) -> bool:
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete the previous run's leased records from etcd.
+    """Delete the etcd records that are attached to leases of the cluster's previous run.
 
     If the cluster was killed, its leases remain valid for several seconds. Without this cleanup, a
-    dead master would stay leader and dead gateways would keep the tenants' slots.
+    dead master would stay leader and dead gateways would keep their share of each tenant's limit on
+    concurrent queries.
     """
     leased = [item.key for item in store.read(keys_only=True).items if item.lease_id]
     for first in range(0, len(leased), MAX_TRANSACTION_OPS):

@@ -32,8 +32,8 @@ def make_cluster_directory(directory: Path) -> None:
     """Create the cluster's directory, accessible only to the current user.
 
     Raises:
-        ConfigError: If the directory belongs to another user, or if other users can read unrelated
-            files in it.
+        ConfigError: If the directory belongs to another user, or if it is accessible to other users
+            and already contains files that do not belong to a cluster.
     """
     is_open = directory.is_dir() and directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
     if is_open and not (directory / CLUSTER_NAME).exists() and any(directory.iterdir()):
@@ -48,8 +48,8 @@ def make_cluster_directory(directory: Path) -> None:
 def is_copy(directory: Path) -> bool:
     """Return whether the cluster's directory is a fresh copy, such as a restored backup.
 
-    A copy is fresh until a cluster runs in it. Copying a file changes its inode number and change
-    time. To detect a copy, a marker records these two values for a file that is never modified.
+    A copy is fresh until a cluster runs in it. `mark_original` saves the inode number and ctime of
+    a file that is never modified. If the file now has different values, it must have been copied.
     """
     marker = directory / _ORIGINAL
     return marker.exists() and marker.read_text(encoding="ascii") != _identity(directory)

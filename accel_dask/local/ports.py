@@ -108,7 +108,8 @@ class ReservedPorts:
         previous start (`last`), its default port, or any free port, in that order of preference.
 
         Raises:
-            ConfigError: If a requested port is in use. Requests from earlier starts also count.
+            ConfigError: If a requested port is in use. This includes a port that the user requested
+                explicitly at an earlier start.
         """
         gateway = last.asked.gateway if requested.gateway is None else requested.gateway
         dashboard = last.asked.dashboard if requested.dashboard is None else requested.dashboard

@@ -102,7 +102,7 @@ def save_options(directory: Path, options: StartOptions) -> None:
 
 
 def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
-    """Yield a notice for each environment variable that is set in `last` but not in `now`."""
+    """Yield a notice for each environment variable that was set at the last start, but not now."""
     for name in last.variables:
         if name not in now.variables:
             yield (

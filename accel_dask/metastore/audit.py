@@ -1,8 +1,8 @@
 """Adds an audit event to each transaction of an administrative operation.
 
-The event is written in the same transaction as the change, so neither exists without the other.
-Events have their own key prefix, so they are not part of any `ClusterView`, and older versions
-ignore them. A gateway later moves each event to the audit log.
+The event is written in the same transaction as the change, so either both are stored or neither is.
+Events have their own key prefix. They are therefore not part of any `ClusterView`, and older
+versions of accel-dask ignore them. A gateway later moves each event to the audit log.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ from accel_dask.model.cluster import Record
 from accel_dask.model.codec import decode, encode
 
 MAX_EVENTS: Final = 1000
-"""The maximum number of events that the metastore holds until a gateway collects them."""
+"""The maximum number of audit events that can wait in the metastore for a gateway to collect.
+
+Beyond this number, the oldest events are deleted and counted as lost.
+"""
 _MAX_DELETIONS: Final = 16
 _MAX_EVENT_BYTES: Final = 128 * 1024
 """The size limit of an event. A larger event omits the fields of the changed records."""

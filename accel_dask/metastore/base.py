@@ -145,7 +145,7 @@ class MemberHealth:
     revision: int
     """The revision of the member's local data, or 0 if the member did not respond."""
     failure: str = ""
-    """Why a linearizable read on the member failed, or empty if it succeeded."""
+    """The error message if a linearizable read on the member failed, or empty if it succeeded."""
 
 
 class Lease(Protocol):
@@ -157,7 +157,8 @@ class Lease(Protocol):
     def valid_until(self) -> float:
         """Return the earliest monotonic time at which the lease could expire.
 
-        This is the send time of the last successful renewal, plus the time to live, minus a margin.
+        The lease's time to live is counted from when the last successful renewal request was sent.
+        A safety margin is subtracted.
         """
 
     def is_lost(self) -> bool:

@@ -21,7 +21,7 @@ def open_store(
 
     With `renew_in_subprocess`, a helper process renews the leases, so that they do not expire while
     this process is busy. The helper inherits this process's priority, so call this function before
-    lowering the priority. The helper stops renewing if this process hangs for 30 s, or for the time
-    that `hang_seconds` returns.
+    lowering the priority. If this process hangs for 30 seconds, the helper stops renewing the
+    leases. To use a different limit, pass a function that returns it as `hang_seconds`.
     """
     return EtcdStore(settings, renew_in_subprocess=renew_in_subprocess, hang_seconds=hang_seconds)

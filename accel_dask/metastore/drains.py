@@ -13,9 +13,9 @@ from accel_dask.model.serving.move import Drain, DrainCause, drain_path
 def mark_draining(store: StateStore, worker: WorkerId, cause: DrainCause) -> Revision:
     """Mark a host as draining, and return the revision of the write.
 
-    A mark with the cause `OPERATOR` stays until it is deleted. Any other mark is attached to the
-    host's lease, and disappears when the host's process exits. If the host is offline, such a mark
-    is not written, and the function returns 0.
+    If `cause` is `OPERATOR`, the mark stays until it is deleted. For any other cause, the mark is
+    attached to the host's lease, and disappears when the host's process exits. An offline host has
+    no lease, so in that case nothing is written and the function returns 0.
     """
     record = Drain(worker=worker, cause=cause)
     if cause is DrainCause.OPERATOR:

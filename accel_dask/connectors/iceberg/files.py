@@ -57,7 +57,10 @@ class LiveFile:
 
     data: SequencedFile
     position_deletes: tuple[DataFile, ...]
-    """The position delete files. Empty if there is a deletion vector, which supersedes them."""
+    """The position delete files that apply to the data file.
+
+    The tuple is empty if the data file has a deletion vector, because the vector replaces them.
+    """
     vector: DeletionVector | None
     equality_deletes: tuple[SequencedFile, ...]
 

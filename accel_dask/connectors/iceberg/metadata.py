@@ -26,7 +26,10 @@ from accel_dask.errors import ConfigError
 UNPARSABLE: Final = (ValueError, ValidationError)
 """The exceptions that PyIceberg raises for metadata that it cannot parse."""
 _WORDS: Final = re.compile(r'"(?:type|element|key|value)"\s*:\s*"([^"]*)"')
-"""Matches every column type in a metadata file. It also matches the words in `_OTHER_WORDS`."""
+"""Matches every column type in a metadata file. Group 1 is the type's name.
+
+The pattern also captures the words in `_OTHER_WORDS`, such as `branch`. Callers must ignore them.
+"""
 _OTHER_WORDS: Final = frozenset({"struct", "list", "map", "branch", "tag"})
 
 
@@ -46,7 +49,8 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
         files: The FileIO properties.
 
     Raises:
-        ConfigError: If this is not a table directory, or only a catalog knows the latest file.
+        ConfigError: If `location` is not a table directory, or if the latest file cannot be
+            determined without the table's catalog.
     """
     if location.endswith(_METADATA):
         return location

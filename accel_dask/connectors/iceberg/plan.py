@@ -58,8 +58,10 @@ from accel_dask.model.datasets.snapshot import (
 )
 
 _TRUNCATED: Final = 16
-"""By default, Iceberg writers truncate string bounds to this length. An upper bound of this length
-may be only a prefix of the true maximum.
+"""By default, Iceberg writers truncate string bounds to this length.
+
+If a file's statistics give a maximum of this length, it may be only the beginning of the true
+maximum.
 """
 
 
@@ -128,8 +130,9 @@ def _column(field: NestedField) -> Column:
 def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, ...]:
     """Return the table's sort columns. If none is usable, return its partition columns.
 
-    A sort column is usable if it is in `selected` and has no transform. The result ends before the
-    first unusable column.
+    A sort column is usable if it is in `selected` and has no transform. Only the leading usable
+    columns are returned: if the table is sorted by `a, b, c` and `b` is unusable, the result is
+    `("a",)`.
     """
     names: list[str] = []
     for ordered in planned.table.sort_order().fields:
@@ -267,9 +270,10 @@ def _partition_text(spec: PartitionSpec, file: ManifestFile) -> str:
 def _constants(
     spec: PartitionSpec, fields: Sequence[NestedField], file: ManifestFile
 ) -> tuple[tuple[str, str | None], ...]:
-    """Return the file's identity partition columns as names and values.
+    """Return the name and value of each column that partitions the table without a transform.
 
-    Tables that were migrated from Hive do not store these columns in their data files.
+    Such a column has one value for the whole file. The value is taken from the manifest, because
+    tables that were migrated from Hive do not store these columns in their data files.
     """
     by_id = {field.field_id: field for field in fields}
     found = []

@@ -18,7 +18,11 @@ TAG_PREFIX = "accel-"
 """The name prefix of the tags that accel-dask creates."""
 
 _SEQUENCED = 2**41
-"""An offset that `history_order` adds. It exceeds every Unix time in milliseconds until 2039."""
+"""An offset that `history_order` adds for snapshots that have a sequence number.
+
+Snapshots without a sequence number are ordered by their Unix time in milliseconds. The offset is
+larger than any such time until 2039, so those snapshots sort first.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,10 +127,12 @@ def _planned_by_id(dataset: Dataset, table: Table, wanted: str, *, newest_id: st
 def history_order(planned: PlanInputs) -> int:
     """Return a number that increases over the table's history.
 
-    The number is 2**41 + sequence number * 2**20 + schema ID. It increases with each new snapshot
-    and with each schema change. Format v1 tables have no sequence numbers and use the time in
-    milliseconds instead. The time is always less than 2**41, so the number still increases when the
-    table is upgraded to v2.
+    The number increases with each new snapshot and with each schema change. It is computed as
+    `2**41 + sequence_number * 2**20 + schema_id`.
+
+    Tables in Iceberg format v1 have no sequence numbers, so their number is the Unix time in
+    milliseconds. That time is less than `2**41`. The number therefore also increases when a table
+    is upgraded from v1 to v2.
     """
     snapshot = planned.snapshot
     if snapshot is None:

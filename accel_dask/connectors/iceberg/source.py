@@ -165,7 +165,7 @@ class IcebergSource(SnapshotSource):
 
         Args:
             wanted: The ID of the snapshot to tag, or None to remove the tag.
-            only_if_expired: Whether to leave the tag unchanged unless it has expired.
+            only_if_expired: If True, change the tag only if it has expired.
         """
         for attempt in range(_TAG_ATTEMPTS):
             table = self._load_table()

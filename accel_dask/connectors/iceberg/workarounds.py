@@ -70,8 +70,8 @@ def _any(_: object, __: object) -> str:
 def work_around() -> None:
     """Patch the known bugs of the installed PyIceberg version in this process.
 
-    The patch for decoding doubles affects only partition values, because manifests contain no other
-    doubles.
+    One patch stops PyIceberg from rounding the doubles that it reads from manifests. It affects
+    only partition values, which are the only doubles in a manifest.
     """
     if not reads_all_defaults():
         register: Any = from_json.register

@@ -1,1 +1,4 @@
-"""Clients for fallback engines and source databases. Start with `registry`, then `dbapi`."""
+"""Clients for fallback engines and source databases.
+
+Start reading at the module `registry`, and continue with `dbapi`.
+"""

@@ -49,7 +49,7 @@ class OlapEngine:
     """A thread-safe client for one database or fallback engine. It connects on first use."""
 
     describes_by_arrow = False
-    """Whether `columns` returns Arrow's type names instead of the server's."""
+    """Whether the method `columns` returns Arrow's type names instead of the server's."""
 
     def __init__(self, settings: EngineSettings, session: Sequence[str] = ()) -> None:
         """Create a client. The statements in `session` are run on every new connection."""

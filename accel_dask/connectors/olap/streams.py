@@ -27,7 +27,11 @@ class RunLimits:
     max_rows: int
     max_bytes: int
     promised_rows: int | None = None
-    """The maximum number of rows in a correct result, or None if unknown."""
+    """The most rows that the query can produce, for example because of its LIMIT.
+
+    If the engine returns more rows, its result is rejected as wrong. None means that no maximum is
+    known.
+    """
 
 
 class EngineStream:

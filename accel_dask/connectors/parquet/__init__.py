@@ -1,1 +1,1 @@
-"""The Parquet connector. Start with `connector`, then `source`."""
+"""The Parquet connector. Start reading at the module `connector`, and continue with `source`."""

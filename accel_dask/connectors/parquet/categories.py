@@ -19,8 +19,10 @@ import pyarrow.parquet as pq
 from accel_dask.model.type_names import enum_refusal, enum_type
 
 Categories = tuple[str, ...]
-"""The categories of an ordered categorical column, in ascending order. The tuple is empty if the
-file has values but does not store their order.
+"""The categories of an ordered categorical column, in ascending order.
+
+An empty tuple means that the order is unknown: the column contains values, but the file does not
+store their order.
 """
 
 _BUFFER_BYTES: Final = 64 * 1024
@@ -94,7 +96,8 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
 def order_remedy(name: str, kind: str) -> str:
     """Return advice for a column whose category order is unknown.
 
-    `kind` is the column's type if the order is ignored.
+    The advice is to declare the order, or else to ignore it by declaring the column with the plain
+    type `kind`.
     """
     return (
         f"declare the order with the option schema=\"{name} ENUM('low', 'high')\", or ignore it "

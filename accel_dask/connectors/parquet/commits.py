@@ -1,7 +1,8 @@
 """Reads the commit records that Spark and Databricks write next to plain Parquet files.
 
 Spark reads only the files that these records list. If all files are committed, the directory can be
-read as plain Parquet. An uncommitted file would add rows that Spark does not return.
+read as plain Parquet. Otherwise it cannot, because the result would include rows from uncommitted
+files, which Spark ignores.
 """
 
 from __future__ import annotations

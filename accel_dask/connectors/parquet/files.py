@@ -70,16 +70,16 @@ class FileFacts:
     categories: Mapping[str, frozenset[Categories]] = field(default_factory=dict)
     """The category lists of each ordered categorical column.
 
-    Only string columns store their categories. The set is empty for columns of other types, and for
-    columns that exist only in directory names.
+    Parquet files store the categories of string columns only. A column of any other type maps to an
+    empty set. So does a partition column that exists only in directory names.
     """
 
 
 def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
     """Return the footer information of `files` by path, using the cache where possible.
 
-    `files` must include all current files of `source`. The footers of its other files are evicted
-    from the cache.
+    `files` must include all current files of `source`. If the cache has a footer for a file of
+    `source` that is not in `files`, that footer is evicted.
 
     Raises:
         duckdb.Error: If a file is missing or is not a Parquet file.
@@ -276,5 +276,8 @@ def _statistics(
 
 
 def single_as_double(text: str) -> str:
-    """Convert a FLOAT bound to its exact DOUBLE value, such as 0.1 to 0.10000000149011612."""
+    """Convert the minimum or maximum of a FLOAT column to its exact value as a DOUBLE.
+
+    For example, 0.1 becomes 0.10000000149011612.
+    """
     return repr(struct.unpack("<f", struct.pack("<f", float(text)))[0])

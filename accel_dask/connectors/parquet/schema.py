@@ -48,7 +48,10 @@ class _Column:
     type.
     """
     has_unknown_zone: bool = False
-    """Whether the column has been an INT96 timestamp without a time zone in every file so far."""
+    """Whether all files examined so far store the column as an INT96 timestamp with no zone.
+
+    Such a value may be in UTC, because Spark's older files do not mark their timestamps as UTC.
+    """
     conflict: str = ""
     refused: str = ""
     zones: set[str] = field(default_factory=set)
@@ -62,7 +65,7 @@ class DirectorySchema:
     """The merged schema of all files."""
 
     types: Mapping[str, str]
-    """The merged type of each column by name, oldest column first."""
+    """Maps each column's name to its merged type. The columns of older files come first."""
     refused: Mapping[str, str]
     """The unsupported columns, each with the reason."""
     conflicts: Mapping[str, str] = field(default_factory=dict)
@@ -288,8 +291,8 @@ class ColumnMapping:
     names: tuple[tuple[str, str], ...] | None
     """A pair (name in the dataset, name in the files) for each column that the files have.
 
-    The value is None if the files need no mapping. Such files use the dataset's column names, and
-    do not store a partition key as a column.
+    The value is None if the files can be read without a mapping. This is the case if they have all
+    of the dataset's columns under the same names, and store no partition key as a column.
     """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
     """A tuple (name, type, matching file column) for each column of the dataset.
@@ -306,7 +309,8 @@ def map_columns(
     Args:
         columns: The columns of the file schema.
         selected: The types of the dataset's columns, by name.
-        keys: The partition keys, which take precedence over columns in the files.
+        keys: The partition keys. Their values come from directory names, even if a file has a
+            column with the same name.
     """
     present = {folded(column.name): column for column in columns if column.type != NULL_TYPE}
     found = tuple((name, kind, present.get(folded(name))) for name, kind in selected.items())
@@ -321,7 +325,7 @@ def lost_digits(
 ) -> Mapping[str, str]:
     """Return the columns that would lose precision when loaded, each with a remedy.
 
-    Only each file's minimum and maximum can be checked before loading.
+    The rows have not been read yet, so only the minimum and maximum in each footer are checked.
 
     Args:
         files: The footers, with their paths.

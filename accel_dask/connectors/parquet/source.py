@@ -100,8 +100,9 @@ class ParquetSource(SnapshotSource):
         """Validate the options.
 
         Args:
-            place: The files, if another connector provides them.
-            display_name: The name of that connector's source, for messages.
+            place: Access to the files. Other connectors pass this to read their own Parquet files.
+                By default, the dataset's `path` option locates the files.
+            display_name: The name that messages show instead of the path.
             types: Column types that replace the `schema` option.
 
         Raises:
@@ -128,8 +129,9 @@ class ParquetSource(SnapshotSource):
     def current_version(self) -> str:
         """Return a version string that consists of the snapshot ID and a hash.
 
-        The hash covers the paths of any empty files. Empty files are not part of the snapshot, but
-        a warning lists them. If the paths change, the new version causes the warning to be updated.
+        The hash is computed from the paths of the empty files, and is omitted if there are none.
+        Empty files do not affect the snapshot ID, but a warning lists them. The hash makes the
+        version change when that list changes, so that the warning is updated.
         """
         listing = self._list()
         snapshot = _snapshot_of(listing.files)
@@ -244,7 +246,8 @@ class ParquetSource(SnapshotSource):
     def _refuse_unordered_keys(self, keys: PartitionKeys, unordered: Collection[str]) -> None:
         """Raise `SchemaUnsupported` if the category order of a partition key is unknown.
 
-        This applies to ordered categoricals. Directory names do not store their order.
+        This happens if the key was written as an ordered categorical. Its values are then only in
+        directory names, which do not record the order of the categories.
         """
         for name, kind in keys.types.items():
             if folded(name) in unordered:

@@ -82,8 +82,9 @@ class Table:
     directory: str
     format: Format
     has_metadata: bool = True
-    """Whether the table's metadata was found. If not, `directory` may be a subdirectory of the
-    table.
+    """Whether the table's metadata was found.
+
+    If not, the table's root directory is unknown, and `directory` may be one of its subdirectories.
     """
 
     @property
@@ -170,6 +171,7 @@ def _precedence(table: Table) -> tuple[bool, int, int]:
     """Return a sort key for choosing among the tables that a file might belong to.
 
     Tables that were detected by metadata are preferred to tables that were detected by file names.
-    Ties are broken by the deepest directory, and then by whether the format is supported.
+    Next, the table with the deepest directory is preferred. Any remaining tie is decided by the
+    order of the members of `Format`.
     """
     return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

@@ -48,7 +48,10 @@ class Backend:
     airlines: Mapping[str, str]
     """The customers' names by carrier code."""
     add_day: Callable[[], str]
-    """Appends and publishes a day of flights, and returns its date. It stands in for a pipeline."""
+    """A function that appends and publishes one day of flights, and returns the day's date.
+
+    It simulates the data pipeline of a real application.
+    """
 
     def token_for(self, carrier: str) -> str:
         """Return a short-lived token that can read only the flights of `carrier`."""
@@ -105,7 +108,7 @@ class Backend:
 
 
 def _require_own_page(request: Request) -> None:
-    """Reject a request that a browser sends for a page of another origin."""
+    """Reject a cross-origin request, which is one that a page of another site has sent."""
     own = f"{request.url.scheme}://{request.url.netloc}"
     if request.headers.get("origin", own) != own:
         raise HTTPException(403, f"Only the page at {own} can call this route.")

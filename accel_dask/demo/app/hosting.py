@@ -31,7 +31,8 @@ _TIMEOUT_SECONDS: Final = 120
 class AppServer:
     """Serves the backend on a free loopback port. The caller must close it.
 
-    The constructor opens the port, because the gateway must know `origins` when it starts.
+    The port is opened early, in the constructor. The port number is part of `origins`, which the
+    gateway needs at startup to allow requests from the application's page.
     """
 
     def __init__(self) -> None:

@@ -3,9 +3,9 @@
 No statement mentions the airline. The gateway adds that condition from the token, so a user who
 edits the SQL still sees only one airline's flights.
 
-Each result is a small cube. It is grouped by the bins of one chart, and also by the bins of the
-histogram that the user is brushing (`$brushed`). The page can therefore compute the chart for any
-position of that brush without another query.
+The user filters the charts by dragging across a histogram to select a range. `$brushed` identifies
+that histogram. Each result is grouped by the bins of one chart, and also by the bins of that
+histogram. The page can therefore redraw the chart for any selected range without another query.
 """
 
 from __future__ import annotations
@@ -83,4 +83,4 @@ SAMPLE_PARAMETERS: Final[dict[str, dict[str, Any]]] = {
     "ranking": _SAMPLE_FILTERS | {"chart": "dest"},
     "airports": {},
 }
-"""Parameters such as the page sends. The demo checks each statement with them."""
+"""Typical parameter values for each statement. The demo uses them to check the statements."""

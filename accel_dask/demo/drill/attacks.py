@@ -28,7 +28,10 @@ _SPARE_SECONDS = 3.0
 
 @dataclass(slots=True)
 class AttackResult:
-    """The work that the noisy tenant completed in one attack. It is filled in afterward."""
+    """The work that the noisy tenant completed in one attack.
+
+    The values are complete only after the attack has ended.
+    """
 
     load: LoadResult | None = None
     refreshes: int = 0

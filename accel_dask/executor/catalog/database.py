@@ -147,8 +147,9 @@ class CatalogDatabase:
     def _check_sources(self, sql: str, values: list[Any] | None) -> None:
         """Reject a statement if it scans a dataset or calls a forbidden table function.
 
-        The tables in this database have no rows, so a scan would wrongly return no rows. The check
-        uses the unoptimized plan, because the optimizer removes scans of empty tables.
+        This database has only an empty placeholder for each dataset, so a scan would wrongly report
+        that the dataset is empty. The check uses the unoptimized plan, because the optimizer
+        removes scans of empty tables.
         """
         plans = dict(self._engine.execute(f"EXPLAIN (FORMAT json) {sql}", values).fetchall())
         for function, table in _scans(json.loads(plans["logical_plan"])):

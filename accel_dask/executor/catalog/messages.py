@@ -10,10 +10,11 @@ from accel_dask.model.system_tables import Selection
 MAX_RESULT_BYTES: Final = 32 * 1024 * 1024
 """The maximum size of a result's Arrow buffers. The gateway buffers the entire result."""
 VIEW_SOURCE: Final = "repeat_row"
-"""The table function that replaces each view's definition in the catalog process.
+"""The table function that every view selects from in the catalog process, as a placeholder.
 
-If this function appears in a statement's plan, the statement reads a view and is rejected. An empty
-table is not used for this purpose, because it would appear in lists of tables.
+The catalog process has no data, so it must reject statements that read a view. It recognizes them
+by finding this function in their plan. An empty table would also work as a placeholder, but users
+would see it in lists of tables.
 """
 SYSTEM_DATABASE: Final = "system_tables"
 """The database that contains the system tables. DuckDB reserves the name `system`."""
@@ -34,7 +35,7 @@ class CatalogRequest:
     survey: tuple[str, ...] = ()
     """The names of system tables. If any are given, the statement is analyzed instead of run.
 
-    For each of these tables, the reply gives the columns and the period that the statement needs.
+    The reply then says which columns and which time range the statement needs from each table.
     """
     system_rows: dict[str, bytes] | None = None
     """The contents of system tables by name, each as an Arrow IPC stream.

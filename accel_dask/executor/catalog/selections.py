@@ -1,4 +1,4 @@
-"""Determines which columns and which period a statement needs from a system table.
+"""Determines which columns and which time range a statement needs from a system table.
 
 The analysis uses DuckDB's own syntax tree. If the tree has an unknown construct, the whole table is
 selected. The analysis only reduces the amount of data to read. Access control is enforced
@@ -35,7 +35,11 @@ _BOUNDS: Final = {
     "COMPARE_LESSTHAN": (False, True),
     "COMPARE_LESSTHANOREQUALTO": (False, True),
 }
-"""Maps the operator in `a OP b` to a pair: whether `b` bounds `a` from below, and from above."""
+"""Maps the operator in `a OP b` to the flags `(is_lower, is_upper)`.
+
+They say whether `b` is a lower bound of `a`, and whether it is an upper bound. For example, `a > b`
+gives `(True, False)`.
+"""
 _ALL_COLUMNS: Final = ("STAR", "POSITIONAL_REFERENCE", "PIVOT")
 
 
@@ -98,7 +102,10 @@ def _selection(
 def _columns(
     nodes: list[Node], table: SystemTable, references: list[Node]
 ) -> tuple[str, ...] | None:
-    """Return the columns that the statement names. Return None if it might read others too."""
+    """Return the columns of `table` that the statement refers to by name.
+
+    Return None if the statement might also read other columns, as `SELECT *` does.
+    """
     paths = [path for path in map(_column_path, nodes) if path]
     names = {name.lower() for path in paths for name in path}
     whole_rows = {path[-1].lower() for path in paths}

@@ -45,7 +45,11 @@ class SentSchema:
     intervals: tuple[int, ...] = ()
     """The position of each column that contains intervals, directly or inside a nested type."""
     unsigned: tuple[int, ...] = ()
-    """The position of each UHUGEINT column. DuckDB exports its largest values as negative ones."""
+    """The position of each UHUGEINT column.
+
+    These columns must be checked, because DuckDB exports a value of 2^127 or more as a negative
+    number.
+    """
 
 
 class SentSchemas:

@@ -67,12 +67,14 @@ _REHEARSAL_SECONDS: Final = 10.0
 It must be well below 30 seconds, which is the limit for an executor to become READY.
 """
 _SAMPLING_SECONDS: Final = 3.0
-"""The time limit for sampling source files to verify their statistics. No further file is opened
-after this time.
+"""The time after which no further source file is sampled to verify its statistics.
+
+A check that has already started can continue until `_CHECKING_SECONDS` have passed.
 """
 _CHECKING_SECONDS: Final = 8.0
-"""The time limit for checking the statistics of source files against their rows. After this time,
-the statistics are trusted without a check.
+"""The time after which a running check of a source file's statistics is interrupted.
+
+The statistics of that file are then trusted without a check.
 """
 _INSPECTION_SECONDS: Final = 25.0
 """The total time limit for inspecting source files at startup. It starts when the `ColdEngine` is
@@ -83,8 +85,9 @@ _MAY_BE_FILE: Final = re.compile(
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
     re.IGNORECASE,
 )
-"""Matches the places where a SQL statement can contain a file name. The pattern need not handle SQL
-comments, because `check_select` rejects them.
+"""Matches quoted text that DuckDB might read as a file name, as in `FROM 'a.parquet'`.
+
+The pattern need not handle SQL comments, because `check_select` rejects them.
 """
 _PYTHON_TRACEBACK: Final = "Traceback"
 _UNRESPONSIVE_STORE: Final = re.compile(
@@ -148,10 +151,9 @@ class ColdEngine(Engine):
         return read_part(path, start, end)
 
     def rehearse(self) -> int:
-        """Check that the required shards are readable, and return their files' total row count.
+        """Check that the shards marked `is_needed` are readable, and return their files' row count.
 
-        A shard is required if its `is_needed` flag is set. The check reads the Parquet footers of
-        the shards' source files.
+        The check reads the Parquet footers of the shards' source files.
 
         Raises:
             ColdReadFailed: If one of these shards cannot be read.
@@ -211,7 +213,8 @@ class ColdEngine(Engine):
     def _watermark(self, inspection: Inspection, column: Column, skip_from: float) -> Watermark:
         """Measure the watermark: the maximum of `column` across the epoch's cold shards.
 
-        If this times out, the epoch fails, but the executor keeps running.
+        If the measurement times out, no error is raised, so the executor keeps running. The result
+        describes the problem instead, and the epoch fails to be published.
         """
         shards = [
             (self._tasks[shard_id], None if column.name in self._distrusted[shard_id] else upper)
@@ -402,7 +405,10 @@ class ColdEngine(Engine):
         )
 
     def _store_unavailable_error(self, text: str) -> ColdStoreUnavailable | None:
-        """Return an error if `text` reports an unresponsive object store, or None otherwise."""
+        """Return an error if the message `text` says that an object store is not responding.
+
+        Return None for any other message.
+        """
         match = _UNRESPONSIVE_STORE.search(text)
         if match is None:
             return None
@@ -427,8 +433,8 @@ class ColdEngine(Engine):
         """Reject SQL that refers to a source file by name.
 
         A source file can contain rows and columns that the dataset excludes. DuckDB has permission
-        to open the file, and would return them. The gateway already rejects such SQL, so this check
-        is a second line of defense.
+        to open the file, so such SQL would reveal the excluded data. The gateway already rejects
+        such SQL, so this check is a second line of defense.
         """
         for match in _MAY_BE_FILE.finditer(sql):
             quoted = match[1] if match[1] is not None else match[2]

@@ -26,8 +26,9 @@ from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
 SMALL_ROWS: Final = 10_000
 """The maximum number of input rows for a query that uses a pooled connection.
 
-Inputs are fetched from other executors. DuckDB needs row counts to plan well for large inputs, but
-the views of a pooled connection do not provide them.
+Input rows are those fetched from other executors. A query with more rows gets a new connection,
+because DuckDB needs row counts to plan it well. The views of a pooled connection do not provide row
+counts.
 """
 _MAX_IDLE: Final = 32
 

@@ -57,10 +57,7 @@ _PATH = re.compile(
     r"(?<![\w)])(?:file://)?(?:\.{0,2}/)+[\w.@+~%-]+(?:/[\w.@+~%-]*)*|\b[\w.-]+\.duckdb\b[.\w]*"
 )
 _COLUMN_PREFIX = re.compile(r"\baccel_c\d+:")
-"""Matches the prefix that the planner adds to the names of gathered columns.
-
-A gathered column is fetched from several executors.
-"""
+"""Matches the prefix that the planner adds to columns fetched from other executors."""
 _PART_COLUMN = re.compile(r'"?\baccel_[ckop]\d+(?:_\d+)?\b"?')
 """Matches generated column names. The planner uses such names in the partial results that executors
 send to each other.

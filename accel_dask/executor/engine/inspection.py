@@ -40,9 +40,10 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""The number of rows after which the search for a column's maximum can skip shards.
+"""The number of rows that the search for a column's maximum reads before it trusts statistics.
 
-From then on, a shard is skipped if its statistics rule out a new maximum.
+Statistics can be wrong, so the search reads every shard at first. After this many rows, it skips a
+shard if the statistics say that the shard cannot contain a larger value.
 """
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
@@ -138,9 +139,10 @@ def measure_watermark(
     """Return the maximum value of `column` in the given shards.
 
     Each item of `shards` is a pair: a shard, and an upper bound on its values. Shards are read in
-    descending order of their upper bounds. At first, no shard is skipped. Skipping starts after
-    `ROWS_READ_REGARDLESS` rows, or at the monotonic time `skip_from`. From then on, a shard is
-    skipped if its upper bound does not exceed the maximum so far.
+    descending order of their upper bounds. The bounds can be wrong, so at first every shard is
+    read. The bounds are trusted once `ROWS_READ_REGARDLESS` rows have been read, or once the
+    monotonic time `skip_from` is reached. From then on, a shard is skipped if its upper bound does
+    not exceed the maximum so far.
 
     The result is always a value that was read from a row, never a bound from the statistics.
     """

@@ -147,7 +147,11 @@ class RunningQuery:
         return self._cpu.ms > self._max_cpu_ms
 
     def stop(self, reason: StopReason) -> None:
-        """Interrupt DuckDB. If the query is waiting for its client, release its resources."""
+        """Stop the query.
+
+        If DuckDB is running the query, it is interrupted. If the query is waiting for its client to
+        read the result, the query's resources are released instead.
+        """
         self._record_stop(reason)
         if (fetch := self._fetch) is not None:
             fetch.stop()
@@ -487,7 +491,7 @@ def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
 
 
 def _max_bytes(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the byte limit for the query in `ticket`. See `_max_rows`."""
+    """Return the byte limit for the query in `ticket`. It is chosen as in `_max_rows`."""
     if ticket.is_part and ticket.max_result_bytes:
         return ticket.max_result_bytes
     return _lower(ticket.max_result_bytes, spec.quota.max_result_bytes)

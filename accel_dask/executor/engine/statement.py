@@ -14,9 +14,9 @@ from accel_dask.model.tenant import MIB
 
 MAX_TEXT: Final = MIB // 2
 """The maximum SQL length that an executor accepts. It is much higher than the limit on a user's
-statement, because the planner lists every shard in the SQL. Parsing SQL of this length holds the
-GIL for a quarter of a second. The parse time must stay below the timeout of the host's health
-checks.
+statement, because the planner lists every shard in the SQL. It cannot be raised freely, because the
+parser holds the GIL, which delays the response to the host's health checks. SQL of this length
+takes a quarter of a second to parse.
 """
 
 # Functions and views that expose the process's internals or read files. DuckDB itself denies access
@@ -129,7 +129,11 @@ exceptions.
 
 @lru_cache(maxsize=1000)
 def _check_form(sql: bytes) -> Select | None:
-    """Validate a statement that has normalized literals. Return None if it is not accepted."""
+    """Validate a statement whose literals have been replaced by zeros and empty strings.
+
+    Statements that differ only in their literals can then share a cached result. Return None if the
+    statement is not accepted.
+    """
     try:
         return _check(sql.decode())
     except (AccelError, duckdb.Error):

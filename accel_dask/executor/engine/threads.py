@@ -1,9 +1,10 @@
 """The pools of query threads. All calls into DuckDB run on these threads.
 
 An executor has two pools. The size of each pool is the tenant's limit on concurrent queries. The
-first pool runs whole queries, and the second computes partial results for other executors. Deeply
-nested plans need large stacks, but the address space is limited. Therefore only these few threads
-have large stacks, and the many connection threads have small ones.
+first pool runs whole queries, and the second computes partial results for other executors. DuckDB
+needs a large stack for deeply nested plans, but the address space is too small to give every thread
+one. Therefore only the few query threads have large stacks. The many threads that serve network
+connections have small stacks.
 
 A free query thread can be *parked* on a connection, which means that it waits for that connection's
 next ticket. It then reads and runs the ticket itself, which saves a switch between threads. Other
@@ -150,8 +151,8 @@ class EngineThreads:
     def acquire(self, query: Waiting) -> EngineThread:
         """Return a thread for the exclusive use of `query`.
 
-        If the calling thread is reserved, return that thread. Otherwise, waiting queries receive
-        threads in order of arrival.
+        If this method is called on a query thread that `reserve` or `park` has reserved, return
+        that same thread. Otherwise, waiting queries receive threads in order of arrival.
 
         Raises:
             ResourceExhausted: If the queue is full, or no thread became free before the deadline.

@@ -21,8 +21,10 @@ FROZEN_SECONDS = 5
 
 
 STARVED_TIMES = 10
-"""A multiplier for `stuck_seconds`. It gives an interrupted query more time to stop if the query
-gets little CPU time.
+"""The limit on the elapsed time after an interrupt, as a multiple of `stuck_seconds`.
+
+`stuck_seconds` itself limits CPU time. An interrupted query that gets little CPU time counts as
+stuck when it reaches this longer limit.
 """
 
 

@@ -1,8 +1,9 @@
 """Speeds up the time zone conversions that the planner has marked with a hint.
 
 DuckDB's `timezone` function takes about 170 ns per row, because it consults a calendar. This module
-adds a constant offset instead, which gives the same result between two clock changes. The offsets
-come from DuckDB itself, because other time zone databases can differ.
+adds a constant offset instead, with a separate offset for each period between two clock changes
+(such as the start and end of daylight saving time). The result is the same. The offsets come from
+DuckDB itself, because other time zone databases can differ.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Holds the *inputs* of queries within a memory budget. Inputs come from other executors."""
+"""Holds the tables that queries fetch from other executors (*inputs*), within a memory budget."""
 
 from __future__ import annotations
 

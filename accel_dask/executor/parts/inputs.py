@@ -1,7 +1,8 @@
 """Fetch a query's inputs from the tenant's other executors. Requests run in parallel.
 
-An *input* is a table that the query's SQL refers to. It consists of *pieces*, and each piece is the
-result of a partial query (a *part*) that another executor runs.
+An *input* is a table in the query's SQL whose rows come from other executors. Each of these
+executors runs a partial query, called a *part*. The rows that one part returns are called a *piece*
+of the input.
 
 Either an input is complete or the query fails. If a part's stream breaks, its rows are discarded
 and the entire part is requested from another executor that has the same data.
@@ -210,7 +211,7 @@ class Fetch:
         self._mail.close()
 
     def _is_awaited(self, source: Input) -> bool:
-        """Return whether the table `source` is still waiting for rows from other executors.
+        """Return whether other executors still have to send rows for the table `source`.
 
         Raises:
             AccelError: If no executor could provide some of the required rows.

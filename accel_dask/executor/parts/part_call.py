@@ -41,9 +41,10 @@ executor could delay the responses of the others.
 
 
 class PartCall:
-    """A request to another executor for a partial result. Only one thread may use the object.
+    """A request to another executor for a partial result.
 
-    However, `send` can be called from another thread. `send` is the only method that blocks.
+    `send` is the only method that blocks, so it can be called on a helper thread. All other methods
+    must be called from a single thread.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """A connection from a gateway or another executor. It carries one request at a time.
 
-Passing work between two threads takes as long as a small query. To avoid this, one query thread
-handles a request (a *ticket*) from start to finish. It then waits for the connection's next
-request, unless another query needs the thread.
+Passing work from one thread to another takes as long as running a small query. To avoid this cost,
+one query thread handles a request (a *ticket*) from start to finish. It then waits for the
+connection's next request, unless another query needs the thread.
 
 Each connection also has its own thread, with a small stack. That thread never calls DuckDB. It
 handles only the slow cases: waiting for a free query thread, and sending to a slow reader.
@@ -80,7 +80,7 @@ class _Reply:
     query: RunningQuery | None
     """The running query, or None if the response is an error."""
     rest: Iterator[pa.RecordBatch] | None
-    """The batches after `pending`. They have not been computed yet."""
+    """An iterator that computes the remaining batches, which are sent after `pending`."""
     close: Callable[[], None]
     """Releases the query's resources once everything has been sent."""
     query_in_log: tuple[str, str] | None = field(default_factory=logged_query.get)
@@ -192,8 +192,12 @@ class TicketConnection:
     ) -> None:
         """Run the request `ticket` on this query thread, and then run the following requests.
 
-        Return if sending a response would block. Also return if a request needs the other thread
-        pool, or if another query needs this thread.
+        Stop, and leave the connection to its own thread, in any of these cases:
+
+        - Sending a response would block.
+        - Another query needs this thread.
+        - The next request is not of type `kind`. Whole queries and partial results have separate
+          thread pools.
         """
         threads = self._threads[kind]
         following: tuple[Reservation, bytes] | None = (reservation, ticket)

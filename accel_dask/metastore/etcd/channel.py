@@ -68,7 +68,7 @@ class Deadlines:
     has not been sent yet.
     """
     bar: float = 1.0
-    """How long an etcd member is tried last after a call to it has failed, in seconds."""
+    """After a call to an etcd member fails, other members are preferred for this many seconds."""
 
 
 class Member:

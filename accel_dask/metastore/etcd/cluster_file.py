@@ -24,8 +24,8 @@ FILE_NAME: Final = "cluster.json"
 _PORTS: Final = range(12_000, 32_000)
 """The ports that etcd members can be given.
 
-The kernel assigns higher ports to outgoing connections, so a connection cannot take the port of a
-member that is down.
+They are below the range that the kernel uses for outgoing connections. Such a connection therefore
+cannot take a member's port while the member is down.
 """
 
 
