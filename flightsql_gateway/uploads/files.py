@@ -19,10 +19,11 @@ import pyarrow.parquet as pq
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import QuotaExceeded, SchemaUnsupported
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.tenant import MIB
 from accel_dask.object_stores.options import is_remote
 from accel_dask.query_log.files import open_sink
-from flightsql_gateway.uploads.rules import UploadId, cluster_of, is_needed, is_ordered
+from flightsql_gateway.uploads.rules import cluster_of, is_needed, is_ordered
 
 PART_BYTES: Final = 32 * MIB
 """The amount of Arrow data that an upload buffers before it writes a file."""

@@ -1,15 +1,11 @@
-"""Decides what an upload can change, and which uploaded files are still needed. There is no I/O.
-
-An uploaded dataset is a Parquet dataset whose path ends in `CLUSTER/TENANT/DATASET/UPLOAD`. Each
-upload has a new directory, so the files of an epoch never change.
-"""
+"""Decides what an upload can change, and which uploaded files are still needed."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
+from typing import Final
 
 import pyarrow as pa
 
@@ -35,35 +31,14 @@ from accel_dask.model.commit import (
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec, dataset_path, publish_path
 from accel_dask.model.datasets.epoch import HOLDING_STATES, Epoch
 from accel_dask.model.datasets.snapshot import table_uuid_of
-from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.datasets.uploads import UploadId, parquet_path, upload_of
+from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import tenant_path
 
 _NAME: Final = re.compile(r"[A-Za-z]\w{0,127}", re.ASCII)
-_DIRECTORY: Final = re.compile(r"(\w+)/(\w+)/(\w+)/(\d{1,12})-([0-9a-f]{32})", re.ASCII)
 _PLAIN_EXTENSIONS: Final = frozenset({"arrow.uuid", "arrow.json"})
-
-
-class UploadId(NamedTuple):
-    """Identifies an upload. As a string, it is the upload's directory below `upload_dir`."""
-
-    cluster: str
-    dataset: DatasetId
-    deadline: int
-    """The deadline for recording the upload in the metastore, in Unix seconds."""
-    nonce: str
-
-    def __str__(self) -> str:
-        tenant, name = self.dataset
-        return f"{self.cluster}/{tenant}/{name}/{self.deadline}-{self.nonce}"
-
-    @classmethod
-    def parse(cls, directory: str) -> UploadId | None:
-        """Parse the path of an upload's directory. Return None if the path has another form."""
-        if (found := _DIRECTORY.fullmatch(directory)) is None:
-            return None
-        return cls(found[1], DatasetId(TenantId(found[2]), found[3]), int(found[4]), found[5])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,16 +62,6 @@ def cluster_of(view: ClusterView) -> str:
     """Return the name of the cluster's directory below `upload_dir`."""
     assert view.meta is not None
     return re.sub(r"\W", "_", view.meta.cluster_id, flags=re.ASCII)
-
-
-def upload_of(dataset: Dataset) -> UploadId | None:
-    """Return the upload that `dataset` reads, or None if it has another kind of source."""
-    upload = UploadId.parse("/".join(_path(dataset).split("/")[-4:]))
-    return upload if upload and upload.dataset == dataset.dataset_id else None
-
-
-def _path(dataset: Dataset) -> str:
-    return (dataset.source.option("path") or "") if dataset.source.connector == "parquet" else ""
 
 
 def check_target(view: ClusterView, target: Target, max_datasets: int) -> None:
@@ -251,6 +216,6 @@ def is_needed(view: ClusterView, root: str, upload: UploadId) -> bool:
         if current == upload:
             return True
         # Another gateway can have another spelling of the same location.
-        roots.add(_path(declared).removesuffix(f"/{current}"))
+        roots.add(parquet_path(declared).removesuffix(f"/{current}"))
     epochs = (epoch for epoch in view.epochs_of(upload.dataset) if epoch.state in HOLDING_STATES)
     return any(reads(epoch, one, upload) for epoch in epochs for one in roots)

@@ -37,6 +37,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Put
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.uploads import UploadId, upload_of
 from accel_dask.model.ids import DatasetId, Revision
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import tenant_path
@@ -44,7 +45,7 @@ from flightsql_gateway.observability.query_log.log import user_id_of
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.uploads import rules
 from flightsql_gateway.uploads.files import UploadFiles
-from flightsql_gateway.uploads.rules import Target, UploadId
+from flightsql_gateway.uploads.rules import Target
 
 log = logging.getLogger(__name__)
 
@@ -243,7 +244,7 @@ class Uploads:
         """Revert the dataset to the upload being served. If there is none, delete the dataset."""
         dataset, root = failed.dataset, self._files.root
         declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
-        if declared is None or rules.upload_of(declared) != failed:
+        if declared is None or upload_of(declared) != failed:
             return
         if serving is None:
             with suppress(PermissionDenied):  # An operator has already granted the dataset.
@@ -278,12 +279,12 @@ class Uploads:
             return
         before, self._followed = self._followed, view
         for _, was, _ in view.changes_since(before, Dataset):
-            if was is not None and rules.upload_of(was.record):
+            if was is not None and upload_of(was.record):
                 self._sweep_is_due.set()
         for _, retired, now in view.changes_since(before, Epoch):
             if retired is not None and now is None:
                 declared = view.dataset(retired.record.dataset_id)
-                if declared is None or rules.upload_of(declared):
+                if declared is None or upload_of(declared):
                     self._sweep_is_due.set()
 
     def _sweep_forever(self) -> None:

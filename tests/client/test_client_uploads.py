@@ -45,6 +45,7 @@ from accel_dask.errors import (
 from accel_dask.metastore.records import delete_record, read_view
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.datasets.dataset import PublishRequest
+from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.wire.uploads import MAX_LIST_VALUES
 from flightsql_gateway.uploads import rules
@@ -235,7 +236,7 @@ def test_columns_that_would_change_their_meaning_are_rejected(site: UploadSite) 
 def test_sweep_spares_running_uploads_and_other_files(site: UploadSite, tmp_path: Path) -> None:
     view, files = site.app.routing.view, UploadFiles(GatewaySettings(upload_dir=str(tmp_path)))
     dataset = DatasetId(TenantId("deleted"), "t")
-    running = rules.UploadId(rules.cluster_of(view), dataset, 2**35, "0" * 32)
+    running = UploadId(rules.cluster_of(view), dataset, 2**35, "0" * 32)
     abandoned, foreign = running._replace(deadline=1), running._replace(cluster="x", deadline=1)
     for upload in (running, abandoned, foreign):
         files.write(upload, ROWS.schema, ROWS.to_batches())
