@@ -41,6 +41,7 @@ from accel_dask.model.commit import (
     unchanged,
 )
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.uploads import upload_of
 from accel_dask.model.guarantees import promises_unchanged, quota_commit
 from accel_dask.model.ids import Path
 from accel_dask.model.principal import Claims
@@ -145,8 +146,18 @@ class Plan:
 
 
 def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
-    """Return the tenants, datasets, views, roles, providers and users that `policy` covers."""
-    return [record for kind in _KINDS for record in view.records(kind) if policy.covers(record)]
+    """Return the tenants, datasets, views, roles, providers and users that `policy` covers.
+
+    Uploaded datasets are omitted, because they are users' data and not part of a configuration.
+    """
+    uploaded = {dataset.path for dataset in uploaded_datasets(view, policy)}
+    records = (record for kind in _KINDS for record in view.records(kind))
+    return [record for record in records if policy.covers(record) and record.path not in uploaded]
+
+
+def uploaded_datasets(view: ClusterView, policy: Policy) -> list[Dataset]:
+    """Return the datasets that users have uploaded to the tenants that `policy` covers."""
+    return [one for one in view.records(Dataset) if policy.covers(one) and upload_of(one)]
 
 
 def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy) -> Plan:
@@ -172,6 +183,11 @@ def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy
     wanted = [record for record in wanted if policy.covers(record)]
     paths = {record.path for record in wanted}
     existing = declared_records(view, policy)
+    # An uploaded dataset is deleted only together with its tenant.
+    existing += [
+        one for one in uploaded_datasets(view, policy) if tenant_path(one.tenant) not in paths
+    ]
+    existing.sort(key=lambda record: _KINDS.index(type(record)))
     undeclared = [record for record in existing if record.path not in paths]
     # Deletions come first, because they free names and memory. Users lose their access first.
     differences = [Difference(record, None) for record in reversed(undeclared) if policy.prune]

@@ -36,7 +36,7 @@ from accel_dask.cli.apply.schema import json_schema
 from accel_dask.errors import ConcurrentChange, ConfigError, InvalidFiles
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import delete_record, put_record, read_view
-from accel_dask.model.access.providers import IdentityProvider
+from accel_dask.model.access.providers import SEPARATOR, IdentityProvider
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import (
     ColdPolicy,
@@ -48,6 +48,7 @@ from accel_dask.model.datasets.dataset import (
     Spread,
 )
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
+from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.tenant import MIB, Quota, Tenant, User, hash_token
 
@@ -225,7 +226,7 @@ def consistent(dataset: Dataset) -> Dataset:
 
 TENANTS = st.tuples(
     st.fixed_dictionaries({}, optional=QUOTA_FIELDS),
-    st.lists(TEXTS, max_size=2, unique=True),
+    st.lists(TEXTS.filter(lambda user: SEPARATOR not in user), max_size=2, unique=True),
     st.dictionaries(NAMES, st.fixed_dictionaries(DATASET_FIELDS), max_size=2),
 )
 
@@ -337,6 +338,21 @@ def test_only_prune_deletes(site: Site) -> None:
     ]  # fmt: skip
     site.apply("tenants:", "--prune", "--yes")
     assert site.records == []
+
+
+def test_an_uploaded_dataset_is_not_exported_and_is_pruned_only_with_its_tenant(site: Site) -> None:
+    site.apply(FILE)
+    upload = UploadId("cluster", DatasetId(ACME, "goals"), 1, "0" * 32)
+    source = SourceSpec(connector="parquet", options=(("path", f"/uploads/{upload}"),))
+    put_record(site.store, Dataset(tenant=ACME, name="goals", source=source))
+    assert site.diff(FILE, "--prune").exit_code == 0
+    exported = site.run("export")
+    assert "goals" not in exported.stdout
+    assert "acme.goals" in exported.stderr
+    site.apply("tenants: {acme: }", "--prune", "--yes")
+    assert [one.name for one in read_view(site.store).records(Dataset)] == ["goals"]
+    site.apply("tenants:", "--prune", "--yes")
+    assert not list(read_view(site.store).records(Dataset))
 
 
 def test_only_prune_resets_a_quota_that_is_in_no_file(site: Site) -> None:

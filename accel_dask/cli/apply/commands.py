@@ -21,6 +21,7 @@ from accel_dask.admin.configuration import (
     declared_records,
     plan_changes,
     plan_errors,
+    uploaded_datasets,
 )
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.cli import connection
@@ -78,7 +79,7 @@ PruneOption = Annotated[
     typer.Option(
         "--prune",
         help="Delete the tenants, quotas, users, identity providers, roles, datasets and views "
-        "that are in no file.",
+        "that are in no file. Uploaded datasets are deleted only with their tenant.",
     ),
 ]
 TenantsOption = Annotated[
@@ -198,7 +199,14 @@ def export(
 
     for tenant in tenants or ():
         require_tenant(view, tenant)
-    records = declared_records(view, Policy(tenants=frozenset(tenants or ())))
+    policy = Policy(tenants=frozenset(tenants or ()))
+    records = declared_records(view, policy)
+    if uploaded := [str(one.dataset_id) for one in uploaded_datasets(view, policy)]:
+        errors.print(
+            f"warning: Uploaded datasets are not exported: {listed(uploaded)}. To copy one to "
+            "another cluster, upload it there.",
+            style="yellow",
+        )
     if token_hashes is not None:
         _write_token_hashes(token_hashes, [one for one in records if isinstance(one, User)])
     text = export_yaml(records, lambda warning: errors.print(f"warning: {warning}", style="yellow"))
