@@ -46,6 +46,7 @@ def evaluate_locally(
         query = replace(query, sql=statement)
         plan = planner.plan(query, is_cancelled=is_cancelled)
         lines = explanation(query, plan, results).splitlines()
+        plan = replace(plan, not_repeatable="the output of EXPLAIN depends on the caches")
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:
         return None

@@ -29,7 +29,7 @@ from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
-from flightsql_gateway.pipeline.local import evaluate_locally, explained
+from flightsql_gateway.pipeline.local import evaluate_locally
 from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
@@ -180,10 +180,7 @@ class Pipeline:
 
     def version_of(self, result: QueryResult) -> str:
         """Return the version of a result, or "" if it has none; see `result_version`."""
-        query = result.record.query
-        if explained(query.sql) is not None:  # The output of EXPLAIN depends on the caches.
-            return ""
-        return result_version(query, result.plan, self.routing.ticket_key())
+        return result_version(result.record.query, result.plan, self.routing.ticket_key())
 
     def count_step(self, principal: Principal) -> None:
         """Count one parsing or translation step against the user's rate limit.
