@@ -24,7 +24,9 @@ class Options:
     max_rows: int = 10_000
     """The maximum number of rows in a result. A larger result raises `ResultTooLarge`."""
     max_local_rows: int = 200_000
-    """The maximum number of rows that the client fetches in order to run a step in pandas."""
+    """The maximum number of rows that the client fetches in order to run a step in pandas. A
+    summary, or a sorted frame with an index, can also have as many rows as `max_rows` allows.
+    """
     strict: bool = False
     """Whether to run only SQL. If True, a step without a SQL form raises an error."""
     timeout_ms: int = 30_000

@@ -14,6 +14,7 @@ import pandas as pd
 import pytest
 from client_subjects import SUBJECTS, Outcome, Sides, both_sides, fault, outcome_of
 
+from accel_dask.client.options import Options
 from accel_dask.errors import ClientError, UnsupportedOperation
 
 pytestmark = pytest.mark.property
@@ -153,8 +154,6 @@ def test_slices_of_values(sides: Sides, subject: str) -> None:
         "result = df[['g', 'i', 'f']].loc[:, ::2]",
         "result = df.loc[:, 'f':'k':-1]",
         "y = df[['g', 'i']]; result = y.loc[:, y.columns != 'g']",
-        "result = df.groupby('k').size(); result.index = ['x', 'y', 'z']",
-        "result = df.groupby('k').size(); result.iloc[0] = 7; result['b'] = 8; del result['c']",
         "result = df[['i']]; result.index = df.k",
         "result = df.i; result[result > 1] = 0",
         "result = df[['g', 'i']]; result.loc[result.g > 1, 'i'] += 10",
@@ -180,6 +179,23 @@ def test_slices_of_values(sides: Sides, subject: str) -> None:
     ],
 )
 def test_common_forms_are_not_refused(sides: Sides, statement: str) -> None:
+    ours, theirs = (run(statement, "df", one) for one in (sides.ours, sides.theirs))
+    assert ours.error is None
+    assert fault(ours, theirs) == ""
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "result = df.groupby('k').size(); result.index = ['x', 'y', 'z']",
+        "result = df.groupby('k').size(); result.iloc[0] = 7; result['b'] = 8; del result['c']",
+        "result = df[['i', 'f']].mean(); result.loc['i'] = 7; result.name = 'n'; del result['f']",
+    ],
+)
+def test_aggregates_of_a_large_table_accept_assignments(
+    sides: Sides, statement: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sides.ours["df"]._session, "options", Options(max_local_rows=1))
     ours, theirs = (run(statement, "df", one) for one in (sides.ours, sides.theirs))
     assert ours.error is None
     assert fault(ours, theirs) == ""

@@ -15,6 +15,7 @@ import pytest
 from client_world import LocalTransport, local_session, same
 
 import accel_dask.client.pandas as apd
+from accel_dask.client.options import Options
 from accel_dask.client.session import Session
 from accel_dask.errors import UnsupportedOperation
 
@@ -249,6 +250,7 @@ def test_to_arrow_rejects_mixed_type_columns(
         df[["i", "t"]].describe().to_arrow()
 
 
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
 def test_columns_and_labels_of_finished_result_can_be_assigned(
     world: tuple[Session, LocalTransport], theirs: pd.DataFrame
 ) -> None:
@@ -258,8 +260,11 @@ def test_columns_and_labels_of_finished_result_can_be_assigned(
         found["share"] = found["yes"] / found["no"]
         return found.reset_index()
 
-    ours = table(world[0].table("t"))
-    same(ours.compute(), table(theirs))
+    large = Session(world[1], Options(max_local_rows=1)).table("t")
+    same(table(large).compute(), table(theirs))
+    with pytest.raises(UnsupportedOperation, match=r"assignment.*\.compute\(\)"):
+        table(world[0].table("t"))
+    ours = world[0].table("t").pivot_table("i", "k", "b", "sum").assign(share=1)
     with pytest.raises(UnsupportedOperation, match="inplace"):
         ours.sort_values("share", inplace=True)
     with pytest.raises(AttributeError, match=r"\['share'\]"):

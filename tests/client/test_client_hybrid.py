@@ -172,6 +172,12 @@ def test_small_part_of_a_large_dataset_continues_in_pandas(large: Any) -> None:
     assert part.twice.tolist() == [14, 16, 18, 10]
 
 
+def test_step_after_an_aggregate_fetches_only_the_groups(large: Any) -> None:
+    part = large[large.i > 5]
+    assert "fetches  2 rows" in part.groupby("k")[["i"]].sum().T.explain()
+    assert part.groupby("k")[["i"]].sum().T.to_polars().row(0)[:2] == (7, 17)
+
+
 def test_renumbered_rows_are_never_aligned(large: Any) -> None:
     part = large[large.i > 3]
     with pytest.raises(AlignmentError):

@@ -59,8 +59,7 @@ SUBJECTS: Final[Mapping[str, tuple[str, ...]]] = {
         "df.set_index('t')[['g', 'i', 'f']].resample('D').max()",
         "df.set_index('t').f.resample('D').max()",
     ),
-    "Windows": ("df.set_index('t').f.resample('D').max().rolling(3, min_periods=1)",),
-    "indexer": ("df[['g', 'i', 'f']].loc", "df.groupby('k').i.sum().iloc"),
+    "indexer": ("df[['g', 'i', 'f']].loc", "df[['i', 'f']].sum().iloc"),
 }  # fmt: skip
 """Expressions for objects of each kind, in which `df` is `ROWS`."""
 
@@ -136,7 +135,7 @@ def _computed(value: Any) -> Outcome:
 
 
 _GROUP_MODULES: Final = (
-    "accel_dask.client.groups", "accel_dask.client.frames.finished", "pandas.api.typing",
+    "accel_dask.client.groups", "pandas.api.typing",
     "pandas.core.groupby", "pandas.core.resample", "pandas.core.window",
 )  # fmt: skip
 

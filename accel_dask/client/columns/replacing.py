@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from accel_dask.client.frames.finished import deferred_to_pandas
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, operations
@@ -68,7 +67,7 @@ def replaced(series: Series, to_replace: Any, value: Any) -> Series:
     return result
 
 
-def mapped(series: Series, arg: Any) -> Any:
+def mapped(series: Series, arg: Any) -> Series:
     """Implement `Series.map`: replace each value with its entry in the dict or Series `arg`."""
     if isinstance(arg, Lazy):
         raise refuse("Calling map() with a lazy series", _instead_of_map(series, arg))
@@ -79,10 +78,6 @@ def mapped(series: Series, arg: Any) -> Any:
                 "The Series passed to map has duplicate labels. Its index must be unique."
             )
         arg = dict(arg.items())
-    if callable(arg) and not isinstance(arg, Mapping):
-        result = deferred_to_pandas(series, "map")
-        if result is not None:
-            return result.map(arg)
     if not isinstance(arg, Mapping):
         raise refuse(
             "Calling map() with a function",

@@ -1,14 +1,12 @@
-"""Results whose last steps run in pandas, such as the results of `pivot_table` and `resample`.
+"""Summaries that pandas reshapes after their query, such as `pivot_table` and `resample` results.
 
-These *finishing steps* run after the query has returned, so no SQL can follow them. The result is
-therefore a `Finished` object instead of a lazy `DataFrame` or `Series`. This object records further
-pandas operations and replays them on every fetch. An operation that cannot be recorded raises an
-error.
+No SQL can follow such a *finishing step*, so the result is a `Finished` object instead of a lazy
+`DataFrame` or `Series`. It stays lazy through operators, selections and the methods that are listed
+here, which pandas applies on every fetch. Hybrid execution runs all other steps.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Hashable, Sized
 from copy import copy
 from dataclasses import replace
@@ -18,11 +16,10 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 from accel_dask.client.frames.labels import is_label
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid.dispatch import intercept
-from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.view import Finish, View, refused_after
 from accel_dask.client.results.arrow_forms import as_narwhals
 from accel_dask.client.unsupported import ReadOnlyAttributes, no_inplace, pandas_owner, refuse
-from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_line, warn_if_chained
+from accel_dask.client.user_lines import user_line
 from accel_dask.errors import UnsupportedAttribute
 
 if TYPE_CHECKING:
@@ -51,10 +48,6 @@ _REDUCTIONS: Final = frozenset([
 immediately and return a scalar.
 """
 _INDEXERS: Final = frozenset(["at", "iat", "iloc", "loc"])
-_WINDOWS: Final = frozenset(["ewm", "expanding", "rolling"])
-_WINDOW_AGGREGATES: Final = frozenset([
-    "count", "max", "mean", "median", "min", "quantile", "rank", "std", "sum", "var",
-])  # fmt: skip
 _OPERATORS: Final = (
     "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "floordiv", "rfloordiv",
     "mod", "rmod", "pow", "rpow", "lt", "le", "gt", "ge", "eq", "ne", "and", "rand", "or", "ror",
@@ -100,28 +93,26 @@ class Finished(Lazy):
 
     def _then(
         self, method: str | Callable[..., Any], /, *given: Any, is_series: bool | None = None,
-        in_place: bool = False, **named: Any,
+        **named: Any,
     ) -> Self:  # fmt: skip
         """Return a new `Finished` object that also calls `method` on the fetched result.
 
         `method` is a function or the name of a pandas method. The arguments can include other
-        `Finished` objects from the same query. Set `in_place` if the method modifies its input
-        instead of returning a new value.
+        `Finished` objects from the same query.
         """
         before, line = self._finish.apply, user_line()
         operands = [self._operand(one) for one in given]
         options = {name: self._operand(one) for name, one in named.items()}
 
         def apply(found: Any) -> Any:
-            result = before(found).copy() if in_place else before(found)
+            result = before(found)
             others = [operand(found) for operand in operands]
             by_name = {name: operand(found) for name, operand in options.items()}
             step = (
                 methodcaller(method, *others, **by_name) if isinstance(method, str)
                 else lambda result: method(result, *others, **by_name)
             )  # fmt: skip
-            made = line.run(step, result)
-            return result if in_place else made
+            return line.run(step, result)
 
         made = self._like(replace(self._view, finish=Finish(self._finish.what, apply)))
         made._is_series = self._is_series if is_series is None else is_series
@@ -142,7 +133,7 @@ class Finished(Lazy):
         Calls of the method are recorded, and pandas runs them after the result is fetched.
 
         Raises:
-            UnsupportedAttribute: If the method does not return a frame, series or scalar.
+            UnsupportedAttribute: If the method is not one of those that are recorded.
         """
         if name.startswith("_"):
             raise AttributeError(name)
@@ -156,8 +147,6 @@ class Finished(Lazy):
             )
         if name in _INDEXERS:
             return ResultIndexer(self, name)
-        if name in _WINDOWS:
-            return lambda *given, **named: Windows(self._then(name, *given, **named), name)
         if name not in _SAME_KIND | _TO_FRAME | _TO_SERIES | _REDUCTIONS:
             raise UnsupportedAttribute(str(refused_after(self._finish.what, name)))
 
@@ -178,18 +167,20 @@ class Finished(Lazy):
 
     def __getitem__(self, key: Any) -> Any:
         if self._is_series and is_label(key):
-            return ResultIndexer(self, "loc")[key]
+            return self.loc[key]
         return self._then("__getitem__", key, is_series=is_label(key) or None)
 
-    def __setitem__(self, key: Any, value: Any) -> None:
-        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
-        self._view = self._then("__setitem__", key, value, in_place=True)._view
+    def __setitem__(self, key: Any, value: Any) -> NoReturn:
+        raise refused_after(self._finish.what, "assignment")
 
-    def __delitem__(self, key: Any) -> None:
-        self._view = self._then("__delitem__", key, in_place=True)._view
+    def __delitem__(self, key: Any) -> NoReturn:
+        raise refused_after(self._finish.what, "del")
 
     def _update(self, operator: str, other: Any) -> Self:
-        self._view = self._then(f"__i{operator}__", other, in_place=True)._view
+        def update(result: Any, operand: Any) -> Any:
+            return getattr(result.copy(), f"__i{operator}__")(operand)
+
+        self._view = self._then(update, other)._view
         return self
 
     def __divmod__(self, other: Any) -> tuple[Self, Self]:
@@ -199,14 +190,9 @@ class Finished(Lazy):
         return self._then("__rfloordiv__", other), self._then("__rmod__", other)
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """Record an assignment to `.columns`, `.index` or `.name`."""
-        if name.startswith("_"):
-            object.__setattr__(self, name, value)
-            return
-        if name not in {"columns", "index", "name"}:
+        if not name.startswith("_"):
             raise refused_after(self._finish.what, f"assignment to .{name}")
-
-        self._view = self._then("__setattr__", name, value, in_place=True)._view
+        object.__setattr__(self, name, value)
 
     def __len__(self) -> int:
         return len(self.compute())
@@ -246,25 +232,15 @@ class Finished(Lazy):
 class ResultIndexer(ReadOnlyAttributes):
     """The `loc`, `iloc`, `at` or `iat` indexer of a `Finished` result."""
 
-    def __init__(self, result: Finished, kind: str, owner: Lazy | None = None) -> None:
-        """Create an indexer for `result`. `kind` is `loc`, `iloc`, `at` or `iat`.
-
-        `owner` is the lazy frame that `result` was created from, if any. An assignment through the
-        indexer modifies that frame too.
-        """
+    def __init__(self, result: Finished, kind: str) -> None:
         self._result = result
         self._kind = kind
-        self._owner = owner
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
         raise refuse(f"{self._kind}(axis=...)", f"Write .{self._kind}[rows, columns].")
 
     def __getitem__(self, key: Any) -> Any:
-        """Return the rows or values that `key` selects.
-
-        If `key` is a single label, the query runs immediately. For any other key, the result is
-        lazy.
-        """
+        """Return the rows or values that `key` selects. A single label runs the query at once."""
         parts = key if isinstance(key, tuple) else (key,)
 
         def pick(result: Any, *parts: Any) -> Any:
@@ -277,47 +253,8 @@ class ResultIndexer(ReadOnlyAttributes):
         value_or_rows = found.compute()
         return found if getattr(value_or_rows, "ndim", 0) == self._result.ndim else value_or_rows
 
-    def __setitem__(self, key: Any, value: Any) -> None:
-        parts = key if isinstance(key, tuple) else (key,)
-
-        def put(result: Any, value: Any, *parts: Any) -> None:
-            getattr(result, self._kind)[parts if isinstance(key, tuple) else parts[0]] = value
-
-        self._result._view = self._result._then(put, value, *parts, in_place=True)._view
-        if self._owner is not None:
-            self._owner._replace_with(self._result)
-
-
-class Windows(ReadOnlyAttributes):
-    """Moving windows over a `Finished` result, such as a seven-day window over daily totals."""
-
-    def __init__(self, windows: Finished, kind: str) -> None:
-        """Wrap the lazy result of `rolling`, `expanding` or `ewm`.
-
-        `kind` is the name of the method that was called.
-        """
-        self._windows = windows
-        self._kind = kind
-
-    def __getattr__(self, name: str) -> Any:
-        """Return a lazy version of the window aggregate `name`, such as `mean`.
-
-        Raises:
-            UnsupportedAttribute: If the aggregate does not return one value per row.
-        """
-        if name.startswith("_"):
-            raise AttributeError(name)
-        if name not in _WINDOW_AGGREGATES:
-            what = f"{self._windows._finish.what} and {self._kind}"
-            raise UnsupportedAttribute(str(refused_after(what, name)))
-        return lambda *given, **named: self._windows._then(name, *given, **named)
-
-    def __getitem__(self, key: Any) -> Windows:
-        selected = self._windows._then("__getitem__", key, is_series=is_label(key) or None)
-        return Windows(selected, self._kind)
-
-    def __iter__(self) -> NoReturn:
-        raise refused_after(self._windows._finish.what, "iteration over windows")
+    def __setitem__(self, key: Any, value: Any) -> NoReturn:
+        raise refused_after(self._result._finish.what, "assignment")
 
 
 def finished(session: Session, view: View, *, is_series: bool) -> Finished:
@@ -334,34 +271,6 @@ def finished(session: Session, view: View, *, is_series: bool) -> Finished:
 
         view = replace(view, finish=Finish(finish.what, apply))
     return Finished(session, view, is_series=is_series)
-
-
-def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
-    """Convert a lazy frame or series to a `Finished` object, so that pandas runs later steps.
-
-    The `what` argument names the operation in error messages. Return None if the rows have no index
-    or no defined order, because pandas needs both to compute the correct result.
-    """
-    view = owner._view
-    if not view.index or not order_of(view.rows, declared=False):
-        return None
-    result: Finished = owner._like(replace(view, finish=Finish(what, lambda found: found)))
-    return result
-
-
-def pandas_step(owner: Any, name: str) -> Any:
-    """Return a lazy version of `owner`'s pandas method or indexer `name`.
-
-    Calls are recorded, and pandas applies them after the result is fetched. Return None if the
-    method cannot be recorded, or if `owner` lacks an index or a defined row order.
-    """
-    result = deferred_to_pandas(owner, name)
-    if result is not None and name in _INDEXERS:
-        return ResultIndexer(result, name, owner)
-    try:
-        return None if result is None else getattr(result, name)
-    except UnsupportedAttribute:
-        return None
 
 
 def _operator(name: str) -> Callable[..., Any]:

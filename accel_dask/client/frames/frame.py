@@ -24,9 +24,8 @@ from accel_dask.client.columns.selection import (
     subset_of,
 )
 from accel_dask.client.frames.arguments import pandas_compatible
-from accel_dask.client.frames.assignments import assign_in_pandas, assign_index
+from accel_dask.client.frames.assignments import assign_index, refused_selection
 from accel_dask.client.frames.columnwise import ColumnWise
-from accel_dask.client.frames.finished import deferred_to_pandas, pandas_step
 from accel_dask.client.frames.labels import (
     Loc,
     cross_section,
@@ -276,9 +275,6 @@ class DataFrame(Aggregates, ColumnWise):
             return self[name]
         if name.startswith("_"):
             raise AttributeError(name)
-        step = pandas_step(self, name)
-        if step is not None:
-            return step
         error = unsupported_attribute(name, "DataFrame")
         if error is not None:
             raise error
@@ -312,10 +308,9 @@ class DataFrame(Aggregates, ColumnWise):
         """Set a column of this frame. Frames already derived from this one do not change."""
         warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
         parts = label if isinstance(label, tuple) else (label,)
-        if all(map(is_label, parts)):
-            self._view = self._with_column(label, value)
-        else:
-            assign_in_pandas(self, label, value)
+        if not all(map(is_label, parts)):
+            raise refused_selection(self)
+        self._view = self._with_column(label, value)
 
     def __delitem__(self, label: Hashable) -> None:
         self._view = self.drop(columns=[label])._view
@@ -438,9 +433,6 @@ class DataFrame(Aggregates, ColumnWise):
              inplace: bool = False, errors: str = "raise") -> DataFrame:  # fmt: skip
         """Return a frame without the given columns.
 
-        To drop rows by label, the frame needs an index and a defined row order. The result of a
-        `groupby` aggregation has both.
-
         Raises:
             UnknownColumn: If a column does not exist, unless `errors` is `"ignore"`.
 
@@ -455,14 +447,7 @@ class DataFrame(Aggregates, ColumnWise):
         if columns is None and axis in {1, "columns"}:
             columns = labels
         if columns is None:
-            result = deferred_to_pandas(self, "drop")
-            if result is None:
-                raise refuse(
-                    "Dropping rows by label from a frame that lacks an index or a defined row "
-                    "order",
-                    "Filter the rows by a condition instead.",
-                )
-            return result.drop(labels, errors=errors)  # type: ignore[no-any-return]
+            raise refuse("Dropping rows by label", "Filter the rows by a condition instead.")
         columns = labels_in(columns)
         dropped = list(columns) if isinstance(columns, list | tuple | set) else [columns]
         view = self._sql_view("drop")
@@ -470,12 +455,9 @@ class DataFrame(Aggregates, ColumnWise):
             view.get(label)
         return self._like(view.with_columns(c for c in view.columns if c.label not in dropped))
 
-    def rename(self, mapper: Any = None, *, index: Any = None, columns: Any = None,
+    def rename(self, mapper: Any = None, *, columns: Any = None,
                axis: Any = 0, inplace: bool = False) -> DataFrame:  # fmt: skip
         """Rename columns according to a dict or function.
-
-        To rename index labels, the frame needs an index and a defined row order. The result of a
-        `groupby` aggregation has both.
 
         Examples:
             >>> orders.rename(columns={"amount": "total"}).columns
@@ -483,18 +465,10 @@ class DataFrame(Aggregates, ColumnWise):
         """
         no_inplace(inplace)
         only_one("rename", mapper=mapper, columns=columns)
-        only_one("rename", mapper=mapper, index=index)
         if columns is None and axis in {1, "columns"}:
             columns = mapper
-        if columns is None or index is not None:
-            result = deferred_to_pandas(self, "rename")
-            if result is None:
-                raise refuse(
-                    "Renaming index labels of a frame that lacks an index or a defined row order",
-                    "To rename columns, use rename(columns=...).",
-                )
-            labels = mapper if index is None else index
-            return result.rename(index=labels, columns=columns)  # type: ignore[no-any-return]
+        if columns is None:
+            raise refuse("Renaming index labels", "To rename columns, use rename(columns=...).")
         view = self._sql_view("rename")
         renamed: Callable[[Hashable], Hashable] = (
             columns if callable(columns) else lambda label: columns.get(label, label)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from accel_dask.client.columns.nested import VALUE_OF_MAP
-from accel_dask.client.columns.selection import column_labels, is_mask, labels_in
+from accel_dask.client.columns.selection import column_labels, labels_in
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, nodes, operations
@@ -34,8 +34,6 @@ class Loc(ReadOnlyAttributes):
 
     def __getitem__(self, key: Any) -> Any:
         owner = self._owner
-        if owner._view.finish is not None:  # An earlier assignment added a finishing step.
-            return owner.loc[key]
         if owner._is_series or not isinstance(key, tuple):
             return rows_at(owner, key)
         if len(owner._view.index) > 1 and all(is_label(one, in_tuple=True) for one in key):
@@ -55,24 +53,20 @@ class Loc(ReadOnlyAttributes):
     def __setitem__(self, key: Any, value: Any) -> None:
         from accel_dask.client.frames.assignments import (
             assign_cells,
-            assign_in_pandas,
             assign_rows,
+            refused_selection,
         )
 
         # Do not count the two references that come from this indexer and from the call's argument.
         warn_if_chained(sys.getrefcount(self._owner) - 2)
         owner = self._owner
         parts = [one(owner) if callable(one) else one for one in _parts(key)]
-        if owner._view.finish is not None:  # An earlier assignment added a finishing step.
-            owner.loc[key] = value
-            return
-        if owner._is_series:
-            is_done = len(parts) == 1 and assign_rows(owner, parts[0], value)
+        if owner._is_series and len(parts) == 1:
+            assign_rows(owner, parts[0], value)
+        elif not owner._is_series and len(parts) == 2 and is_label(parts[1]):
+            assign_cells(owner, parts[0], parts[1], value)
         else:
-            is_one_column = len(parts) == 2 and is_label(parts[1])
-            is_done = is_one_column and assign_cells(owner, parts[0], parts[1], value)
-        if not is_done:
-            assign_in_pandas(owner, key, value, by_label=True)
+            raise refused_selection(owner)
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
         raise refuse("loc(axis=...)", "Write .loc[rows, columns].")
@@ -108,12 +102,6 @@ def rows_at(owner: Any, key: Any) -> Any:
     if is_whole_slice(key):
         return owner._like(owner._view)
     view = owner._sql_view("loc")
-    if is_mask(key):
-        from accel_dask.client.frames.finished import deferred_to_pandas
-
-        result = deferred_to_pandas(owner, "loc")
-        if result is not None:
-            return result.loc[key]
     key = labels_in(key)
     if isinstance(owner, Series) and owner._expr.dtype.kind is Kind.MAP:
         raise refuse("Looking up a key in a map column", VALUE_OF_MAP)

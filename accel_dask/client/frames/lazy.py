@@ -249,11 +249,7 @@ class Lazy(DaskCollection, Cacheable):
     # Helpers for subclasses
 
     def _replace_with(self, other: Lazy) -> None:
-        """Turn this object into a copy of `other`. Assignments use this method.
-
-        The object's class changes too, so it can become a `Finished`.
-        """
-        object.__setattr__(self, "__class__", type(other))
+        """Turn this object into a copy of `other`. Assignments use this method."""
         for name in [name for name in vars(self) if name.startswith("_")]:
             del vars(self)[name]
         vars(self).update(vars(other))

@@ -146,11 +146,6 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def __getattr__(self, name: Word) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        from accel_dask.client.frames.finished import pandas_step
-
-        step = pandas_step(self, name)
-        if step is not None:
-            return step
         error = unsupported_attribute(name, "Series")
         if error is not None:
             raise error
@@ -515,8 +510,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def map(self, func: Any) -> Series:
         """Look up each value in `func`, which is a dict or a pandas Series.
 
-        Values that are not found become missing. A Python function is accepted only if the series
-        has an index and a defined row order. The result of a `groupby` aggregation has both.
+        Values that are not found become missing.
 
         Examples:
             >>> cities.city.map({"Oslo": "NOK", "Rome": "EUR"}).compute()
@@ -527,8 +521,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """
         from accel_dask.client.columns.replacing import mapped
 
-        result: Series = mapped(self, func)
-        return result
+        return mapped(self, func)
 
     def astype(self, dtype: Any) -> Series:
         """Convert the values to bool, int, float, str or datetime64, or to a nullable dtype.
@@ -598,24 +591,14 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def rename(self, index: Any = None) -> Series:
         """Return the series with a new name.
 
-        Pass a dict or function to rename the index labels instead. Labels can be renamed only if
-        the series has an index and a defined row order. The result of a `groupby` aggregation has
-        both.
-
         Examples:
             >>> orders.amount.rename("total").name
             'total'
         """
         if callable(index) or not isinstance(index, Hashable):
-            from accel_dask.client.frames.finished import deferred_to_pandas
-
-            result = deferred_to_pandas(self, "rename")
-            if result is None:
-                raise refuse(
-                    "Renaming index labels of a series that lacks an index or a defined row order",
-                    "To rename the series itself, pass a name: rename('total').",
-                )
-            return result.rename(index)  # type: ignore[no-any-return]
+            raise refuse(
+                "Renaming index labels", "To rename the series, pass a name: rename('total')."
+            )
         return self._with(self._expr, index)
 
     def to_frame(self, name: Hashable = None) -> DataFrame:
@@ -688,20 +671,14 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self.loc[key]
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        """Replace the values that a mask selects.
-
-        If the series is the result of a `groupby`, `key` can also be a label or a position.
-        """
-        from accel_dask.client.frames.assignments import assign_in_pandas, assign_rows
+        """Replace the values that a mask selects."""
+        from accel_dask.client.frames.assignments import assign_rows
 
         warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
-        if not assign_rows(self, key(self) if callable(key) else key, value):
-            assign_in_pandas(self, key, value)
+        assign_rows(self, key(self) if callable(key) else key, value)
 
-    def __delitem__(self, key: Any) -> None:
-        from accel_dask.client.frames.assignments import delete_row
-
-        delete_row(self, key)
+    def __delitem__(self, key: Any) -> NoReturn:
+        raise refuse("Deleting a row", "Filter the rows by a condition instead.")
 
     def _filtered(self, mask: Series) -> Series:
         return self._of_frame(lambda df: df._filtered(mask))

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 import pandas as pd
 
 from accel_dask.client.display import Text
-from accel_dask.client.frames.lazy import table_of
+from accel_dask.client.frames.lazy import Lazy, table_of
 from accel_dask.errors import AlignmentError
 
 
@@ -41,6 +41,8 @@ class Local:
     def to_arrow(self) -> Any:
         """Return the data as an Arrow table."""
         return table_of(self.compute(), "a step in pandas")
+
+    to_polars = Lazy.to_polars
 
     def explain(self) -> str:
         """Describe the step that ran in pandas, and the queries that fetched its input."""

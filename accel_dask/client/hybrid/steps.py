@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from accel_dask.client.frames.lazy import Lazy
+from accel_dask.client.hybrid.fidelity import is_in_group_order
 from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.dtypes import WITHOUT_ORDER
 from accel_dask.client.lowering.expressions import InRows, Key, walk
@@ -118,7 +119,7 @@ def fits(step: Step) -> bool:
     if step.frame is None:
         return all(map(fits, step.inputs))
     session, size = step.frame._session, step.size
-    limit, pins = session.options.max_local_rows, session._snapshots.current()
+    limit, pins = _row_limit(step.frame), session._snapshots.current()
     is_recent = time.monotonic() - size.counted_at < RECOUNT_SECONDS and size.pins == pins
     # A large frame is not counted again, so that its later queries have no extra cost.
     if size.rows < 0 or size.uploads != session._uploads or (size.rows <= limit and not is_recent):
@@ -136,6 +137,16 @@ def fits(step: Step) -> bool:
         )
         size.counted_at, size.pins, size.uploads = time.monotonic(), pins, uploads
     return bool(size.rows <= limit)
+
+
+def _row_limit(frame: Lazy) -> int:
+    """Return how many rows of `frame` can be fetched for a step in pandas.
+
+    If the frame has its own labels and order, a step can use every row that `compute` may return.
+    """
+    view, limit = frame._view, frame._session.options.max_local_rows
+    is_defined = view.finish or (view.index and order_of(view.rows, declared=False))
+    return max(limit, frame._cap()) if is_defined else limit
 
 
 def is_small(steps: Sequence[Step]) -> bool:
@@ -167,13 +178,23 @@ def replay_plan(steps: Sequence[Step]) -> dict[Step, bool]:
     pending = list(steps)
     while pending:  # A loop can build a chain that is too long for recursion.
         step = pending[-1]
-        is_fetched = step.function is None or not (replays_all or all(map(fits, step.inputs)))
+        is_fetched = step.function is None or not (
+            replays_all or (not _is_summary(step) and all(map(fits, step.inputs)))
+        )
         missing = [] if is_fetched else [one for one in step.inputs if one not in plan]
         if missing:
             pending += missing
         else:
             plan[pending.pop()] = is_fetched
     return plan
+
+
+def _is_summary(step: Step) -> bool:
+    """Return whether `step` is an aggregate that SQL computes, so that its input is not needed."""
+    if step.frame is None:
+        return False
+    view = step.frame._view
+    return bool(view.finish or (view.index and step.is_faithful and is_in_group_order(view)))
 
 
 def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
@@ -234,7 +255,7 @@ def fetched_frame(step: Step) -> Any:
         ties = [Key(one.expr) for one in view.items if one.expr.dtype.kind not in WITHOUT_ORDER]
         if keys := [*order_of(view.rows), *ties]:
             frame._view = view.sorted(keys)
-    frame._max_rows = frame._session.options.max_local_rows
+    frame._max_rows = _row_limit(frame)
     return frame
 
 

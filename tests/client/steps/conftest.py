@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 from client_world import local_session
 
+from accel_dask.client.options import Options
 from accel_dask.client.session import Session
 
 
@@ -20,3 +21,9 @@ def session(local: pd.DataFrame, request: pytest.FixtureRequest) -> Iterator[Ses
     transport.put("t", pa.Table.from_pandas(local), sorted_by, loaded=True)
     with session:
         yield session
+
+
+@pytest.fixture
+def large(session: Session) -> Session:
+    """Return a session with hybrid execution, for which table `t` is too large to fetch."""
+    return Session(session._transport, Options(max_local_rows=1, max_rows=50))

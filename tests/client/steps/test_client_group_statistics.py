@@ -31,7 +31,6 @@ df.groupby("s").p.describe().loc["b", "mean"]
 df[["p", "x"]].agg(["min", "max", "mean"])
 df.agg({"p": ["min", "max"], "x": ["sum"]})
 df.agg({"p": ["sum"], "x": ["sum", "min"]})
-df.groupby("s").p.sum().map(lambda total: total * 2)
 df.groupby("s")[["p"]].sum().join(df.groupby("s").x.sum())
 df.groupby("s")[["p"]].sum().join(df.groupby("s")[["p"]].max(), suffixes=("", "_max"))
 df.groupby("s", as_index=False).p.sum().join(df.groupby("s").x.sum(), on="s")

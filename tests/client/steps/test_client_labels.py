@@ -28,8 +28,6 @@ df.groupby("s").p.sum().sort_index(ascending=False).loc["d":"b"]
 df.groupby("s").p.sum().loc[lambda x: x > 900]
 df.groupby("s").p.sum().loc[df.groupby("s").p.max() > 48]
 df.groupby(["m", "s"])[["p"]].sum()[df.groupby(["m", "s"]).size() > 40]
-df.groupby("m").p.sum().loc[[True, False]]
-df.groupby("m").p.sum().loc[np.array([False, True])]
 df.groupby("s").p.sum()[:2]
 df.groupby("s").agg(n=("p", "size"), top=("p", "max")).loc["c"]
 df.groupby("s").agg(n=("p", "size"), top=("p", "max")).loc["c", "top"]
@@ -86,15 +84,6 @@ df.groupby(["m", "s"]).p.sum().xs("b", level="s")
 df.groupby(["m", "s"]).p.sum().loc[:, :]
 df.groupby(["m", "s"]).p.sum().xs(True)
 df.groupby(["m", "s"]).p.sum().xs((True, "b"), level=[0, 1])
-df.groupby("s").p.sum().iloc[0]
-df.groupby("s").p.sum().sort_values().iloc[-2:]
-df.groupby("s").p.sum().rename({"a": "A"})
-df.groupby("s").p.sum().rename_axis("station").reset_index()
-df.groupby("s")[["p"]].sum().rename(index=str.upper)
-df.groupby("s").p.sum().reindex(["b", "none"], fill_value=0)
-df.groupby("s")[["p"]].sum().drop("a")
-df.groupby("s")[["p", "i"]].sum().T
-df.groupby(["m", "s"]).p.sum().swaplevel()
 df.groupby(df.s.str.upper()).max()
 df.groupby(df.t.dt.floor("D"))[["p", "t"]].max()
 df.groupby(df.t.dt.floor("D")).max()
@@ -114,6 +103,21 @@ df.pivot_table("p", "s", "m", "sum").iloc[0]
 df.pivot_table("p", "s", "m", "sum").iloc[:2]
 df.pivot_table("p", "s", "m", "sum").loc[lambda x: x[True] > 500, True]
 df[["i", "p"]].mean().loc["p"]
+""".strip().splitlines()
+IN_PANDAS = """
+df.groupby("m").p.sum().loc[[True, False]]
+df.groupby("m").p.sum().loc[np.array([False, True])]
+df.groupby("s").p.sum().iloc[0]
+df.groupby("s").p.sum().sort_values().iloc[-2:]
+df.groupby("s").p.sum().rename({"a": "A"})
+df.groupby("s").p.sum().rename_axis("station").reset_index()
+df.groupby("s")[["p"]].sum().rename(index=str.upper)
+df.groupby("s").p.sum().reindex(["b", "none"], fill_value=0)
+df.groupby("s")[["p"]].sum().drop("a")
+df.groupby("s")[["p", "i"]].sum().T
+df.groupby(["m", "s"]).p.sum().swaplevel()
+df.groupby("s").p.sum().map(lambda total: total * 2)
+df.resample("MS", on="t").p.sum().rolling(2).mean()
 """.strip().splitlines()
 ABSENT = """
 df.groupby("s").p.sum()["Zoo"]
@@ -153,7 +157,18 @@ def evaluate(step: str, df: Any, module: Any) -> Any:
 
 @pytest.mark.parametrize("step", LOOKUPS)
 def test_label_lookup_matches_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
-    expected, found = evaluate(step, local, pd), evaluate(step, session.table("t"), apd)
+    assert_equal(evaluate(step, session.table("t"), apd), evaluate(step, local, pd))
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+@pytest.mark.parametrize("step", IN_PANDAS)
+def test_groups_of_a_large_table_continue_in_pandas(
+    large: Session, local: pd.DataFrame, step: str
+) -> None:
+    assert_equal(evaluate(step, large.table("t"), apd), evaluate(step, local, pd))
+
+
+def assert_equal(found: Any, expected: Any) -> None:
     if isinstance(expected, pd.DataFrame):
         pd.testing.assert_frame_equal(found, expected, check_freq=False)
     elif isinstance(expected, pd.Series):

@@ -13,7 +13,6 @@ STEPS = """
 df.groupby(["k", "i"], dropna=False).v.sum().unstack()
 df.groupby(["k", "i"], dropna=False).v.sum().unstack("k")
 df.groupby(["k", "f"], dropna=False).v.sum().unstack(fill_value=0)
-df.groupby(["k", "f"], dropna=False).agg({"v": "sum"}).unstack()
 df.groupby(["k", "c"], dropna=False, observed=True).v.sum().unstack()
 df.groupby("k").i.value_counts(dropna=False).unstack()
 df.groupby("k", dropna=False).f.value_counts(dropna=False).unstack()
@@ -49,3 +48,12 @@ def test_missing_keys_sort_as_in_pandas(session: Session, local: pd.DataFrame, s
     found = found.compute()
     same = pd.testing.assert_frame_equal if found.ndim == 2 else pd.testing.assert_series_equal
     same(found, expected)
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+def test_missing_keys_of_a_frame_unstack_as_in_pandas(large: Session, local: pd.DataFrame) -> None:
+    expected, found = (
+        df.groupby(["k", "f"], dropna=False).agg({"v": "sum"}).unstack()
+        for df in (local, large.table("t"))
+    )
+    pd.testing.assert_frame_equal(found.compute(), expected)
