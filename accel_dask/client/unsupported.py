@@ -173,14 +173,6 @@ def _alternative(owner: str, name: str) -> str:
     return COMPUTE_FIRST
 
 
-def no_inplace(inplace: bool) -> None:
-    """Reject `inplace=True`."""
-    if inplace:
-        raise UnsupportedOperation(
-            "inplace=True is not supported. Assign the result instead: df = df.method(...)."
-        )
-
-
 def refuse(what: str, advice: str) -> UnsupportedOperation:
     """Return an error that reports the operation `what` as unsupported and gives `advice`."""
     return UnsupportedOperation(f"{what} is not supported. {advice}")

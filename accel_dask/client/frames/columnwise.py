@@ -14,7 +14,7 @@ from accel_dask.client.lowering import nodes
 from accel_dask.client.lowering.expressions import Expr
 from accel_dask.client.lowering.view import Item, not_aligned
 from accel_dask.client.lowering.windows import Over
-from accel_dask.client.unsupported import no_inplace, refuse
+from accel_dask.client.unsupported import refuse
 
 
 def _is_row(value: Any) -> bool:
@@ -235,7 +235,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
 
         return self._each("astype", change)
 
-    def fillna(self, value: Any, *, inplace: bool = False) -> Self:
+    def fillna(self, value: Any) -> Self:
         """Fill missing values with `value`: a scalar, or a dict with a value per column.
 
         Examples:
@@ -247,7 +247,6 @@ class ColumnWise(Operators, WindowMethods, Lazy):
             3   4    40.0
             4   5    15.0
         """
-        no_inplace(inplace)
         by_label = value if isinstance(value, Mapping) else None
         if _is_row(value):
             by_label = value.to_dict()

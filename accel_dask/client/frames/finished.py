@@ -18,7 +18,7 @@ from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid.dispatch import intercept
 from accel_dask.client.lowering.view import Finish, View, refused_after
 from accel_dask.client.results.arrow_forms import as_narwhals
-from accel_dask.client.unsupported import ReadOnlyAttributes, no_inplace, pandas_owner, refuse
+from accel_dask.client.unsupported import ReadOnlyAttributes, pandas_owner, refuse
 from accel_dask.client.user_lines import user_line
 from accel_dask.errors import UnsupportedAttribute
 
@@ -151,7 +151,8 @@ class Finished(Lazy):
             raise UnsupportedAttribute(str(refused_after(self._finish.what, name)))
 
         def step(*given: Any, **named: Any) -> Any:
-            no_inplace(named.get("inplace", False))
+            if named.get("inplace"):
+                raise refused_after(self._finish.what, "inplace=True")
             if name in _REDUCTIONS and self._is_series:
                 return self._then(name, *given, **named).compute()
             is_dropped = name == "reset_index" and bool(named.get("drop"))

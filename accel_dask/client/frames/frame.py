@@ -64,7 +64,6 @@ from accel_dask.client.lowering.windows import Over
 from accel_dask.client.results.arrow_forms import as_narwhals
 from accel_dask.client.results.materialize import expected_dtype, labels_index
 from accel_dask.client.unsupported import (
-    no_inplace,
     only_one,
     pandas_owner,
     refuse,
@@ -430,7 +429,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self.rename(columns=lambda label: f"{label}{suffix}")
 
     def drop(self, labels: Any = None, *, columns: Any = None, axis: Any = 0,
-             inplace: bool = False, errors: str = "raise") -> DataFrame:  # fmt: skip
+             errors: str = "raise") -> DataFrame:  # fmt: skip
         """Return a frame without the given columns.
 
         Raises:
@@ -442,7 +441,6 @@ class DataFrame(Aggregates, ColumnWise):
             0   1  Oslo
             1   2  Rome
         """
-        no_inplace(inplace)
         only_one("drop", labels=labels, columns=columns)
         if columns is None and axis in {1, "columns"}:
             columns = labels
@@ -456,14 +454,13 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(view.with_columns(c for c in view.columns if c.label not in dropped))
 
     def rename(self, mapper: Any = None, *, columns: Any = None,
-               axis: Any = 0, inplace: bool = False) -> DataFrame:  # fmt: skip
+               axis: Any = 0) -> DataFrame:  # fmt: skip
         """Rename columns according to a dict or function.
 
         Examples:
             >>> orders.rename(columns={"amount": "total"}).columns
             Index(['id', 'city', 'total', 'placed'], dtype='str')
         """
-        no_inplace(inplace)
         only_one("rename", mapper=mapper, columns=columns)
         if columns is None and axis in {1, "columns"}:
             columns = mapper
@@ -599,7 +596,7 @@ class DataFrame(Aggregates, ColumnWise):
             raise refuse("Calling xs() with axis=1", "Select columns with df[label].")
         return cross_section(self, key, level)
 
-    def query(self, expr: str, *, inplace: bool = False, engine: str | None = None,
+    def query(self, expr: str, *, engine: str | None = None,
               parser: str = "pandas") -> DataFrame:  # fmt: skip
         """Return the rows for which the expression `expr` is true.
 
@@ -613,7 +610,6 @@ class DataFrame(Aggregates, ColumnWise):
         """
         from accel_dask.client.lowering.query_text import evaluate
 
-        no_inplace(inplace)
         if engine not in {None, "python", "numexpr"} or parser != "pandas":
             raise refuse(f"query(engine={engine!r}, parser={parser!r})", "Omit both arguments.")
         return self._filtered(evaluate(self, expr, user_variables()))
@@ -636,7 +632,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(present(self._sql_view("dropna"), how, subset))
 
     def sort_values(self, by: Any, *, ascending: Any = True, na_position: str = "last",
-                    inplace: bool = False, kind: str | None = None) -> DataFrame:  # fmt: skip
+                    kind: str | None = None) -> DataFrame:  # fmt: skip
         """Sort the rows by one or more columns.
 
         Rows with equal values keep their order from any earlier sort. With `kind="stable"`, any
@@ -654,7 +650,6 @@ class DataFrame(Aggregates, ColumnWise):
             3   1    10.0
             4   3     NaN
         """
-        no_inplace(inplace)
         by = labels_in(by)
         is_one = isinstance(by, tuple) and self._view.find(by) is not None
         labels = list(by) if isinstance(by, list | tuple) and not is_one else [by]

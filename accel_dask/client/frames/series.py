@@ -41,7 +41,6 @@ from accel_dask.client.lowering.view import (
 from accel_dask.client.lowering.windows import Over
 from accel_dask.client.unsupported import (
     naming,
-    no_inplace,
     pandas_owner,
     refuse,
     refuse_assignment,
@@ -357,7 +356,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     isnull, notnull = isna, notna
 
-    def fillna(self, value: Any, *, inplace: bool = False) -> Series:
+    def fillna(self, value: Any) -> Series:
         """Fill missing values with `value`, which is a scalar or a series with the same rows.
 
         Examples:
@@ -369,7 +368,6 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             4    15.0
             Name: amount, dtype: float64
         """
-        no_inplace(inplace)
         from accel_dask.client.columns.replacing import filled
 
         return self._combine(value, "fillna", filled).rename(self.name)
