@@ -161,6 +161,8 @@ def test_long_chain_of_assignments_is_replayed(small: Session) -> None:
 def test_large_input_is_refused_with_its_size(large: Any) -> None:
     with pytest.raises(OrderRequired, match=r"8 rows.*max_local_rows=5.*to_dask_dataframe"):
         large.tail()
+    with pytest.raises(AttributeError, match=r"^Series.ewm is not implemented. The step .* 8 rows"):
+        large.f.ewm(span=2)
     assert large._session.pandas_steps == 0
 
 

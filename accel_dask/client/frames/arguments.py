@@ -26,7 +26,7 @@ _COLUMN_OWNERS: Final = frozenset(["Series", "dt", "str", "struct", "list"])
 _WITHOUT_EFFECT: Final[Mapping[str, tuple[Any, ...]]] = {
     "copy": (True, False, None),
     "engine": ("cython", "numba"),
-    "group_keys": (True, False),  # Affects only groupby.apply, which is not supported.
+    "group_keys": (True, False),  # Affects only groupby.apply, which has no SQL form.
     "inplace": (False,),
     "verify_integrity": (False,),
     "map.engine": (),
@@ -60,26 +60,21 @@ _ADVICE: Final = {
     "any.axis": "Combine the columns: df.a | df.b.",
     "all.axis": "Combine the columns: df.a & df.b.",
     "inplace": "Assign the result instead: df = df.method(...).",
-    "label": "Omit the `label` argument, and shift the labels of the result instead: "
-    ".compute().shift(-1, freq=rule). Use 1 instead of -1 to shift them forward.",
     "level": "Call reset_index() to turn the level into a column, and use that column instead.",
     "key": "Assign the key to a column and sort by that column.",
     "frac": "Pass a number of rows: sample(n).",
     "chunksize": "Omit chunksize, and use .to_pandas_batches() to receive the result in batches.",
     "index_col": "Omit index_col, and call set_index() on the frame.",
-    "params": "Filter the frame instead: df[df.column == value].",
+    "params": "Use session.sql(text, parameters).",
     "parse_dates": "Omit parse_dates. Date columns already have a date type. Use to_datetime() "
     "to convert other columns.",
     "flags": "Put the flags in the pattern, as in (?i)abc.",
     "fill_value": "Fill both operands first: a.fillna(0) - b.fillna(0). Unlike pandas, this "
     "also fills rows in which both are missing.",
     "crosstab.values": "Use pivot_table(df, values, index, columns, aggfunc).",
-    "crosstab.aggfunc": "Use pivot_table(df, values, index, columns, aggfunc).",
     "crosstab.dropna": "Use df.groupby([a, b], dropna=False).size().unstack(fill_value=0).",
+    "describe.include": "Use describe() for numbers, and value_counts() for strings.",
     "corr.method": "For Spearman's correlation, use df[[a, b]].dropna().rank().corr().",
-    "describe.include": "Use describe() for numbers and timestamps, and value_counts() for "
-    "strings.",
-    "describe.exclude": "Select the columns first: df[[...]].describe().",
     "split.n": "To get the part after the first '-', use .str.extract('-(.*)', expand=False).",
 }
 

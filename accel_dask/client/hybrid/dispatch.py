@@ -19,7 +19,7 @@ from accel_dask.client import display
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid import fidelity, pushdowns, steps
 from accel_dask.client.hybrid.steps import IN_SQL, Step, in_sql, is_small, step_of, substitute
-from accel_dask.client.unsupported import pandas_owner, refuse, unsupported_attribute
+from accel_dask.client.unsupported import COMPUTE_FIRST, pandas_owner, refuse, unsupported_attribute
 from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_variables, warn_if_chained
 from accel_dask.errors import (
     ByteLimit,
@@ -227,8 +227,9 @@ def _after_failure(call: Call, error: Exception) -> Any:
         else:
             return _as_local(result)
     largest = max(_sized(call.inputs), key=lambda step: step.size.rows)
+    reason = str(error).removesuffix(f" {COMPUTE_FIRST}")  # The advice below replaces this one.
     message = (
-        f"{error} The step cannot run in pandas either, because its input has "
+        f"{reason} The step cannot run in pandas either, because its input has "
         f"{largest.size.rows:,} rows, which exceeds "
         f"max_local_rows={largest.frame._session.options.max_local_rows:,}. Filter or aggregate "
         "first, raise session.options.max_local_rows, or use .to_dask_dataframe()."
