@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from accel_dask.client.lowering.dtypes import DType
@@ -165,25 +166,17 @@ def crossed(
     def apply(frame: Any) -> Any:
         import pandas as pd
 
-        result = pd.crosstab(
-            frame["row"], frame["column"], values=frame["count"], aggfunc="sum",
-            rownames=[row_name], colnames=[column_name],
-        ).fillna(0).astype("int64")  # fmt: skip
+        count = partial(
+            pd.crosstab, frame["row"], frame["column"], frame["count"], [row_name], [column_name],
+            aggfunc="sum",
+        )  # fmt: skip
+        result = count()
         if margins is not None:
             _check_is_free(margins, result)
-        total = result.to_numpy().sum()
-        # Omit the totals that normalization would turn into 1, as pandas does.
-        if margins is not None and total and normalize != "index":
-            result = pd.concat([result, result.sum(axis=1).rename(margins)], axis=1)
-        if margins is not None and total and normalize != "columns":
-            result = pd.concat([result, result.sum().to_frame(margins).T])
-        result = result.rename_axis(index=row_name, columns=column_name)
-        if not normalize:
-            return result
-        if normalize == "index":
-            return result.div(result.sum(axis=1), axis=0)
-        if normalize == "columns":
-            return result / result.sum(axis=0)
-        return result / total
+        if len(frame):
+            result = count(
+                margins=margins is not None, margins_name=margins or "", normalize=normalize
+            )
+        return result.fillna(0).astype("int64" if normalize is False else "float64")
 
     return apply
