@@ -180,6 +180,14 @@ def test_step_after_an_aggregate_fetches_only_the_groups(large: Any) -> None:
     assert part.groupby("k")[["i"]].sum().T.to_polars().row(0)[:2] == (7, 17)
 
 
+def test_summary_of_a_large_dataset_counts_as_small() -> None:
+    with opened(max_local_rows=5, max_rows=7) as session:
+        df = session.table("t")
+        assert df[["i", "f"]].isna().sum().to_dict() == {"i": 0, "f": 2}
+        totals = df[df.k < "c"].pivot_table("i", "k", aggfunc="sum", margins=True)
+        assert totals.to_dict() == {"i": {"a": 13, "b": 17, "All": 30}}
+
+
 def test_renumbered_rows_are_never_aligned(large: Any) -> None:
     part = large[large.i > 3]
     with pytest.raises(AlignmentError):

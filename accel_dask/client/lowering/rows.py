@@ -251,6 +251,8 @@ class _Lowering:
     def _union(self, node: Union, above: Sequence[Expr]) -> Select:
         needed = _names_of(node, above)
         wanted = [i for i, name in enumerate(node.names) if name in needed] or [0]
+        if any(isinstance(one.rows, Aggregate) and not one.rows.keys for one in node.branches):
+            wanted = list(range(len(node.names)))  # A grand total must keep its aggregates.
         names = unique_names([node.names[i] for i in wanted])
         parts: list[exp.Expr] = []
         for branch in node.branches:
@@ -392,7 +394,9 @@ class _Lowering:
         if not select.is_limited:
             select.order = []
         if not projections:
-            projections = [_named(sql.number(1), "one")]
+            # Without keys, only an aggregate function reduces the input to one row.
+            filler = sql.func("count", exp.Star()) if select.group == [] else sql.number(1)
+            projections = [_named(filler, "one")]
         inner = self._tree(select, projections)
         scope: dict[ScopeKey, Binding] = {
             key: Reference(alias, name) for key, name in zip(keys, names, strict=True)
