@@ -236,6 +236,9 @@ def test_summaries_of_a_large_dataset_run_in_sql(large: Any) -> None:
     assert (large["size"] == "high").sum() == 3
     large.set_index("t", inplace=True)
     assert large.index.max() == ROWS.t.max()
+    assert not hasattr(large.set_index("k").index, "levels")
+    with pytest.raises(AttributeError, match="Assigning"):
+        large.index.name = "day"
     assert len(large[large.index.month == 1]) == len(large[large.index < "2024-02-01"]) == 3
     assert isinstance(large, Lazy)
     assert large._session.pandas_steps == 0

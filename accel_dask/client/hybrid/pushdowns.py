@@ -15,8 +15,8 @@ from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import literal
-from accel_dask.client.unsupported import COMPUTE_FIRST, is_whole_slice, refuse
-from accel_dask.errors import ResultTooLarge
+from accel_dask.client.unsupported import COMPUTE_FIRST, ReadOnlyAttributes, is_whole_slice, refuse
+from accel_dask.errors import ResultTooLarge, UnsupportedAttribute
 
 
 def by_position(frame: Any, key: Any) -> Any:
@@ -148,7 +148,7 @@ class LargePlot:
         return starts.plot.hist(bins=edges, weights=counts, **options)
 
 
-class LazyIndex:
+class LazyIndex(ReadOnlyAttributes):
     """The index of a frame that is too large to fetch. It supports aggregates and comparisons."""
 
     __hash__ = None  # type: ignore[assignment]
@@ -181,7 +181,9 @@ class LazyIndex:
             return getattr(self._labels, name)
         if self._labels._expr.dtype.is_time:
             return getattr(self._labels.dt, name)
-        raise refuse(f"Index.{name} on a large frame", "Use .index.to_series().")
+        raise UnsupportedAttribute(
+            f"Index.{name} on a large frame is not supported. Use .index.to_series()."
+        )
 
 
 def _comparison(name: str) -> Callable[[LazyIndex, Any], Any]:
