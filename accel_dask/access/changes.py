@@ -1,7 +1,7 @@
 """Finds the roles and views that a change to the cluster would make invalid.
 
-A role or view can be invalid already, for example after a race between a grant and a publish. It
-must not block unrelated changes, so only new problems are reported.
+A role or view can be invalid already, for example after a race between a grant and a publish. Such
+an existing problem must not block unrelated changes, so only new problems are reported.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def definition_with(definitions: TenantAccess, problem: Problem) -> Grant | SqlV
 def _added(
     tenant: TenantId, old: TenantAccess, was: Columns, new: TenantAccess, now: Columns
 ) -> list[Problem]:
-    """Return the problems of the views and grants in `new`.
+    """Return a problem for each view or grant in `new` that is invalid.
 
     Skip a view or grant that was already invalid in `old` and has not changed.
     """

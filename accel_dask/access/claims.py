@@ -39,8 +39,9 @@ def claim_name(use: str) -> str:
 def only_claims(principal: Principal, names: Container[str]) -> Claims:
     """Return the user's claims that are in `names`.
 
-    The result always includes `sub`, because a missing `sub` would default to the user's name. If
-    `sub` is not in `names`, its value is empty.
+    The claim `sub` (the subject) is an exception. If it is not in `names`, the result includes it
+    with an empty value. Leaving it out would not remove it, because a missing `sub` defaults to the
+    user's name.
     """
     known = {_SUBJECT: (principal.user,), **dict(principal.claims)}
     used = {name: values for name, values in known.items() if name in names}

@@ -69,7 +69,7 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
     Each call of `claim` becomes a parameter. Return the statement and the name of each claim.
 
     Raises:
-        QueryError: If `sql` is not a single expression that the gate accepts.
+        QueryError: If `sql` is not a single expression, or uses SQL that is not allowed.
     """
     lexemes, edits, claims, depth = tokenize(sql)[1], [], [], 0
     for index, lexeme in enumerate(lexemes):
@@ -127,7 +127,9 @@ class _Expression:
     def conjuncts(self) -> Iterator[str]:
         """Split the policy at AND, and yield the SQL of each condition.
 
-        A condition that fails on a row hides that row, unless the condition has a subquery.
+        A condition that could raise an error is wrapped in TRY, so that an error hides the row
+        instead of failing the query. A condition with a subquery is not wrapped, because TRY does
+        not accept subqueries.
         """
         conditions = Conditions(
             self._names,
@@ -174,8 +176,8 @@ class _Expression:
     def _column_edits(self) -> Iterator[Edit]:
         """Yield edits that replace the table's columns with placeholders.
 
-        Every name must be resolved here. An unresolved name could later refer to a column of the
-        user's statement.
+        A name that cannot be resolved raises an error. Otherwise, once this expression was inserted
+        into a user's statement, the name could refer to a column of that statement.
         """
         bindings, text = self._names.bindings, SplicedText(self._parsed, ())
         for node_id, (column, scope) in bindings.columns.items():

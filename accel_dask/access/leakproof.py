@@ -40,7 +40,7 @@ class Constant(NamedTuple):
     scale: int = 0
     """For a number, the digits after the decimal point."""
     days: float = 0
-    """For a time, how many days it can lie outside the range `_YEARS`."""
+    """For a date or timestamp, the most days by which it can lie outside the years `_YEARS`."""
 
 
 NULL: Final = Constant("null")
@@ -101,8 +101,9 @@ _zones = cache(available_timezones)
 def literal_classes(form: Form) -> tuple[object, ...]:
     """Classify each literal of a statement, for example as a small number or an ISO time.
 
-    This module treats all literals of one class alike. Two statements therefore get the same
-    decision if they have the same form, classes and fixed literals.
+    This module treats all literals of one class alike. Replacing a literal with another of the same
+    class therefore does not change whether a statement is leakproof, except for a fixed literal,
+    such as a LIMIT count (see `ParsedQuery.fixed`).
     """
     classes: list[object] = []
     for kind, value in zip(form.types, DUCKDB.values(form), strict=True):
@@ -159,8 +160,8 @@ class Conditions:
         """Return whether every expression that could run before a filter is leakproof.
 
         Select lists, grouping keys and sort keys are not checked, because they normally run after
-        the filters. They can run earlier if a condition refers to them, but that condition is never
-        leakproof.
+        the filters. Such an expression can run earlier if a condition refers to it. In that case,
+        the condition itself does not count as leakproof, so the result is False anyway.
         """
         return self._bindings.is_complete and all(map(self._allows, self._names.parsed.nodes))
 
@@ -296,7 +297,10 @@ class Conditions:
     # Values that depend on rows
 
     def _type(self, node: exp.Expr) -> str:
-        """Return the type of an expression on a column, or '' if it is constant or could fail."""
+        """Return the type of an expression that reads a column.
+
+        Return '' if the expression is constant or could raise an error.
+        """
         if id(node) not in self._types:  # Nested conditions would otherwise take exponential time.
             self._types[id(node)] = self._choice_type(node) or self._call_type(node)
         return self._types[id(node)]
@@ -500,7 +504,8 @@ def _type_after_cast(kind: str, target: exp.DType, *, is_time: bool) -> str:
 _Call = tuple[exp.Expr, Mapping[str, str]]
 """Describes a function call in which only one argument depends on rows.
 
-The first item is that argument. The second item gives the result type for each safe argument type.
+The first item is that argument. The second item maps the argument's type to the result type. It
+lists only the argument types for which the call cannot fail.
 """
 
 

@@ -93,7 +93,10 @@ class Merge:
 
     edits: tuple[Edit, ...]
     renaming: tuple[Edit, ...]
-    """Additional edits that might rename result columns that have no alias."""
+    """Further edits, which might change the names of result columns as a side effect.
+
+    A result column without an alias is named after its SQL text, which these edits can change.
+    """
     conditions: tuple[str, ...]
     """The conjuncts to add to the SELECT's WHERE clause."""
 
@@ -133,7 +136,9 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
 
 
 def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> bool:
-    """Return whether a token outside `edits` could name a hidden column, or the whole row.
+    """Return whether SQL that `edits` leave unchanged could still read a hidden column.
+
+    The SQL could name the column itself, or read the whole row through the table's alias.
 
     The other checks rely on sqlglot's syntax tree, but DuckDB parses and resolves some statements
     differently. As a safeguard, this check reads the statement's tokens.
@@ -217,7 +222,7 @@ def _values(
 
 
 def _outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
-    """Yield the outer sort keys that DuckDB might resolve against the tables of `select`.
+    """Yield the ORDER BY expressions outside `select` that might read the tables inside it.
 
     An example is `x` in `(SELECT y FROM t) ORDER BY x`.
     """
@@ -294,7 +299,11 @@ def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
 
 
 def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | None:
-    """Return the span of the WHERE condition. Without WHERE, return an empty span in its place."""
+    """Return the start and end offsets of the WHERE condition in the statement's text.
+
+    If `select` has no WHERE clause, both offsets are the position at which to insert one. Return
+    None if the position cannot be determined.
+    """
     source = text.span(select.args["from_"])
     if source is None:
         return None

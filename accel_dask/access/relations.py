@@ -34,7 +34,7 @@ class Selection:
     """The clauses of a SELECT that turns each source row into at most one result row."""
 
     source: str
-    """The contents of FROM. If `is_join` is false, this is one item without an alias."""
+    """The SQL after FROM. Unless `is_join` is true, it is one table or subquery with no alias."""
     values: Mapping[str, str]
     """The SQL of each column, keyed by lowercase name and kept in column order.
 
@@ -74,7 +74,8 @@ class CompiledGrant:
     inner_names: frozenset[str]
     """The lowercase names of the tables and columns in the policy's subqueries.
 
-    Inside the subqueries, each of these names would hide an outer table of the same name.
+    If the restricted table had one of these names as its alias, the subqueries could not refer to
+    that table, because the inner name takes precedence.
     """
     claims: frozenset[str]
     """The uses of claims; see `claim_use`."""
@@ -90,7 +91,7 @@ class Relation:
     base: Selection
     """All rows and columns, before any grant is applied."""
     unmerged: Selection
-    """The same rows as `base`, selected from a single dataset or subquery."""
+    """An equivalent of `base` that has no join in FROM. A view's SQL stays in a subquery."""
     safe: frozenset[str]
     """The lowercase names of the columns that can be computed for any row without an error."""
     datasets: frozenset[str]
@@ -101,7 +102,11 @@ class Relation:
     hides_rows: bool = False
     """Whether the source has rows that must stay hidden from the user."""
     cast: frozenset[str] = field(default_factory=frozenset)
-    """The ENUM columns that need a cast, because their labels would reveal hidden values."""
+    """The ENUM columns that must be cast to a type without ENUM.
+
+    An ENUM type lists all its possible values, which would reveal values that the user must not
+    see.
+    """
 
     @property
     def is_plain(self) -> bool:
@@ -110,7 +115,7 @@ class Relation:
 
     @cached_property
     def route(self) -> DatasetRoute:
-        """A route that has the relation's name and columns, but no data."""
+        """A stand-in `DatasetRoute` for resolving names. It has columns, but no shards."""
         return DatasetRoute(
             dataset_id=self.id, epoch=EpochNumber(0), snapshot_id=None, columns=self.columns,
             shards=(), executors=(), is_view=self.is_view,
@@ -239,8 +244,8 @@ def parse_definition(sql: str, tenant: TenantId) -> ParsedQuery:
 def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
     """Resolve the names in `parsed`. `relations` has one relation for each of `parsed.tables`.
 
-    The syntax tree can lack a column reference that DuckDB would read. If that is possible here,
-    `bindings.is_complete` is false in the result.
+    sqlglot sometimes omits a column reference from the syntax tree, although DuckDB would read that
+    column. If this might have happened in `parsed`, the result's `bindings.is_complete` is false.
     """
     scans = tuple(
         Scan(reference=reference, route=relation.route, shards=())

@@ -1,4 +1,7 @@
-"""Determines the result columns of an operator's SQL. DuckDB checks it against empty tables."""
+"""Determines the result columns of SQL that an administrator wrote, such as a view.
+
+DuckDB infers the columns from empty copies of the datasets, so no data is read.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,8 @@ from accel_dask.query_planner.plan import Edit, ParsedQuery
 _SOURCE: Final = "policy_source"
 """The alias of the table inside a generated subquery.
 
-It must not start with `accel_`. That prefix would stop the planner from distributing the statement.
+The alias must not start with `accel_`. The planner reserves that prefix for its own names, and does
+not distribute a statement that uses it.
 """
 
 
@@ -46,11 +47,12 @@ It must not start with `accel_`. That prefix would stop the planner from distrib
 class Rewritten:
     """A statement with its views expanded and its grants applied.
 
-    It can be reused for every statement that has the same form and the same `literal_classes`.
+    It can be reused for a statement that differs only in its literals, provided that
+    `literal_classes` returns the same result for both statements.
     """
 
     sql: str
-    """The statement, with holes for claims and for the literals in `ParsedQuery.places`."""
+    """The statement, with placeholders for claims and for the literals in `ParsedQuery.places`."""
     has_barrier: bool
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
@@ -82,7 +84,8 @@ def rewrite(
         parameters: What is known about the value of each parameter.
 
     Raises:
-        UnsupportedQuery: If a result column needs an alias to keep its name.
+        UnsupportedQuery: If the rewrite would change the name of a result column that has no alias,
+            and the original name cannot be determined.
     """
     return _Rewriter(parsed, relations, missing_claims, parameters).rewritten()
 
@@ -183,9 +186,11 @@ class _Rewriter:
             )
 
     def _own_filters(self, table: Table) -> Iterator[str]:
-        """Yield copies of the user's leakproof conditions on `table`.
+        """Yield copies of the user's conditions on `table` that cannot fail on any row.
 
-        The copies go inside the `OFFSET 0` subquery, so that the table can still be pruned.
+        `table` is wrapped in a subquery that ends in `OFFSET 0`, so outer conditions are not pushed
+        down to it. The copies go inside that subquery, so that shards without matching rows can
+        still be skipped.
         """
         where = table.select.args.get("where") if table.select is not None else None
         for condition in conjuncts_of(where.this) if where is not None else ():

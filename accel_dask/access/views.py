@@ -211,7 +211,7 @@ def _item_sql(item: exp.Expr, text: SplicedText) -> str | None:
 
 
 def _read_columns(select: exp.Select, names: Names) -> Iterator[bool]:
-    """Yield one flag per result column of `select`: whether it reads any table column."""
+    """For each result column of `select`, yield whether its expression refers to any column."""
     for item in select.expressions:
         if item.is_star:
             yield from (True for _ in _starred(item, select, names))

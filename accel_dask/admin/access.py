@@ -269,11 +269,13 @@ def change_access(
 def deletion_markers(view: ClusterView, changes: Sequence[Change]) -> list[Put]:
     """Return writes that let concurrent commands detect the deletions in `changes`.
 
-    etcd can detect a write within a range of keys, but not a deletion. So when a tenant loses a
-    dataset, view or role, the tenant's record is rewritten unchanged as a marker.
+    etcd can detect a write within a range of keys, but not a deletion. Whenever a dataset, view or
+    role is deleted, its tenant's record is therefore written again with the same content. That
+    write marks the deletion.
 
-    A command that adds a reference to a table or role must require an unmodified tenant record. The
-    caller's commit must require the same.
+    A command that adds a reference to a table or role must commit only if the tenant's record has
+    not been written since the command read it. The caller must put the same condition on its own
+    commit.
     """
     kinds = {Dataset.KIND, SqlView.KIND, Role.KIND}
     deleted = (change.path for change in changes if isinstance(change, Delete))

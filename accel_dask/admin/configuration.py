@@ -52,7 +52,10 @@ Declared = Tenant | User | Dataset | SqlView | Role | IdentityProvider
 DATASET_STATE: Final = ("hold", "automatic_rollups")
 """The fields of `Dataset` that change at run time and are not part of a configuration."""
 MAX_BATCH: Final = 240
-"""The maximum number of changes in one transaction. Each change needs up to two comparisons."""
+"""The maximum number of changes in one transaction.
+
+etcd allows `MAX_TRANSACTION_OPS` conditions in a transaction, and each change needs up to two.
+"""
 _KINDS: Final[tuple[type[Declared], ...]] = (Tenant, Dataset, SqlView, Role, IdentityProvider, User)
 """The kinds of records in dependency order. A record refers only to earlier kinds."""
 
@@ -64,7 +67,7 @@ class DeclaredUser:
     record: User
     """The record to store if the user does not exist yet."""
     token: str = field(default="", repr=False)
-    """The user's token, or an empty string if only the token's hashes are known."""
+    """The user's token, or an empty string if it is known only in hashed form."""
     is_token_managed: bool = False
     """Whether `token` also replaces the token of an existing user."""
     roles: tuple[str, ...] | None = None
@@ -131,7 +134,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The changes that give a cluster a configuration."""
+    """The changes that are needed to make a cluster match a configuration."""
 
     configuration: Configuration
     policy: Policy
@@ -140,7 +143,10 @@ class Plan:
     undeclared: tuple[Declared, ...]
     """The undeclared records that are kept. Pruning would delete them."""
     undeclared_quotas: tuple[str, ...]
-    """The tenants that keep an undeclared quota. Pruning would reset those quotas."""
+    """The tenants that keep their current quota because the configuration declares none.
+
+    With `Policy.prune`, these quotas would be reset to the default.
+    """
     version: str
     """A hash of the affected tenants' current state, used to detect concurrent changes."""
 
@@ -283,8 +289,8 @@ def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:
 def apply_plan(store: StateStore, plan: Plan) -> None:
     """Validate `plan` and write its changes, in one transaction if possible.
 
-    A larger plan is written in several transactions. An interruption can then leave the plan partly
-    applied. To finish, apply the configuration again.
+    A plan that is too large for one transaction is split into several. An interruption can then
+    leave the plan partly applied. To finish, apply the configuration again.
 
     Raises:
         ConcurrentChange: If an affected tenant was changed after `plan` was made.

@@ -46,7 +46,7 @@ def rotate_key(
 
     Raises:
         WaitTimedOut: If a gateway or an executor does not apply a step in time.
-        ConfigError: If the cluster has no key yet, or another rotation has overtaken this one.
+        ConfigError: If the cluster has no key yet, or a concurrent rotation has replaced the key.
     """
     key = new_cluster_key()
     report("Distributing the new key to gateways and executors.")

@@ -1,4 +1,7 @@
-"""Roll back to retained epochs in one commit, without involving the master or the source."""
+"""Rolls datasets back to earlier snapshots (epochs) that are still in memory.
+
+A rollback is a single commit to the metastore. It needs neither the master nor the source.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,9 @@ def roll_back(
 ) -> tuple[Epoch, ...]:
     """Roll back `dataset` and the other datasets in its epoch set.
 
-    Each dataset goes back to its previous epoch and is held there. If `snapshot` is given, the set
-    goes back to the time when `dataset` served that snapshot.
+    An epoch set is a group of datasets that switch snapshots together. Each dataset goes back to
+    its previous epoch, and ignores newer snapshots until it is released. If `snapshot` is given,
+    each dataset instead goes back to the epoch that it served when `dataset` served that snapshot.
 
     Return the restored epochs. If the earlier epochs are no longer retained, change nothing and
     return an empty tuple.
@@ -108,9 +112,10 @@ def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
 
 
 def _rollback_changes(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
-    """Return the metastore changes that a rollback makes to the given `epoch`.
+    """Return the changes to the records of `epoch` when its dataset is rolled back.
 
-    `target` is the number of the epoch to restore.
+    `target` is the number of the epoch to restore. If `epoch` is that epoch, it is served again. If
+    it is newer, it is abandoned or retired.
     """
 
     def put(state: EpochState) -> Put:

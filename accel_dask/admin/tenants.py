@@ -56,7 +56,8 @@ def create_tenant(
     Raises:
         ConfigError: If the name or quota is invalid, or the tenant exists and `may_replace` is
             False.
-        QuotaExceeded: If the quota is too large for a host of the tenant, or for all hosts.
+        QuotaExceeded: If the quota does not fit on a host that the tenant already uses, or exceeds
+            the capacity of the largest host.
     """
     check_tenant_name(tenant)
     changed: dict[str, tuple[int, int]] = {}
@@ -118,7 +119,8 @@ def change_quota(store: StateStore, tenant: str, **changes: int) -> Quota:
 
     Raises:
         ConfigError: If the tenant or a field does not exist, or the quota is invalid.
-        QuotaExceeded: If the quota is too large for a host of the tenant, or for all hosts.
+        QuotaExceeded: If the quota does not fit on a host that the tenant already uses, or exceeds
+            the capacity of the largest host.
     """
     fields = [field.name for field in dataclass_fields(Quota)]
     unknown = sorted(changes.keys() - set(fields))
@@ -157,7 +159,7 @@ def _commit_quota(
 
 
 def quota_errors(view: ClusterView, tenant: Tenant) -> Iterator[FieldError]:
-    """Yield an error for each limit in the tenant's quota that is invalid or fits no host."""
+    """Yield the errors in the tenant's quota, such as a limit that is too large for any host."""
     checks: list[Check] = [
         (("quota", name), partial(_check_limit, tenant.tenant, name, value))
         for name, value in asdict(tenant.quota).items()

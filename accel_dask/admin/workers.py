@@ -17,8 +17,8 @@ from accel_dask.model.serving.move import Drain, DrainCause
 def drain_workers(store: StateStore, *names: str) -> Revision:
     """Mark hosts as draining, and return the revision of the last write.
 
-    The master then moves their replicas to other hosts. The mark stays until `resume_workers` is
-    called. See `model.moves.drain_progress`.
+    The master then moves their replicas to other hosts. The hosts stay marked until
+    `resume_workers` is called. To follow the progress, use `model.moves.drain_progress`.
 
     Raises:
         ConfigError: If one of the hosts is neither running nor draining. Nothing is changed.

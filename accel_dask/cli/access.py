@@ -262,14 +262,17 @@ def view_show(name: ViewArgument, as_json: JsonOption = False, config: ConfigOpt
 
 
 def _read(config: Path | None, tenant: str | None = None) -> tuple[ClusterView, tuple[str, ...]]:
-    """Return the cluster's records, and the path prefix of `tenant`'s records."""
+    """Return the cluster's records, and a key prefix that selects the records of `tenant`.
+
+    If `tenant` is None, the prefix is empty and selects the records of all tenants.
+    """
     with connection.cluster_store(config) as store:
         view = read_view(store)
     return view, () if tenant is None else (require_tenant(view, tenant).tenant,)
 
 
 def _warn_of_problems(view: ClusterView, shown: Role | SqlView) -> None:
-    """Warn if `shown` is an unreadable view, or a role with a grant on an unreadable table."""
+    """Print a warning if the view `shown`, or a grant of the role `shown`, is invalid."""
     concerned = {(shown.KIND, folded(shown.name))}
     if isinstance(shown, Role):
         concerned |= {(SqlView.KIND, folded(grant.table)) for grant in shown.grants}

@@ -15,7 +15,10 @@ from accel_dask.local.current import require_current
 from accel_dask.metastore.base import StateStore
 
 DEFAULT_FILE: Final = Path("/etc/accel-dask/accel.toml")
-"""The default settings file of `serve`. Other commands read it only if told to."""
+"""The default settings file of `accel-dask serve`.
+
+Other commands read this file only if `--config` or `ACCEL_CONFIG` names it.
+"""
 
 
 @contextmanager
@@ -65,7 +68,7 @@ def cluster_settings(config: Path | None) -> Settings:
 
 
 def _default_file_hint() -> str:
-    """Return a hint to pass `--config` if this machine belongs to a cluster, or else ''."""
+    """Return a sentence that suggests `--config`, or '' if this machine is not in a cluster."""
     # Check the directory, because the file may be visible only to its owner.
     if not DEFAULT_FILE.parent.is_dir():
         return ""

@@ -100,8 +100,8 @@ def forget_tokens(users: Sequence[str]) -> None:
 def _write(current: Current) -> None:
     """Save the users' tokens in two files.
 
-    Commands read the connection file while the cluster runs. The copy in the cluster's directory
-    restores the tokens at the next start.
+    The first is the connection file, which commands read while the cluster runs. The second is in
+    the cluster's directory, and is used to restore the tokens at the next start.
     """
     write_current(current)
     file = Path(current.directory) / "tokens"

@@ -100,7 +100,7 @@ def logout(gateway: GatewayOption = None, config: ConfigOption = None) -> None:
 def print_token(gateway: GatewayOption = None, config: ConfigOption = None) -> None:
     """Print a valid token for the login that `accel-dask login` saved.
 
-    In psql, mysql and other tools, connect with the user name jwt and this token as the password.
+    In psql, mysql and other tools, enter "jwt" as the user name and this token as the password.
     """
     typer.echo(SavedLogin(find_url(gateway, config))())
 

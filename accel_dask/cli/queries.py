@@ -180,8 +180,9 @@ def _print_first(
 ) -> ResultStream:
     """Run the query `sql` and print the first `limit` rows of the result.
 
-    The query requests `limit + 1` rows, to find out whether the result has more rows. If that
-    number exceeds the tenant's row limit, the query is retried with `limit` rows.
+    The query requests `limit + 1` rows, to find out whether the result has more rows. If the extra
+    row makes the result exceed the maximum that the tenant's quota allows, the query is retried
+    with `limit` rows.
 
     Raises:
         RowLimit: If the result exceeds the tenant's row limit even without the extra row.

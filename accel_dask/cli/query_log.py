@@ -1,4 +1,4 @@
-"""The commands `usage`, `audit list` and `audit verify`, which read the log's files."""
+"""The commands `usage`, `audit list` and `audit verify`, which read query and audit log files."""
 
 from __future__ import annotations
 
@@ -92,9 +92,10 @@ def audit_verify(
 ) -> None:
     """Check the hash chains of the audit log, and exit with code 1 if a chain is broken.
 
-    The check detects modified, inserted and removed records. However, it cannot tell if a chain has
-    lost its last records or has been deleted entirely. To detect these cases, store the output of
-    --json elsewhere, and compare it with later outputs.
+    Each record contains the hash of the previous one, so the check detects modified, inserted and
+    removed records. However, it cannot tell if a chain has lost its last records or has been
+    deleted entirely. To detect these cases, store the output of --json elsewhere, and compare it
+    with later outputs.
     """
     from accel_dask.query_log.chain import audit_key, verify
 

@@ -50,8 +50,9 @@ def residency(
 ) -> None:
     """Show which shards and automatic rollups are in memory, and why.
 
-    Only datasets with cold=allow list their shards. These shards are loaded and evicted according
-    to how much query time they save. The command also estimates the gain from more memory.
+    Shards are listed only for datasets with the setting cold=allow, which do not have to fit in
+    memory. Their shards are loaded and evicted according to how much query time they save. The
+    command also estimates the gain from more memory.
     """
     from accel_dask.admin import find_dataset
     from accel_dask.metastore.heat import read_ledgers, read_rollup_ledgers

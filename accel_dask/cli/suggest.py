@@ -39,7 +39,7 @@ _MAX_FRACTION: Final = 0.5
 class QueryShape:
     """A group of queries that differ only in their literals.
 
-    The shape records how many such queries ran and how long they took in total.
+    An instance records how many such queries ran and how long they took in total.
     """
 
     sql: str
@@ -59,7 +59,10 @@ class Suggestion:
     rollup_rows: int
     """The estimated number of rows in the rollup, summed over all shards."""
     queries: int
-    """The number of queries that would have read the rollup. `total_ms` is their total time."""
+    """The number of past queries that could have used the rollup.
+
+    `total_ms` is the total time that these queries took.
+    """
     total_ms: float
     saved_ms: float
 
@@ -122,8 +125,8 @@ def suggest(
 ) -> tuple[Suggestion, ...]:
     """Return the suggested rollups, starting with the one that saves the most time.
 
-    Suggestions stay within each dataset's rollup limit. If several rollups could serve the same
-    query, the time saved on that query is not counted twice.
+    The suggestions never take a dataset above its maximum number of rollups. If several rollups
+    could serve the same query, the time saved on that query is not counted twice.
     """
     routing = build_routing(view)
     context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
@@ -141,7 +144,7 @@ def suggest(
 
 
 def full_datasets(view: ClusterView, tenant: TenantId) -> tuple[DatasetId, ...]:
-    """Return the tenant's datasets that cannot take another declared rollup."""
+    """Return the tenant's datasets that already have the maximum number of declared rollups."""
     datasets = view.records(Dataset, tenant)
     return tuple(one.dataset_id for one in datasets if len(one.rollups) >= MAX_ROLLUPS)
 

@@ -1,8 +1,10 @@
 """A lazy, pandas-like client. Each frame compiles to one SQL query with a row limit.
 
 The examples in the client's docstrings use the two small datasets below. Both are sorted here,
-because rows have no order in SQL. The session is strict, so every result comes from one query.
-Without `strict`, the rows of such small datasets would keep their labels, as they do in pandas.
+because rows have no order in SQL. The examples connect with `strict=True`, so every result comes
+from one SQL query, and its rows are numbered from 0 unless it has an index. Without `strict`, the
+rows of such small datasets would keep their original index labels after a filter or sort, as they
+do in pandas.
 
 Examples:
     >>> import accel_dask.client.pandas as pd

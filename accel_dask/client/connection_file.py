@@ -45,8 +45,8 @@ class Current:
     def default_user(self) -> str | None:
         """The user to log in as if the caller names none.
 
-        If all users belong to one tenant, this is the first user. The value is None if there are no
-        users or if they belong to different tenants.
+        This is the first user who has a saved token. The value is None if no token is saved, or if
+        the saved tokens belong to users of different tenants.
         """
         tenants = {self.tenants.get(user, user) for user in self.tokens}
         return next(iter(self.tokens)) if len(tenants) == 1 else None

@@ -47,7 +47,7 @@ def preview_html(frame: Lazy) -> str:
 
 
 def fetched_html(result: Any) -> str:
-    """Return pandas' own HTML for a result that was computed from fetched rows."""
+    """Return pandas' own HTML for a result that pandas computed locally from fetched rows."""
     frame = result if result.ndim == 2 else result.to_frame()
     table = frame._repr_html_() or f"<pre>{html.escape(repr(frame))}</pre>"
     return f"{table}<p style='{_FOOTER}'>computed in pandas · {len(frame):,} rows</p>"

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 _CACHES: Final = frozenset({"_fetched", "_fetch_sql", "_key"})
-"""The attributes of a frame that do not affect its result."""
+"""A frame's attributes that only cache values, and are therefore left out of its cache key."""
 
 
 class Cacheable:
@@ -62,7 +62,10 @@ class Cacheable:
 
 
 class _StepPickler(pickle.Pickler):
-    """Serializes a frame's steps. A session is represented by the version of its data."""
+    """Serializes the operations that built a frame, so that they can be hashed as a cache key.
+
+    In place of the session, it writes a version string that changes when the user's data changes.
+    """
 
     def persistent_id(self, obj: Any) -> Any:
         # Intern strings, so that the key does not depend on whether equal strings are one object.

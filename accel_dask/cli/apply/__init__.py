@@ -1,4 +1,5 @@
 """The `apply`, `diff` and `export` commands, and their YAML format. Start reading at `commands`.
 
-`settings` lists the fields of the format. `reading`, `writing` and `schema` all follow that list.
+The module `settings` lists the fields of the format. The modules `reading`, `writing` and `schema`
+all use that list.
 """

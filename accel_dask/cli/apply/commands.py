@@ -251,7 +251,7 @@ def _checked_plan(
 
 
 def _check_sources(reader: Reader, plan: Plan) -> None:
-    """Check changed datasets against their sources.
+    """Connect to the source of each changed dataset, and check that the settings match it.
 
     Skip a dataset if it already has an error, or if the change does not involve its source.
     """
@@ -321,10 +321,10 @@ def _deliver_tokens(plan: Plan, *, is_local: bool) -> None:
 
 
 def _to_publish(view: ClusterView, plan: Plan, *, wait: bool) -> list[Dataset]:
-    """Return the declared datasets that still need a publish with their current settings.
+    """Return the declared datasets that have not yet been published with their current settings.
 
-    This can include datasets that `plan` does not change. Running `apply` again therefore makes up
-    for a failed or skipped publish.
+    This can include datasets that `plan` does not change. If a publish failed or was skipped,
+    running `apply` again therefore retries it.
     """
     from accel_dask.cli.apply.writing import changed_keys
     from accel_dask.scheduler_plugin.epochs.opening import declaration_digest

@@ -101,7 +101,10 @@ class Walker:
             self.report(place, error)
 
     def place_of(self, keys: Keys) -> Place:
-        """Return the position of `keys`. If the key is absent, use its closest enclosing key."""
+        """Return the position in the file of the key at the path `keys`.
+
+        If the file does not have that key, return the position of the closest enclosing key.
+        """
         while keys not in self._places and keys:
             keys = keys[:-1]
         return self._places[keys]

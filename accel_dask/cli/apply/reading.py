@@ -49,7 +49,8 @@ class Reader(Walker):
 
         Args:
             saved_users: Records from `export --token-hashes`, used if a user declares no token.
-            only_tenants: The tenants to read, or empty for all. Skipped tenants need no secrets.
+            only_tenants: The tenants to read, or empty for all. The token files and token variables
+                of the other tenants do not have to exist.
         """
         super().__init__()
         self._saved_users = {(user.tenant, user.name): user for user in saved_users}

@@ -28,7 +28,7 @@ _TIME_UNITS: Final = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
 class ValueType(Enum):
-    """How the value of a setting is written."""
+    """The type of a setting's value, which determines its notation in a YAML file."""
 
     STRING = auto()
     LIST = auto()

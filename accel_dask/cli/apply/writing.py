@@ -29,7 +29,7 @@ from accel_dask.model.tenant import Tenant, User
 
 
 class _Lines(str):
-    """A string that uses YAML's block style if it has several lines."""
+    """A string that is written as a YAML block (`|`) if it has several lines."""
 
     __slots__ = ()
 
@@ -119,7 +119,11 @@ def _dataset(dataset: Dataset, *, with_defaults: bool = False) -> dict[str, Any]
 
 
 def _exportable(dataset: Dataset, warn: Callable[[str], None]) -> Dataset:
-    """Return `dataset` with its plain-text secrets masked or replaced by variable references."""
+    """Return a copy of `dataset` without plain-text secrets.
+
+    A secret in the source's options is replaced with the name of an environment variable. A secret
+    in the fallback's options is replaced with `***`.
+    """
     name = dataset.dataset_id
     if dataset.hold is not None:
         warn(

@@ -31,8 +31,8 @@ def hold(
 ) -> None:
     """Hold a dataset at its current snapshot.
 
-    The dataset and the rest of its epoch set ignore newer snapshots until you run `accel-dask
-    dataset release`.
+    The dataset ignores newer snapshots until you run `accel-dask dataset release`. So do the
+    datasets that switch snapshots together with it (its epoch set).
     """
     with connection.cluster_store(config) as store:
         members = _set_members(read_view(store), parse_dataset_id(dataset))
@@ -73,9 +73,9 @@ def rollback(
 ) -> None:
     """Roll a dataset back to an earlier snapshot and hold it there.
 
-    Repeat the command to go further back. If the earlier epoch is still in memory (see
-    retain_epochs), the rollback is immediate and covers the whole epoch set. Otherwise, the
-    snapshot is loaded from the source.
+    Repeat the command to go further back. If the earlier snapshot is still in memory (see the
+    setting retain_epochs), the rollback is immediate, and includes the datasets that switch
+    together with this one (its epoch set). Otherwise, the snapshot is loaded from the source.
     """
     dataset_id = parse_dataset_id(dataset)
     if snapshot and named and snapshot != named:

@@ -161,8 +161,8 @@ def differences(previous: Dataset, updated: Dataset) -> dict[str, str]:
 def masked(name: str, text: str) -> str:
     """Replace the secrets in a setting's value with `***`.
 
-    The whole value is replaced if the setting's name indicates a secret. Otherwise, only a password
-    or a signature in a URL is replaced.
+    The whole value is replaced if the setting's name indicates a secret. Otherwise, only the secret
+    parts of a URL are replaced: the password, and query parameters such as a signature.
     """
     text = re.sub(r"(://[^:/@\s]+:)[^@/\s]+@", r"\1***@", text)
     text = _SECRET_PARAMETER.sub(r"\1***", text) if "://" in text else text

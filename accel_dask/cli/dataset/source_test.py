@@ -51,7 +51,7 @@ sources = typer.Typer(help="List connectors and test connections to sources.", n
 _HERE: Final = "this machine"
 _CONNECT_SECONDS: Final = 10
 _HOSTS_SECONDS: Final = 30
-"""How long to wait for hosts to connect. They need a few seconds after `accel-dask up`."""
+"""How long to wait for hosts to connect, which takes a few seconds after `accel-dask up`."""
 
 
 @sources.callback()

@@ -31,7 +31,7 @@ _BEFORE_TABLE: Final = frozenset(["from", "join", "describe"])
 
 
 class SqlCompleter(Completer):
-    """Offers tables after FROM and JOIN. Elsewhere, columns come first."""
+    """Suggests table names after FROM and JOIN. Elsewhere, it suggests column names first."""
 
     def __init__(self, tables: Callable[[], Tables]) -> None:
         self._tables = tables

@@ -69,7 +69,10 @@ def _key_bindings() -> KeyBindings:
 
 
 def _history() -> History:
-    """Open the history file. Only its owner can read it, because statements can contain data."""
+    """Open the history file.
+
+    Only its owner can read the file, because statements can contain sensitive values.
+    """
     path = home() / "sql_history"
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

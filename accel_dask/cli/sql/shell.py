@@ -1,4 +1,4 @@
-"""Runs the statements and meta commands of `accel-dask sql`."""
+"""Runs the statements and meta commands (such as `\\d`) of `accel-dask sql`."""
 
 from __future__ import annotations
 

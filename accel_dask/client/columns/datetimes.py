@@ -371,7 +371,7 @@ class DateTimes(ReadOnlyAttributes):
         return self._with(call("relabelled", self._zoned(str(tz)), self._expr))
 
     def _clock(self, zone: str) -> Expr:
-        """Return the wall-clock time in `zone` at full precision."""
+        """Return the column as wall-clock time in `zone`, keeping nanoseconds if it has them."""
         if self._expr.dtype.kind is not Kind.TIMESTAMPTZ:
             return self._expr
         is_ns = self._expr.dtype.unit == "ns"

@@ -104,7 +104,7 @@ def mapped(series: Series, arg: Any) -> Series:
 
 
 def _instead_of_map(series: Series, other: Lazy) -> str:
-    """Return the error message's advice for `Series.map(other)`, where `other` is lazy."""
+    """Suggest an alternative to `Series.map(other)`, which is unsupported if `other` is lazy."""
     fetch_first = "If the mapping is small, you can fetch it first instead: map(other.compute())."
     if len(other._view.index) != 1:
         return (

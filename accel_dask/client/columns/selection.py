@@ -163,7 +163,7 @@ def column_labels(view: View, key: Any) -> Any:
 
 
 def is_mask(key: Any) -> bool:
-    """Return whether `key` is a sequence of booleans. pandas always treats these as a mask."""
+    """Return whether `key` is a sequence of booleans, which pandas reads as a mask, not labels."""
     if isinstance(key, list):
         return bool(key) and all(isinstance(dtypes.plain(one), bool) for one in key)
     return getattr(key, "ndim", 0) > 0 and str(getattr(key, "dtype", "")) in {"bool", "boolean"}
@@ -202,7 +202,7 @@ def labels_in(key: Any) -> Any:
     """Convert an array or index of labels to a list, and return any other key unchanged.
 
     Raises:
-        UnsupportedOperation: If `key` is a local boolean mask.
+        UnsupportedOperation: If `key` is an in-memory list or array of booleans.
     """
     if is_mask(key):
         raise refuse(

@@ -532,8 +532,8 @@ class Strings(ReadOnlyAttributes):
     def _at_end(self, pat: str, expr: Expr) -> Expr:
         """Return `expr` with a run-time check for patterns that use `$`.
 
-        The check fails the query if `pat` would match just before a string's trailing newline.
-        Python allows that match, but DuckDB does not.
+        In Python, `$` also matches just before a newline at the end of a string. In DuckDB, it does
+        not. The check raises an error if a string in the column would match in that way.
         """
         in_range = before_last_line_end(pat)
         if in_range is None:

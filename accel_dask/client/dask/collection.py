@@ -1,7 +1,7 @@
 """Dask's collection protocol for lazy frames, as used by `dask.compute` and `dask.delayed`.
 
 A frame becomes one task that runs its query. On a Dask cluster, the worker logs in to the gateway
-with a temporary token. Dask is imported only when a scheduler is needed.
+with a temporary token. This module does not import Dask until a task has to be run.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ class DaskCollection:
     def to_dask_dataframe(self, *, dtype_backend: str = "numpy") -> Any:
         """Return a Dask DataFrame or Series with one partition per shard.
 
-        The result always reads the epoch that is current at the time of the call. Each shard is
-        read locally if the task's host has a replica.
+        The result is tied to the snapshot (epoch) that the dataset serves when you call this
+        method. If a task runs on a host that has a copy of its shard, the task reads that copy.
 
         The dtypes are the same as with `compute()`, with one exception. If an integer or boolean
         column could have missing values in any shard, the column becomes float or object in every
         partition.
 
-        Dask's divisions are known if the index is a column and the shards do not overlap in that
-        column.
+        The result has known divisions (the index values at the partition boundaries) if the index
+        is a column of the dataset and the shards' ranges of values in that column do not overlap.
 
         Raises:
             UnsupportedOperation: If the frame does more than filter the rows and compute the

@@ -1,9 +1,9 @@
 """Read a single shard in a Dask task, on the shard's host if possible.
 
-The task requests a ticket from the gateway on behalf of the user. It then sends the ticket to the
-tenant's executor on the task's own host. The rows therefore never leave the host, and the
-executor's resource limits apply. If the tenant has no executor on that host, the task reads the
-shard through the gateway instead.
+On behalf of the user, the task asks the gateway for a ticket, which is a signed permission to run
+the query. It then sends the ticket to the tenant's executor (query process) on the task's own host.
+The rows therefore never leave the host, and the executor's resource limits apply. If the tenant has
+no executor on that host, the task reads the shard through the gateway instead.
 """
 
 from __future__ import annotations

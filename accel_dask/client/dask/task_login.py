@@ -31,8 +31,8 @@ class TaskLogin:
         """Pickle the login with a temporary token instead of the user's own token.
 
         Obtaining a temporary token requires a blocking call to the gateway. A token that is already
-        temporary, such as a JWT, is sent unchanged. The Dask scheduler can therefore forward a task
-        without blocking.
+        temporary, such as a JWT, is sent unchanged, without that call. So when the Dask scheduler
+        pickles a task again to forward it, the scheduler does not block.
         """
         where = self.where
         token = where.token if isinstance(where.token, str) else where.token()

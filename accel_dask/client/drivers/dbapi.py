@@ -130,8 +130,8 @@ class Connection:
         """End the current transaction, if there is one.
 
         Raises:
-            ProgrammingError: If the gateway lost the transaction. The transaction's queries might
-                then have read different epochs.
+            ProgrammingError: If the gateway has lost track of the transaction. Its queries
+                might then have read different snapshots of the data.
         """
         if self._in_transaction:
             try:
@@ -153,7 +153,10 @@ class Connection:
             transport.close()
 
     def read(self, sql: str, request: str) -> pa.Table:
-        """Run `sql` and return the whole result. To cancel it, pass `request` to `cancel`."""
+        """Run `sql` and return the whole result.
+
+        `request` is a name for the query. To cancel the query, pass that name to `cancel`.
+        """
         if not (self.autocommit or self._in_transaction):
             self._execute("BEGIN")
         return self._execute(sql, request)
@@ -161,7 +164,7 @@ class Connection:
     def cancel(self, request: str) -> bool:
         """Cancel the query with the name `request`, and return whether it was running.
 
-        This also works for a query on any of the user's other connections to this gateway.
+        The query can also be one that the same user started on another connection to this gateway.
         """
         with self._gateway() as gateway:
             return bool(gateway.action("accel.cancel", {"request": request}))

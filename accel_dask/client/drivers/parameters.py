@@ -1,8 +1,8 @@
 """Client-side binding of parameters as SQL literals, as in psycopg2 and PyMySQL.
 
 Binding on the client saves a round trip, and lets the planner use the values to prune shards and
-choose rollups. It also lets DuckDB match `date_trunc(?, day)` in SELECT with the same call in GROUP
-BY.
+choose rollups. It also helps when `date_trunc(?, day)` appears in both SELECT and GROUP BY. DuckDB
+recognizes the two calls as the same expression only if they contain literals.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Checks method calls against pandas' signatures, so that no argument is ignored or misread.
 
-First, each positional argument gets its name from pandas' signature. An argument is dropped if it
-has pandas' default value or cannot change the result. The client's method must accept the name and
-type of each remaining argument. Otherwise, the call is rejected as unsupported.
+First, each positional argument gets its name from pandas' signature. Next, the arguments that have
+no effect are dropped: those that equal pandas' default, and those that cannot change the result.
+Finally, the client's method must accept the name and type of each remaining argument. Otherwise,
+the call is rejected as unsupported.
 """
 
 from __future__ import annotations
@@ -83,7 +84,8 @@ def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
     """Return a class decorator that makes public methods accept pandas' arguments.
 
     `owner` names a pandas class. With `DataFrame`, for example, `head` accepts the arguments of
-    `pandas.DataFrame.head`. Inherited methods are wrapped too if their class is in `shared`.
+    `pandas.DataFrame.head`. The decorator also applies to methods that are inherited from the base
+    classes in `shared`.
     """
 
     def wrap(cls: C) -> C:

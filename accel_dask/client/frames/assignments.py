@@ -59,9 +59,10 @@ def refused_selection(owner: Lazy) -> UnsupportedOperation:
 
 
 def _unfiltered(value: Any, mask: Series) -> Any:
-    """Return the unfiltered series `s` if `value` has the form `s[mask]`.
+    """Remove the filter `mask` from `value`, so that `s[mask] + 1` becomes `s + 1`.
 
-    Such a value occurs in `df.loc[mask, "a"] += 1`, for example.
+    Such a value occurs in `df.loc[mask, "a"] += 1`, for example. Any other value is returned
+    unchanged.
     """
     rows = value._view.rows if isinstance(value, Series) else None
     if not isinstance(rows, Filter) or rows.predicate is not mask._expr:

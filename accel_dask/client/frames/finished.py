@@ -61,7 +61,7 @@ class Finished(Lazy):
     __hash__ = None  # type: ignore[assignment]
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
-        """Create an instance directly. `Lazy.__new__` is bypassed to avoid infinite recursion."""
+        """Create an instance without calling `Lazy.__new__`, which would call this method again."""
         return object.__new__(cls)
 
     def __init__(

@@ -149,8 +149,9 @@ class DataFrame(Aggregates, ColumnWise):
     def dtypes(self) -> Any:
         """The pandas dtype that each column will have. Reading this property runs no query.
 
-        An integer column of a dataset is reported as float if its statistics show missing values.
-        Computed columns are assumed to have no missing values.
+        An integer column of a dataset is reported as float if its statistics show missing values,
+        because pandas stores them as NaN. Computed columns have no statistics, and are assumed to
+        have no missing values.
 
         Examples:
             >>> orders.dtypes
@@ -318,10 +319,11 @@ class DataFrame(Aggregates, ColumnWise):
         """Return a frame with added or replaced columns.
 
         Args:
-            **columns: A series with the same rows, a scalar, or a function of the frame.
+            **columns: The value of each column: a scalar, a series that was computed from this
+                frame's rows, or a function that takes the frame and returns one of these.
 
         Raises:
-            AlignmentError: If a series comes from different rows.
+            AlignmentError: If a series does not have the same rows as this frame.
 
         Examples:
             >>> orders.assign(tax=orders.amount * 0.2)[["amount", "tax"]].compute()
@@ -345,7 +347,8 @@ class DataFrame(Aggregates, ColumnWise):
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
         """Convert `value` to an expression that can be assigned to a column of this frame.
 
-        Return the expression, and the node from which the new and existing columns read their rows.
+        Return the expression, and the node of the query plan that supplies the rows for both the
+        new column and the existing columns.
         """
         if isinstance(value, Series):
             value._sql_view(what)
@@ -699,8 +702,9 @@ class DataFrame(Aggregates, ColumnWise):
     def head(self, n: int = 5) -> DataFrame:
         """Return the first `n` rows, or arbitrary rows if the frame is unordered.
 
-        If several rows tie for the last place, earlier sorts decide which ones are returned. Any
-        remaining tie is broken by the dataset's `sort_by` columns.
+        If the frame is sorted and several rows tie at position `n`, the keys of any earlier
+        `sort_values` calls decide which of them are returned. The dataset's `sort_by` columns break
+        any remaining tie.
 
         Examples:
             >>> orders.head(2).compute()
@@ -802,7 +806,8 @@ class DataFrame(Aggregates, ColumnWise):
         """Return `n` pseudorandom rows.
 
         The sample depends only on the data and `random_state`, so it is repeatable even if
-        `random_state` is None. pandas would draw a different sample.
+        `random_state` is None. It is not the same sample that pandas draws for the same
+        `random_state`.
 
         Examples:
             >>> len(orders.sample(3, random_state=1))
@@ -955,8 +960,9 @@ class DataFrame(Aggregates, ColumnWise):
     def resample(self, rule: Any, *, on: Hashable = None) -> DataFrameGroupBy:
         """Group the rows into time bins, including empty bins.
 
-        Bins such as `"2W"` or `"14D"` are counted from the earliest timestamp. A query runs
-        immediately to find that timestamp, and the result is pinned to the current epoch.
+        With a frequency such as `"2W"` or `"14D"`, the boundaries of the bins depend on the
+        earliest timestamp. A query then runs immediately to find that timestamp. The result always
+        reads the same snapshot (epoch) as that query, so that the bins match the data.
 
         Args:
             rule: A frequency such as `"h"`, `"D"`, `"W"` or `"MS"`.
@@ -989,14 +995,16 @@ class DataFrame(Aggregates, ColumnWise):
               validate: str | None = None) -> DataFrame:  # fmt: skip
         """Join this frame with `right` on equal keys.
 
-        Sorted rows keep their order. Otherwise the result is unordered.
+        If the inputs are sorted, the result has the same row order as in pandas. Otherwise the
+        result is unordered.
 
         Args:
             right: A lazy frame of the same session, or a pandas frame of up to 250,000 values.
             how: `"inner"`, `"left"`, `"right"` or `"outer"`. Cross joins are not supported.
             on: The key columns. The default is all columns that the frames have in common.
             indicator: Whether to add a `_merge` column that shows the source of each row.
-            validate: A check such as `"many_to_one"`. It runs now, and not again on `compute()`.
+            validate: A check such as `"many_to_one"`. The check queries the data when you call
+                `merge`, and is not repeated by `compute()`.
 
         Raises:
             UnknownColumn: If a key does not exist.
@@ -1143,9 +1151,9 @@ class DataFrame(Aggregates, ColumnWise):
     def agg(self, func: Any) -> Any:
         """Aggregate the columns.
 
-        `func` is an aggregate such as `"sum"`, or a list of aggregates. It can also be a dict with
-        an aggregate or a list for each column. The result is a frame if any list is given, and a
-        series otherwise.
+        `func` is an aggregate such as `"sum"`, or a list of aggregates. It can also be a dict that
+        maps column labels to either of these. The result is a frame if `func` is a list or contains
+        one, and a series otherwise.
 
         Examples:
             >>> orders[["id", "amount"]].agg(["min", "max"]).compute()

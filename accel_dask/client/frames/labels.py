@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.frame import DataFrame
 
 _ROUNDED: Final = {"D": "D", "h": "h", "min": "min", "s": "s"}
-"""The `dt.floor` frequency for each unit of a period, from days down to seconds."""
+"""The `dt.floor` frequency for each precision that a label such as `2024-03-01 10:30` can have."""
 
 
 class Loc(ReadOnlyAttributes):
@@ -292,7 +292,8 @@ def _period(key: Any, item: Item, owner: Any) -> Expr | None:
     """Return a condition that selects the timestamps in the period `key`, such as `2024-03`.
 
     Return None if `key` is not a period. As in pandas, a string counts as a period only if it is
-    less precise than the timestamps in the index.
+    less precise than the timestamps in the index. For example, `2024-03-01` is a period if the
+    index has hourly timestamps, but a single label if they are all at midnight.
     """
     span = _span(key) if item.expr.dtype.is_time else None
     if span is None:
@@ -341,7 +342,8 @@ def index_items(view: View, level: Any) -> tuple[Item, ...]:
     """Return the given index levels.
 
     Raises:
-        UnsupportedOperation: If a level is the row number, which lazy frames do not have.
+        UnsupportedOperation: If `level` refers to the level that holds the row numbers in pandas.
+            Lazy frames do not number their rows.
     """
     places = _level_positions(view, level)
     if len(view.index) in places:

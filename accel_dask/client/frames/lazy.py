@@ -194,7 +194,7 @@ class Lazy(DaskCollection, Cacheable):
             )  # fmt: skip
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
-        """Export the result as an Arrow stream. Repeated calls send only one query."""
+        """Export the result as an Arrow stream. Only the first call runs the query."""
         view = self._view
         if self._fetched is None or self._fetched[0] is not view:
             self._fetched = (view, 0, self.to_arrow())
@@ -272,7 +272,7 @@ class Lazy(DaskCollection, Cacheable):
         return result
 
     def _sql_view(self, what: str) -> View:
-        """Check that the object's view can take more SQL operations, and return the view.
+        """Return the object's `View`, after checking that SQL operations can still be added to it.
 
         `what` names the operation in the error message.
 

@@ -117,7 +117,7 @@ def _check_size(what: str, rows: int, amount: int, limit: int, unit: str) -> Non
 
 
 def _select(fields: tuple[Field, ...], lists: list[exp.Expr]) -> str:
-    """Return a query that has one column for each of `lists`."""
+    """Return a SELECT that unnests each SQL list in `lists` into one column."""
     columns = [
         exp.Alias(
             this=sql.cast(sql.func("unnest", values), field.dtype.sql), alias=sql.name(field.name)
@@ -133,7 +133,10 @@ def _literals(field: Field, values: pa.Array) -> exp.Expr:
 
 
 def _bindable(field: Field, values: pa.Array) -> pa.Array:
-    """Convert `values` to a type that an executor can bind in a list without losing precision."""
+    """Convert `values` so that they can be sent as a list parameter without losing precision.
+
+    Integers, floats and booleans are unchanged. Other values become strings or bytes.
+    """
     kind = values.type
     if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
         return values

@@ -200,9 +200,9 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
     """Give each index level in `levels` the name of its matching key column.
 
-    This is needed when `view` joins on its index and the other frame joins on columns. The merge
-    then combines each level and its key into one column, so that rows found only in `view` keep
-    their key.
+    This is needed when the index of `view` is joined to the columns `keys` of another frame. A
+    merge combines join keys that have the same name into one column. Without the renaming, that
+    column would be missing its value in rows that exist only in `view`.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
@@ -337,10 +337,11 @@ def _order_of(
 ) -> list[tuple[JoinColumn, Key]]:
     """Return the sort keys that give a merge the same row order as in pandas.
 
-    Each key is paired with the join column that it sorts by. An outer merge is sorted by the join
-    keys. A right merge follows the order of the right frame, and a left or inner merge follows the
-    order of the left frame. The other frame's order breaks ties. Return an empty list if the frame
-    that determines the order is unsorted.
+    Each sort key is paired with the output column of the join that holds its values. An outer merge
+    is sorted by the join keys. A right merge follows the order of the right frame, and a left or
+    inner merge follows the order of the left frame. In both of these cases, the order of the
+    opposite frame breaks ties. Return an empty list if the frame that determines the order is
+    unsorted.
     """
     sides = [
         [(side, key) for key in nodes.order_of(view.rows, declared=False)]
@@ -441,7 +442,8 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
 def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
     """Return the name that each index level has after `views` are concatenated.
 
-    The names are keyed by temporary column label. A name is None if it differs between the views.
+    The result maps a new temporary column label for each level to that level's name. The name is
+    None if the views have different names for the level.
 
     Raises:
         UnsupportedOperation: If the indexes have different numbers of levels.
@@ -509,7 +511,8 @@ def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
     The frame and the series are merged on their group keys, so both must have the same keys.
 
     Raises:
-        AlignmentError: If `frame` is not sorted by its keys. The merge would lose any other order.
+        AlignmentError: If `frame` is not sorted by its group keys. The result is sorted by these
+            keys, so any other order would be lost.
     """
     view, mark = frame._view, _Mark()
     order = nodes.order_of(view.rows, declared=False)

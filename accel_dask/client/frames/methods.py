@@ -128,7 +128,8 @@ class Operators:
     def __rfloordiv__(self, other: Any) -> Self:
         """Return `other // self` for each value.
 
-        The result is a float, because division by zero gives infinity.
+        The result is a float, because a value of `self` could be zero. As in pandas,
+        dividing by zero gives infinity, which an integer cannot hold.
 
         Examples:
             >>> orders.id.tail(2).rfloordiv(10).compute()

@@ -64,8 +64,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     """A lazy column with the methods of `pandas.Series`.
 
     The other operand of an operator can be a scalar or a series. Two series must have the same
-    rows, as two columns of one frame do. Alternatively, both can be indexed by group keys. Any
-    other combination raises `AlignmentError`.
+    rows, as two columns of one frame do. Alternatively, both can be results of `groupby`
+    aggregations, whose rows are then matched by group key. Any other combination raises
+    `AlignmentError`.
 
     Examples:
         >>> (orders.amount * 2 + orders.id).compute()
@@ -619,8 +620,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def reset_index(self, level: Any = None, *, drop: bool = False, name: Hashable = None) -> Any:
         """Move the index into columns, or discard it if `drop` is true.
 
-        The result of `groupby(...).rolling(...).mean()` has the group key in its index. To assign
-        such a result to the original frame, first call `reset_index(level=0, drop=True)`.
+        A common use is after `df.groupby(...).x.rolling(...).mean()`, whose result has the group
+        key in its index. Call `reset_index(level=0, drop=True)` to remove the key, and you can then
+        assign the result to a column of `df`.
 
         Examples:
             >>> orders.groupby("city").size().reset_index(name="orders").compute()
@@ -1059,7 +1061,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """Count how often each distinct value occurs, most frequent first.
 
         With `normalize`, return proportions instead of counts. Unlike in pandas, rows with equal
-        counts are sorted by value. If `sort` is false, the whole result is sorted by value.
+        counts are sorted by value. If `sort` is false, the result is ordered by the values
+        themselves instead of by their counts.
 
         Examples:
             >>> orders.city.value_counts().compute()

@@ -1,4 +1,7 @@
-"""`cut` and `qcut`, which bin numbers and timestamps. pandas computes the edges and labels."""
+"""`cut` and `qcut`, which assign numbers and timestamps to bins.
+
+pandas computes the edges and labels of the bins, and SQL assigns the values to them.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +36,8 @@ def cut(
     Args:
         x: A lazy series of numbers, timestamps or durations.
         bins: A list of edges, or a number of equal-width bins. If it is a number, a query runs
-            immediately to find the range of `x`. The result is then pinned to the epoch that this
-            query read.
+            immediately to find the range of `x`. The result then always reads the same snapshot
+            (epoch) as that query, so that the bins match the data.
         right: Whether each bin includes its right edge rather than its left edge.
         labels: The names of the bins, or False for bin numbers.
 
@@ -81,7 +84,8 @@ def qcut(x: Series, q: Any, *, labels: Any = None, precision: int = 3,
          duplicates: str = "raise") -> Series:  # fmt: skip
     """Assign each value to a quantile bin.
 
-    A query runs immediately to find the quantiles. The result is then pinned to the current epoch.
+    A query runs immediately to find the quantiles. The result then always reads the same snapshot
+    (epoch) as that query, so that the bins match the data.
 
     Args:
         x: A lazy series.
@@ -124,7 +128,8 @@ Pins = tuple[tuple[str, int], ...]
 def epochs_of(result: Any) -> Pins:
     """Return the (dataset, epoch) pairs that a pandas result was read from.
 
-    There are no pairs if the query ran on a fallback engine.
+    There are no pairs if the query ran on a fallback engine, an external database that has no
+    epochs.
     """
     provenance = result.attrs["accel"]
     if provenance["route"] == "olap":

@@ -39,7 +39,7 @@ class GroupKeys:
     frequency: Frequency | None = None
     """The frequency of the time bins. It is set only if time bins are the sole grouping key.
 
-    The result of such a grouping includes empty bins.
+    When it is set, the result also has a row for each bin that contains no data.
     """
     sort: bool = True
     """Whether the groups are sorted by key."""
@@ -61,7 +61,7 @@ def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKe
 
     Raises:
         UnknownColumn: If a label does not exist.
-        AlignmentError: If a series comes from different rows.
+        AlignmentError: If a series in `by` does not have the same rows as `frame`.
         UnsupportedOperation: If a key has an unsupported type.
     """
     only_one("groupby", by=by, level=level)
@@ -134,8 +134,9 @@ def _key(frame: DataFrame, by: Any) -> Item:
 def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
     """Return a function that finds the earliest value of a timestamp expression in `frame`.
 
-    Bins such as `2W` are counted from the earliest timestamp. The function runs a query and returns
-    the timestamp as a literal. The literal is pinned to the epoch that the query read.
+    With a frequency such as `2W`, the first bin is placed according to the earliest timestamp. The
+    function runs a query and returns that timestamp as a literal. Any query that uses the literal
+    then reads the same snapshot (epoch), because another snapshot could start earlier.
     """
 
     def query_earliest(times: Expr) -> Expr:

@@ -30,7 +30,10 @@ class AggregateSpec:
 
     label: Hashable
     func: str
-    """The name of the aggregate, or an empty string if `expr` is already an aggregate."""
+    """The aggregate function to apply to `expr`, such as `sum`.
+
+    It is empty if `expr` already contains the aggregate call, so that nothing more is applied.
+    """
     expr: Expr | None
     """The operand, or None to count rows."""
     options: tuple[tuple[str, Any], ...] = ()

@@ -51,12 +51,15 @@ _SPECIAL_METHODS: Final = (
 _RETURN_SELF: Final = frozenset(
     ["bfill", "clip", "ffill", "fillna", "interpolate", "mask", "replace", "where"]
 )
-"""The methods that pandas lets return the modified object if `inplace` is true."""
+"""The pandas methods that return the modified object instead of None when `inplace` is true."""
 _NOT_ALIGNING: Final = frozenset(["isin", "merge", "merge_asof", "merge_ordered"])
 _PANDAS_NAMES: Final = {"limit_rows": "copy", "peek": "head"}
 _PANDAS_STATE: Final = frozenset(["_attrs", "_flags", "_mgr", "_name"])
 _FAILURES: Final = (ClientError, InvalidQuery, AttributeError, LookupError, TypeError, ValueError)
-"""The errors that show that a step has no SQL form. pandas has the last word on the arguments."""
+"""The errors after which a call that failed in SQL can be tried in pandas instead.
+
+They include errors about arguments, because pandas might accept arguments that the client rejects.
+"""
 
 
 class Call:
@@ -66,7 +69,10 @@ class Call:
         self, name: str, function: Callable[..., Any], args: tuple[Any, ...],
         kwargs: dict[str, Any], sql: Callable[..., Any] | None = None,
     ) -> None:  # fmt: skip
-        """Describe the call. `sql` replaces `function` if the arguments are lazy."""
+        """Describe a call of `function` with `args` and `kwargs`.
+
+        If `sql` is given, it is called instead of `function` when the call runs in SQL.
+        """
         self.name, self.function, self.sql = name, function, sql or function
         self.inputs: list[Step] = []
         self.is_mutating = name in _MUTATORS
@@ -103,7 +109,10 @@ class Call:
 
 
 def _listed(value: Any) -> Any:
-    """Turn an iterator into a list, because a call that runs twice would find it empty."""
+    """Turn an iterator into a list, and return any other value unchanged.
+
+    A call can run twice, first in SQL and then in pandas. The first run would exhaust an iterator.
+    """
     is_consumed = isinstance(value, GeneratorType | map | zip | filter)
     return list(value) if is_consumed or type(value) is type({}.values()) else value
 
@@ -133,7 +142,12 @@ def run(call: Call) -> Any:
 
 
 def _after_success(call: Call, result: Any) -> Any:
-    """Record a call that is lazy or mutating. Rerun any other small, inexact call in pandas."""
+    """Return the final result of a call that succeeded in SQL.
+
+    If the call returned a lazy object or modified one, record the call so that pandas can repeat it
+    later. Otherwise, the call returned a computed value. If pandas might give a different value and
+    the inputs are small enough to fetch, run the call again in pandas.
+    """
     if call.is_mutating:
         _attach(call, call.args[0], partial(_on_copy, call.function))
         is_new = isinstance(result, Lazy) and result is not call.args[0]
@@ -205,7 +219,11 @@ def _is_exact_value(call: Call) -> bool:
 
 
 def _after_failure(call: Call, error: Exception) -> Any:
-    """Run a call that failed in SQL in another way, or raise `error`."""
+    """Handle a call that raised `error` when it was tried in SQL.
+
+    Run the call in pandas if its inputs are small enough to fetch. Otherwise, use an implementation
+    from `pushdowns.FOR_LARGE_FRAMES` if there is one, or raise `error`.
+    """
     if is_small(call.inputs):
         try:
             return _in_pandas(call)
@@ -288,10 +306,13 @@ def _in_pandas(call: Call) -> Any:
 
 
 def _checked_numbering(call: Call, fetched: list[Step]) -> frozenset[str]:
-    """Return the queries whose rows get new numbers when `call` runs in pandas.
+    """Return the SQL of each fetched input that pandas will give a new index of row numbers.
+
+    These are the results of queries that have no index. Their rows are numbered from 0, so the same
+    number in two such results does not identify the same row.
 
     Raises:
-        AlignmentError: If the call would align rows by the numbers from different queries.
+        AlignmentError: If `call` would match up the rows of different queries by these numbers.
     """
     from accel_dask.client.hybrid.local import check_numbering, misaligned
 
@@ -335,7 +356,11 @@ def _become(frame: Any, value: Any) -> None:
 
 
 def _needs_pandas(frame: Lazy) -> bool:
-    """Return whether `frame` must be replayed in pandas to get pandas' values, order and labels."""
+    """Return whether the operations that built `frame` should be repeated in pandas.
+
+    This is the case if SQL might give different values, row order or index labels than pandas, and
+    the input is small enough to fetch.
+    """
     step = step_of(frame)
     if step.is_faithful and fidelity.is_in_group_order(frame._view):
         return False
@@ -386,7 +411,11 @@ def _explain(frame: Any) -> str:
 
 
 def _whole(frame: Any) -> Any:
-    """Compute `frame`. Allow as many rows as a small dataset can have."""
+    """Compute all rows of `frame`.
+
+    If the frame's input is small enough to fetch, the usual limit on result rows is relaxed, so
+    that the whole result can be returned.
+    """
     widened = copy(frame)
     if is_small([step_of(frame)]):
         widened._max_rows = sys.maxsize if _needs_pandas(frame) else _local_limit(frame)
@@ -495,7 +524,11 @@ def _attribute(frame: Any, name: str) -> Any:
 
 
 def _apply_axis_changes(frame: Any) -> None:
-    """Apply an assignment such as `df.index.name = ...`, which cannot be intercepted."""
+    """Update `frame` if the user has renamed its index or columns, as in `df.index.name = ...`.
+
+    Such an assignment changes only the pandas Index that `df.index` returned. The frame is not
+    notified, so this function looks for the change afterward.
+    """
     for axis, (labels, names) in (vars(frame).get("_lent") or {}).items():
         if list(labels.names) != names:
             vars(frame)["_lent"] = None
