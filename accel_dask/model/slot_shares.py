@@ -1,7 +1,8 @@
 """Divides a tenant's `concurrency` among the live gateways.
 
-A share is the number of a tenant's queries that one gateway may run concurrently. The share's
-record is attached to the gateway's lease. Only that gateway writes the record. Two rules apply:
+A share is the number of a tenant's queries that one gateway may run concurrently. Each share is
+stored as a record in the metastore, and only its own gateway writes that record. The record is
+deleted when the gateway's lease expires. Two rules apply:
 
 - A share grows only if the new total of all shares does not exceed `concurrency`. The commit fails
   if the tenant or any of its shares changed concurrently. The gateway uses the additional slots
@@ -10,7 +11,8 @@ record is attached to the gateway's lease. Only that gateway writes the record. 
 
 The total of the shares therefore never exceeds `concurrency`. If `concurrency` was just lowered,
 the total does not exceed its previous value. A gateway with a live lease never exceeds its share.
-The target shares depend only on the view (see `divide`), so gateways agree without communicating.
+Every gateway computes the target shares from the same metastore records (see `divide`), so the
+gateways agree without communicating with each other.
 """
 
 from __future__ import annotations
@@ -100,8 +102,9 @@ def aim(view: ClusterView, holding: Holding, shares: Iterable[Share]) -> int:
 def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) -> Move:
     """Return the next change to a gateway's share of a tenant's query slots.
 
-    `shares` must be all of the tenant's shares in `view`. The gateway must start enforcing its
-    current target before it counts the queries for `holding.running`.
+    `shares` must be all of the tenant's shares in `view`. The gateway must first limit new queries
+    to its current target number of slots (see `aim`). Only then can it count its running queries
+    and pass the count in `holding.running`.
     """
     concurrency = concurrency_of(view, holding.tenant)
     stored = _own(shares, holding)

@@ -18,9 +18,10 @@ INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 MARGIN_MS: Final = 60_000
-"""The margin by which a statement's period is widened when log rows are selected.
+"""The margin that is added to both ends of the time range that a statement reads from the log.
 
-The rows are selected before the statement runs, and `now()` advances in between.
+The log's rows are fetched before the statement runs. A condition that uses `now()` therefore
+selects a slightly later range when the statement runs than when the rows were fetched.
 """
 
 
@@ -130,6 +131,6 @@ def system_table(tenant: str, schema: str, name: str) -> SystemTable | None:
     """Return the system table that `schema.name` refers to, or None if there is none.
 
     `tenant` is the tenant that runs the statement. If that tenant is itself named `system`, the
-    schema `system` contains its datasets instead.
+    result is always None, because `system.name` then refers to one of the tenant's datasets.
     """
     return SYSTEM_TABLES.get(name) if schema == SCHEMA != tenant.lower() else None

@@ -64,9 +64,9 @@ class Quota:
     max_scan_bytes: int = 8 * 1024 * MIB
     """The maximum total size of the shards that a query reads, in bytes of source files."""
     max_gather_rows: int = 4_000_000
-    """The maximum number of rows that a query's coordinator can fetch from other executors. The
-    default roughly matches the default of `max_gather_bytes` for rows that have three numeric
-    columns.
+    """The maximum number of rows that a query's coordinating executor can fetch from other
+    executors. With the default limits, rows of three numeric columns reach this limit and
+    `max_gather_bytes` at about the same time.
     """
     max_gather_bytes: int = 96 * MIB
     """The maximum amount of data that a query's coordinator can fetch from other executors,
@@ -99,17 +99,20 @@ class Quota:
     applies even if the host is idle. 0 means no limit.
     """
     cold_memory_bytes: int = 384 * MIB
-    """The memory limit of each cold executor. It is in addition to `memory_bytes_per_host`, and
-    applies only on hosts that run a cold executor.
+    """The memory limit of each cold executor, which reads the shards that are not in memory from
+    the source. This memory is in addition to `memory_bytes_per_host`, and is needed only on hosts
+    that run a cold executor.
     """
     cold_threads: int = 1
     """The number of DuckDB threads in each cold executor."""
     cold_concurrency: int = 2
-    """The maximum number of concurrent queries in each cold executor. Parts of distributed
-    queries are counted separately and have the same limit.
+    """The maximum number of concurrent queries in each cold executor. In addition, the executor
+    can run the same number of partial queries on behalf of other executors.
     """
     max_cold_scan_bytes: int = 512 * MIB
-    """The maximum total size of the cold shards that a query reads, in bytes of source files."""
+    """The maximum total size of the cold shards (those that are not in memory) that a query reads,
+    in bytes of source files.
+    """
 
     def for_cold(self) -> Quota:
         """Return the quota for a cold executor, which uses the `cold_*` limits.
@@ -161,8 +164,9 @@ class User:
 
     Older gateway versions do not know about roles, and would give every user full access. To
     prevent this, the token hashes of non-administrators are *sealed*: they are stored in a form
-    that an older gateway rejects. The same applies to the hash of a token that expires, and to the
-    password verifiers. The methods of this class remove the seal.
+    that an older gateway rejects. The hash of a token with an expiration time is also sealed, even
+    for an administrator. A token's password verifiers are sealed whenever its hash is. The methods
+    of this class remove the seal.
     """
 
     KIND: ClassVar[str] = "user"

@@ -25,7 +25,10 @@ class Verifiers:
     """The double SHA-1 hash of the token, for `mysql_native_password`."""
 
     def reversed(self) -> Verifiers:
-        """Return a copy in which each hash is written backward. No token matches the copy."""
+        """Return a copy in which each hash is written backward, so that no token matches the copy.
+
+        This is how verifiers are sealed against older gateways; see `User`.
+        """
         return Verifiers(
             scram_stored_key=self.scram_stored_key[::-1],
             scram_server_key=self.scram_server_key[::-1],

@@ -12,7 +12,10 @@ from accel_dask.errors import AccessRefused, ConfigError, SourceUnavailable
 from accel_dask.object_stores.options import family_of
 
 _METADATA_ENDPOINTS: Final = re.compile(r"169\.254\.169\.254|metadata\.google\.internal")
-"""Matches the cloud metadata endpoints, the library's last source of credentials."""
+"""Matches the addresses of the cloud providers' metadata services.
+
+The library asks these services for credentials only if it has found none elsewhere.
+"""
 _XML_ERROR: Final = re.compile(r"<Code>([^<]*)</Code>\s*<Message>([^<\n]*)")
 _ADDRESS: Final = re.compile(r"https?://[^\s?]+")
 _NO_BUCKET: Final = re.compile(

@@ -190,8 +190,6 @@ class Objects:
     def links(self, locations: Iterable[str]) -> Mapping[str, str]:
         """Return a signed URL for each location. Each URL grants read access for a few hours.
 
-        It grants read access for a few hours.
-
         Raises:
             ConfigError, SourceUnavailable: If there are no credentials that can sign URLs.
         """

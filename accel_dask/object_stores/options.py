@@ -119,7 +119,7 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""The prefixes of the options that give the expiration time of a catalog's credentials."""
+"""The name prefixes of the options in which a catalog states when its credentials expire."""
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")
 """The suffixes of options that configure credentials."""

@@ -1,9 +1,9 @@
 """The hash chains of the audit log.
 
 Each gateway process writes one chain for each tenant and day. A record's hash is computed from the
-record and the previous record's hash. The first record has no predecessor, so it uses the name of
-the chain's directory. A chain therefore cannot be moved to another tenant or day. If a key is
-configured, the hash is an HMAC.
+record and the previous record's hash. The first record has no predecessor, so its hash is computed
+from the record and the name of the chain's directory. If a chain is moved to the directory of
+another tenant or day, it therefore fails verification. If a key is configured, the hash is an HMAC.
 """
 
 from __future__ import annotations

@@ -38,9 +38,9 @@ class Partition(NamedTuple):
 
     tenant: str
     incarnation: str = "none"
-    """Distinguishes a tenant from deleted tenants of the same name.
+    """An ID that distinguishes a tenant from deleted tenants of the same name.
 
-    No tenant can read a partition that has the default value.
+    The default value, "none", belongs to no tenant, so no tenant can read a partition that has it.
     """
 
     def __str__(self) -> str:
@@ -57,8 +57,9 @@ No tenant can have this name, because a tenant's name must start with a letter.
 def partition_of(view: ClusterView, tenant: str, revision: int | None = None) -> Partition:
     """Return the log partition of the tenant named `tenant`.
 
-    The name refers to a deleted tenant if `view` has no such tenant, or if the current tenant was
-    created after `revision`. In that case, only operators can read the returned partition.
+    If `view` has no such tenant, the tenant must have been deleted. The same is true if the tenant
+    that now has the name was created after the metastore revision `revision`. In both cases, the
+    function returns a partition that only operators can read.
     """
     entry = view.get(tenant_path(TenantId(tenant)))
     if entry is None or view.meta is None or entry.create_revision > (revision or view.revision):
@@ -81,7 +82,10 @@ class LogFile(NamedTuple):
 
 
 class Sink(Protocol):
-    """A directory or an object store prefix. The methods raise OSError or AccelError."""
+    """The place where the log's files are stored: a directory or an object store prefix.
+
+    If a method fails, it raises OSError or AccelError.
+    """
 
     def sizes(self, prefix: str) -> Iterator[tuple[str, int]]:
         """Yield the name and the size of each file below the directory `prefix`."""

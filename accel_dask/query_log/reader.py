@@ -34,7 +34,8 @@ _FOR_RESTRICTED_USERS: Final = frozenset([
 ])  # fmt: skip
 """The columns of `system.queries` and `system.usage` that restricted users see.
 
-They contain only values that the client already knows.
+These columns reveal nothing new to such users. They contain only what the user's client has sent or
+received, or could have measured itself.
 """
 _OWN_LOGINS: Final = frozenset(
     [DAY, "occurred_at", "event_id", "event", "outcome", "repeats", "user_name", "protocol", "peer"]

@@ -13,7 +13,10 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.system_tables import INSTANT, USAGE
 
 Row = tuple[Any, ...]
-"""The values of a table's stored columns. The first is the time in Unix milliseconds."""
+"""One row of the log, with a value for each stored column.
+
+The first value is the row's time in Unix milliseconds.
+"""
 
 _TYPES: Final = {
     "VARCHAR": pa.string(),

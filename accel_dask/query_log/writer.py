@@ -24,7 +24,9 @@ from accel_dask.query_log.files import Partition, Sink, day_of, new_name
 from accel_dask.query_log.tables import Row, schema_of, summed, table_of, to_parquet, usage_of
 
 _FULL_BYTES: Final = 2 * MIB
-"""A file is rewritten with additional rows until its rows occupy this much memory.
+"""The in-memory size of a file's rows at which the writer starts a new file.
+
+Below this size, each flush rewrites the current file to add the new rows.
 
 A tenant with few queries thus has one file per hour, instead of one for each flush.
 """

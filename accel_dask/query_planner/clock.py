@@ -5,8 +5,9 @@ replaced together with the arithmetic around it, so `date_trunc('day', now()) - 
 becomes one constant that changes once a day. This module reads no clock; the caller passes the
 time.
 
-All calls in a statement must see the same time. If one call cannot be replaced, none is. DuckDB
-still performs all time zone conversions, because Python has different rules for some zones.
+All calls in a statement must return the same time. Therefore, if one call cannot be replaced, the
+whole statement is left unchanged. Time zone conversions are always left to DuckDB, because Python
+has different rules for some zones.
 """
 
 from __future__ import annotations
@@ -132,8 +133,8 @@ class ClockTemplate(NamedTuple):
 class ClockForm(NamedTuple):
     """Builds a `ClockTemplate` without parsing, by adapting the template of a similar statement.
 
-    The two statements can have different values in their conditions. They can also have different
-    time offsets, such as the 7 in `INTERVAL '7 days'`.
+    The new statement and the similar one can have different values in their conditions. They can
+    also have different time offsets, such as the 7 in `INTERVAL '7 days'`.
     """
 
     first: ClockTemplate
@@ -142,7 +143,11 @@ class ClockForm(NamedTuple):
     fixed: tuple[tuple[int, str], ...]
     """The literals that must be the same in both statements, as (index, SQL) pairs."""
     amounts: tuple[tuple[_Shift, int, re.Pattern[str]], ...]
-    """The time shifts. Each comes with its literal's index and a pattern that finds its number."""
+    """The intervals that are added to or subtracted from the time, as in `- INTERVAL '7 days'`.
+
+    Each element is (the shift, the index of its literal, a pattern that finds the number in that
+    literal).
+    """
 
     def template(self, form: Form) -> ClockTemplate | None:
         """Return the template for another statement of this form, or None if that fails."""
@@ -194,9 +199,12 @@ def may_read_clock(sql: str) -> bool:
 def clock_template(parsed: ParsedQuery) -> ClockTemplate | None:
     """Return the statement as a template with placeholders for calls such as `now()`.
 
-    Return None if the statement must stay unchanged. This happens in three cases: the statement
-    reads no dataset, a replacement would rename a column, or the changing time would force a new
-    parse on every run.
+    Return None if the statement must stay unchanged. The main cases are:
+
+    - The statement reads no dataset.
+    - A replacement would rename a result column.
+    - A constant would change on every run, in a position where the plan cache cannot substitute a
+      new value. The statement would then be parsed again each time.
     """
     text = SplicedText(parsed, ())
     unexplained = {use.start() for use in _USES.finditer(parsed.text)}

@@ -1,9 +1,9 @@
 """Casts strings that are compared with an ENUM to the ENUM's type. Runs between passes 2 and 3.
 
-DuckDB sorts an ENUM in label order. However, it compares an ENUM with a string as VARCHAR, so
-`priority >= 'medium'` would compare alphabetically. This pass casts the literal or parameter to the
-ENUM's type, as PostgreSQL does. It rejects `<`, `>` and similar operators between an ENUM and any
-other type. Equality needs no cast.
+DuckDB sorts ENUM values in the order in which the type lists its labels. However, to compare an
+ENUM with a string, it converts the ENUM to VARCHAR, so `priority >= 'medium'` would compare
+alphabetically. This pass casts the literal or parameter to the ENUM's type, as PostgreSQL does. It
+rejects `<`, `>` and similar operators between an ENUM and any other type. Equality needs no cast.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
     """Return a dataset's row filter with ENUM casts added, as in `keep_enum_order`.
 
     Raises:
-        QueryError: If `keep_enum_order` or the gate rejects the filter.
+        QueryError: If the filter is invalid, is not allowed, or is rejected by `keep_enum_order`.
     """
     names = (folded(column.name) for column in columns if "ENUM(" in column.type)
     if not (any(name in folded(row_filter) for name in names) and _MAY_ORDER.search(row_filter)):

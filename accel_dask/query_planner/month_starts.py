@@ -1,7 +1,8 @@
 """Planner pass 10: speeds up `date_trunc('month', d)` and `date_trunc('year', d)` for dates.
 
-The calls are replaced with a subtraction of days. DuckDB 2.0 would cast each date to a timestamp,
-decompose it and reassemble it. On two cores, grouping a million dates by month takes 8 ms with
+Each call is replaced with an expression that subtracts the days that have passed since the start of
+the month or year. For `date_trunc`, DuckDB 2.0 casts each date to a timestamp, decomposes it and
+reassembles it, which is slower. On two cores, grouping a million dates by month takes 8 ms with
 `date_trunc` and 5 ms with the subtraction.
 """
 

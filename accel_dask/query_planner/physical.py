@@ -30,7 +30,7 @@ from accel_dask.query_planner.plan import (
 SPAN: Final = "span"
 """The `meta` key that stores the indexes of a syntax node's first and last token."""
 OPERAND_SPAN: Final = "operand_span"
-"""The `meta` key that stores the first and last token of a comparison or BETWEEN operand."""
+"""The `meta` key that stores the first and last token of an operand of a comparison or BETWEEN."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
 """The `meta` key that stores the index of a SELECT node's first token.
 
@@ -214,9 +214,9 @@ def scan_relation(
 ) -> str:
     """Return the SQL for a FROM item that reads `scan`, restricted to `shards`.
 
-    Unlike `relation_of`, this function includes a rollup's edges. An edge is a partly selected time
-    bucket, which is read from the dataset's rows. Parameters in an edge's bounds are written as
-    temporary markers; see `parameter_edits`.
+    Unlike `relation_of`, this function includes a rollup's edges. An edge is a time bucket that the
+    query selects only in part. It must therefore be read from the dataset's rows instead of the
+    rollup. Parameters in an edge's bounds are written as temporary markers; see `parameter_edits`.
     """
     if scan.edges is None:
         return relation_of(scan.route, shards, columns)

@@ -52,7 +52,7 @@ def plan_query(sql: str, context: PlanContext) -> QueryPlan:
     """Return the plan for `sql`.
 
     Raises:
-        QueryError: If the gate rejects the statement, or it refers to an unknown table.
+        QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If no executor can run it at the moment.
     """
     return plan_of(drafted(parse(QueryDraft(sql=sql), context), context), context)

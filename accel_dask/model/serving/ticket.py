@@ -127,21 +127,22 @@ class Ticket:
     describe_only: bool = False
     """Whether the executor only binds the query and returns its schema, with no rows."""
     inputs: tuple[Input, ...] = ()
-    """The inputs that the executor fetches from its peers before it runs the SQL."""
+    """The partial results that the executor fetches from other executors before it runs the SQL."""
     is_part: bool = False
     """Whether this ticket computes a partial result for another executor. Such a ticket has no
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
     executors: tuple[str, ...] = ()
-    """The incarnations of the executors that are allowed to run the ticket. Empty allows all.
+    """The executors that are allowed to run the ticket. If the tuple is empty, any executor can.
 
-    An address would not be specific enough, because a later executor can reuse the port.
+    Each executor is identified by its incarnation, a random ID that changes with every start. An
+    address would not be specific enough, because a later executor can reuse the port.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class _AnyTicket:
-    """The one field that tickets have in every protocol version."""
+    """A ticket of any protocol version. Only `version` is decoded, because all tickets have it."""
 
     version: int
 
@@ -228,7 +229,10 @@ def verify(signed: bytes, *keys: bytes) -> bytes:
 
 
 def verify_begun(head: bytes | memoryview, size: int, *keys: bytes) -> None:
-    """Verify that a signed payload of `size` bytes was signed with one of `keys`.
+    """Verify the signature of a payload of `size` bytes, given only the start of the payload.
+
+    The signature must have been made with one of `keys`. For a large payload, this function does
+    not check the content. Call `verify` when the whole payload has arrived.
 
     Args:
         head: The entire signed payload if it is small. For a large one, the first `HEAD_BYTES` are

@@ -1,7 +1,7 @@
-"""Caches a function's results across changes to the view.
+"""Caches a function's results, and recomputes only those whose input records have changed.
 
-There is one result per subject, such as one per dataset. The cached function is called a decision.
-It runs again only for the subjects whose inputs have changed.
+The function is called once for each *subject*. For example, if the subjects are datasets, there is
+one result per dataset. The code refers to the function as a *decision*.
 """
 
 from __future__ import annotations
@@ -114,8 +114,9 @@ class Incremental(Generic[V]):
         """Mark every result that depends on `address` as outdated.
 
         This lets a result depend on state outside the view. To do so, choose an unused address to
-        stand for that state. The cached function reads the address, and the state's owner calls
-        `touch` after each change.
+        stand for that state. The cached function must read the address with `View.read`, which
+        records the dependency. The code that changes the state must then call `touch` after each
+        change.
         """
         self._stale.update(self._readers.get(address, ()))
         if address[0] in self._own and len(address) == self._depth + 1:

@@ -53,6 +53,6 @@ EXECUTORS_BY_TENANT: Final = Index(
 )
 """Executors by tenant, host and generation.
 
-The index sets `resident_bytes` to 0. That field changes often, and each change would invalidate
-cached results.
+The index sets `resident_bytes` to 0. That field changes often, and each change would otherwise
+invalidate the cached results that were computed from this index.
 """

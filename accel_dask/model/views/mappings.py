@@ -70,7 +70,7 @@ class ByDataset(Mapping[DatasetId, V]):
         return after
 
     def with_entries_of(self, other: ByDataset[V], tenant: TenantId) -> ByDataset[V]:
-        """Return a copy of this mapping that takes one tenant's entries from `other`."""
+        """Return a copy in which the entries of `tenant` are replaced with those in `other`."""
         after = ByDataset[V]()
         after._tenants = self._tenants | {tenant: other._tenants.get(tenant, {})}
         if not after._tenants[tenant]:

@@ -1,4 +1,4 @@
-"""Stores, indexes and reads records of any kind at one metastore revision.
+"""Defines `View`, an indexed snapshot of the metastore's records at one revision.
 
 Every read goes through `View.read`, which can track what was read. The dependencies of a cached
 result are therefore found automatically.
@@ -21,7 +21,11 @@ P = ParamSpec("P")
 W = TypeVar("W", bound="View")
 
 Address = tuple[Any, ...]
-"""A location in a view. It consists of a record kind or an `Index`, and then a path prefix."""
+"""A location in a view.
+
+The first element is a record kind or an `Index`. The remaining elements are a path, or the start of
+a path, within that kind or index.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,9 +79,10 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The `stamp` of the view against which this cached result was last validated.
+    """Identifies the records against which this cached result was last validated.
 
-    If the next view has this stamp too, the result is reused without another check.
+    The value is the `stamp` of the view's root node. If a later view has the same stamp, its
+    records are unchanged, so the result is reused without another check.
     """
 
 
@@ -245,8 +250,9 @@ def derived(
     The result is reused until one of the records that the function read has changed. The result
     must not refer to a view, and callers must not modify it.
 
-    If `owner` is given, the function also takes the name of a host or tenant. The result is dropped
-    when that host or tenant is deleted.
+    `owner` can be the record type of hosts or of tenants. The function then takes the name of a
+    host or tenant as its second argument, and one result is cached per name. That result is dropped
+    when the host or tenant is deleted.
     """
     kind = (kind_of(owner),) if owner else ()
 
@@ -266,5 +272,5 @@ def kind_of(record_type: Any) -> str:
 
 
 def head_of(source: type | Index[Any, Any]) -> object:
-    """Return the first element of an `Address` in the given record type or index."""
+    """Return the value with which every `Address` of the record type or index `source` starts."""
     return source if isinstance(source, Index) else kind_of(source)

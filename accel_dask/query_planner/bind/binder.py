@@ -2,7 +2,8 @@
 
 Pushing a condition down to a table skips some of the table's rows. This is safe if the skipped rows
 could not have reached the result anyway. An outer join needs more care, because it pads unmatched
-rows with NULLs. A condition on the padded table must therefore also reject a row of NULLs.
+rows with NULLs. Skipping a row of the padded table can then add a row of NULLs to the join's
+result. A condition is therefore pushed down to that table only if it also rejects such a row.
 
 If a condition refers to a column of a subquery or CTE, the column is traced to the underlying
 table. Tracing stops at any operator that depends on the unfiltered rows, such as LIMIT or a window
@@ -90,7 +91,7 @@ class Filter(NamedTuple):
     expression: exp.Expr
     resolver: Resolver
     tables: frozenset[int]
-    """The tables that can be skipped entirely if the condition is always false, like `1 = 0`.
+    """The tables that need not be read at all if the condition is always false, as `1 = 0` is.
 
     Each table is identified by its index in `Bindings.nodes`.
     """
@@ -109,7 +110,7 @@ class Bindings(NamedTuple):
     """For each table in `nodes`, the join conditions of the form `a.x = b.y` on its columns."""
     filters: tuple[Filter, ...] = ()
     scopes: Mapping[int, Joined] = MappingProxyType({})
-    """The join tree of each SELECT, by node ID."""
+    """The tables and joins in each SELECT's FROM clause, keyed by `id()` of the SELECT node."""
     columns: Mapping[int, tuple[exp.Column, Joined]] = MappingProxyType({})
     """Each column reference, paired with the tables in its scope. The key is the node ID."""
     item_names: Set[int] = frozenset()
@@ -149,7 +150,7 @@ class Bindings(NamedTuple):
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
-        """Return whether each row that enters `select` contains exactly one row of `table`.
+        """Return whether each row of the FROM clause of `select` contains one row of `table`.
 
         Return False if an outer join can put NULLs in place of a row of `table`. Also return False
         if a join chooses among the rows of `table`, as ASOF JOIN does.
@@ -184,7 +185,7 @@ def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]
 
 @dataclass(slots=True)
 class CachedBindings:
-    """The cached result of name resolution for one statement form.
+    """The cached result of name resolution, shared by statements that differ only in literals.
 
     The result is valid as long as the tables still have the columns in `bound_columns`.
     """
@@ -566,10 +567,11 @@ class _Binder:
 
 
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
-    """Disable filter pushdown to the tables in `joined` if `node` has a sample clause.
+    """Return `joined` with filter pushdown disabled, if a sample clause on `node` requires that.
 
-    Return the updated join tree. A sample such as `10 ROWS` must be drawn from the unfiltered rows.
-    Pushdown stays enabled if the sample selects each row independently.
+    A sample such as `10 ROWS` must be drawn from the unfiltered rows, so it disables pushdown. If
+    there is no sample, or the sample selects each row independently, `joined` is returned
+    unchanged.
     """
     sample = node.args.get("sample")
     if sample is None or is_by_chance(sample):

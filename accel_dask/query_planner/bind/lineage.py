@@ -20,8 +20,9 @@ class Lineage:
     columns: tuple[tuple[Column, ...], ...] = ()
     """For each result column, the dataset columns from which its values are copied.
 
-    A column of a UNION has several source columns, and a computed column has none. The tuple can be
-    shorter than the result, if the planner cannot determine the last columns.
+    A column of a UNION has several source columns, and a computed column has none. The tuple can
+    have fewer elements than the result has columns. This happens if the planner cannot determine
+    the last columns of the result.
     """
     rows_of: DatasetRoute | None = None
     """The dataset that a plain `SELECT ... FROM dataset [WHERE ...]` reads. Otherwise None."""

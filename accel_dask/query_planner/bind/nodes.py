@@ -110,7 +110,8 @@ def hides_columns(node: exp.Expr) -> bool:
 def passes_collation(node: exp.Expr) -> bool:
     """Return whether `node` is a COLLATE whose effect extends beyond a single comparison.
 
-    This is true for `SELECT x COLLATE NOCASE`, but not for `WHERE x COLLATE NOCASE = 'a'`.
+    This is true for `SELECT x COLLATE NOCASE`, because the result column keeps the collation. It is
+    false for `WHERE x COLLATE NOCASE = 'a'`.
     """
     if not isinstance(node, exp.Collate):
         return False
@@ -131,9 +132,11 @@ def may_be_opaque(nodes: Iterable[exp.Expr]) -> bool:
 def opaque_part(select: exp.Select) -> str:
     """Find a construct in `select` that prevents the use of partial results and rollups.
 
-    Return the construct's name, or '' if there is none. There are three kinds. COLLATE loses its
-    effect when values are sent to another executor. A sample would be drawn separately by each
-    executor. Constructs such as `COLUMNS(...)` read columns without naming them.
+    Return the construct's name, or '' if there is none. There are three such constructs:
+
+    - COLLATE, which loses its effect when values are sent to another executor.
+    - A sample clause, because each executor would draw a separate sample.
+    - `COLUMNS(...)` and similar expressions, which read columns without naming them.
     """
     for node in select.walk(prune=lambda part: part is select.args.get("with_")):
         name = _OPAQUE.get(type(node))

@@ -28,7 +28,7 @@ from accel_dask.query_planner.gate.statement import position_of
 Types = Callable[[str], list[str]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
-"""The kinds of expression that DuckDB names after their SQL text.
+"""The kinds of expression for which DuckDB uses the SQL text as the column name.
 
 For example, the column `sum(x)` is called "sum(x)" unless it has an alias. Such a name is never a
 plain identifier.

@@ -21,7 +21,8 @@ Key = tuple[str, str]
 """The identity of a column: the pair (table name or alias, column name), in lowercase.
 
 The table name is empty if several tables share the column, as with USING. For a struct field, the
-second element is the column name followed by the field names, separated by NUL characters.
+second element is the column name and the field names, joined with NUL characters. For example, the
+field `t.address.city` has the table name `t` and the names `address` and `city`.
 """
 
 
@@ -52,7 +53,8 @@ class Names:
     def own_prefixes(self, text: SplicedText, tenant: TenantId) -> Iterator[Edit]:
         """Yield edits that remove `tenant.` or `accel.tenant.` from qualified column names.
 
-        Executors have no schema with the tenant's name.
+        For example, `acme.orders.amount` becomes `orders.amount`. The prefix must be removed
+        because executors have no schema with the tenant's name.
 
         Raises:
             UnsupportedQuery: If the unqualified name would refer to another table.

@@ -59,8 +59,10 @@ class Place(NamedTuple):
 
 
 Step = tuple[str, ...]
-"""A function applied to a column, such as `("year",)` or `("trunc", "month")`. The first step can
-select a struct field by its path, as in `(FIELD, "address", "city")`.
+"""One function in a chain of functions that is applied to a column.
+
+For example, `year(x)` is `("year",)`, and `date_trunc('month', x)` is `("trunc", "month")`. The
+first step of a chain can also select a struct field, as in `(FIELD, "address", "city")`.
 """
 FIELD: Final = "field"
 
@@ -82,8 +84,9 @@ class Operand(NamedTuple):
 class Link(NamedTuple):
     """A join condition such as `a.x = b.y`, seen from the table `a`.
 
-    `column` is the index of `x`. `others` lists the table columns that supply `y`. A row of `a` can
-    reach the result only if one of those columns contains the row's `x`.
+    `column` is the index of `x` among the columns of `a`. `others` lists the table columns from
+    which the values of `b.y` come; there can be several if `b` is a UNION. A row of `a` can reach
+    the result only if its value of `x` occurs in one of those columns.
     """
 
     column: int
@@ -149,9 +152,12 @@ class Output:
     columns: tuple[OutputColumn, ...] = ()
     """The columns in output order."""
     is_complete: bool = True
-    """Whether the planner knows every column name that the query can refer to."""
+    """Whether the planner knows every name by which an outer query can refer to these columns.
+
+    This can be False even if `are_all` is True, because a listed column can have an unknown name.
+    """
     are_all: bool = True
-    """Whether the list of columns is complete. If not, unknown columns might follow."""
+    """Whether `columns` has an entry for every output column. If not, more columns might follow."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -159,7 +165,7 @@ class Output:
 
     @property
     def order_names(self) -> tuple[str, ...]:
-        """The column names that ORDER BY can use. Any other column is listed as ''."""
+        """The name of each column, or '' for a column that ORDER BY cannot refer to by name."""
         return tuple("" if column.is_field else column.name for column in self.columns)
 
     def sealed(self) -> Output:
@@ -294,8 +300,8 @@ class Condition(NamedTuple):
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
 """The columns that `*` expands to, or None if they are unknown.
 
-Each element pairs a table or subquery with the columns that `*` omits from it. A USING column is
-omitted if an earlier table already supplies it.
+Each element is a pair: a table or subquery, and the names of the columns to omit. `*` expands to
+all its other columns. A USING column is omitted if an earlier table already supplies it.
 """
 
 

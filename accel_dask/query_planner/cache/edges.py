@@ -1,7 +1,8 @@
-"""Recomputes the edges of a cached plan for new literals, without planning again.
+"""Adapts a cached plan that reads a rollup to a new time range, without planning again.
 
-An edge is a rollup's time bucket that lies only partly within a query's period. For example, a
-period that starts at noon covers only half of its first day.
+A query's *period* is the time range that its conditions select. An *edge* is a time bucket of the
+rollup that lies only partly within the period. For example, a period that starts at noon covers
+only half of its first day. This module recomputes the edges when the query's literals change.
 """
 
 from __future__ import annotations
@@ -26,24 +27,31 @@ class EdgeValues(NamedTuple):
     """The edges (partly covered time buckets) of all periods in one statement."""
 
     layout: Hashable
-    """The facts about the periods and edges on which the planner's decisions depend."""
+    """The properties of the periods and edges that affect the plan, such as each edge's shards.
+
+    Two statements can share a plan template only if their layouts are equal.
+    """
     bounds: list[str]
     """The SQL for the start and the end of each edge, in the order of `EdgeBucket.number`."""
 
 
 class _CopiedLimit(NamedTuple):
-    """A copy of the expression for a period's start or end.
+    """A copy of the expression that gives the start or the end of a query's time range.
 
-    The original cannot be modified, because all statements of one form share its syntax tree.
+    A copy is needed because the original is part of a syntax tree that all statements of one form
+    share, and that must therefore not be modified.
     """
 
     node: exp.Expr
     slots: list[int | None]
-    """For each literal in `node`, its index in `Values`. The index is None for a fixed literal."""
+    """For each literal in `node`, its index in `Values`.
+
+    The index is None for a literal that is the same in all statements of the form.
+    """
     sql: SqlTemplate
 
     def constant(self, values: Values) -> Constant | None:
-        """Evaluate this start or end with the literals `values`. Return None on failure."""
+        """Evaluate the expression with the literals `values`. Return None on failure."""
         node, slots = self.node, self.slots
         literal = node.this if isinstance(node, exp.Cast) and has_only(node, "this", "to") else node
         if literal.is_string and slots[0] is not None:
@@ -58,7 +66,7 @@ class _CopiedLimit(NamedTuple):
 
 
 class _CopiedLimits(dict[int, _CopiedLimit]):
-    """The copied period limits of one statement form. The key is the original node's ID."""
+    """The `_CopiedLimit` objects of one statement form, keyed by the ID of the original node."""
 
     def add(self, node: exp.Expr, parsed: ParsedQuery) -> _CopiedLimit:
         places = list(enumerate(parsed.places))
@@ -73,7 +81,11 @@ class _CopiedLimits(dict[int, _CopiedLimit]):
 
 
 class FormEdges:
-    """Computes the edges for statements that have the same form and shards. Thread-safe."""
+    """Computes the edges (partly covered time buckets) of a statement from its literals.
+
+    One instance serves the statements that have the same form and read the same shards. It is
+    thread-safe.
+    """
 
     def __init__(self, periods: Sequence[Period], parsed: ParsedQuery) -> None:
         """Copy each period's start and end from `parsed`.
@@ -113,7 +125,8 @@ class FormEdges:
 def has_parameters(periods: Sequence[Period]) -> bool:
     """Return whether the start or end of any period contains a query parameter.
 
-    A plan template cannot renumber such a parameter.
+    The start and end are copied into the executors' SQL, where parameters must be renumbered. A
+    plan template cannot do this renumbering.
     """
     return any(limit.node.find(exp.Placeholder) for period in periods for limit in period.limits)
 

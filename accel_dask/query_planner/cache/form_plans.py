@@ -1,4 +1,4 @@
-"""Plan templates. A template gives a statement its plan without running the planner.
+"""Plan templates, from which a statement's plan is built without running the planner.
 
 A statement form is a statement with its literals replaced by placeholders. The literals in
 conditions affect only which shards are read. Everything else in a plan follows from those shards,
@@ -6,8 +6,9 @@ the form and the routing table. So if two statements of one form read the same s
 differ only in the literals, and one plan can serve as a template for the other.
 
 If a rollup matches the statement, the literals also decide which time buckets are only partly
-selected. These buckets are called edges. The template's key then includes the layout of the edges,
-and the template has extra slots for their bounds.
+selected. These buckets are called edges. The template's cache key then also describes the edges
+(see `EdgeValues.layout`), and the template has extra placeholders for the start and end of each
+edge.
 
 If no template applies, the statement is planned from an outline if possible; see `outlines`.
 """
@@ -86,7 +87,7 @@ class _PlanTemplate(NamedTuple):
     plan: QueryPlan
     """The plan from which the template was made."""
     fragment: Fragment
-    """The fragment of `plan`. Its SQL has placeholders instead of literals."""
+    """The executors' queries from `plan`, with placeholders instead of literals in their SQL."""
     sql: SqlTemplate
     parts: tuple[tuple[SqlTemplate, ...], ...]
     """The SQL templates of the queries that other executors run.
@@ -159,8 +160,9 @@ The second element records which literals are equal. For example, the literals 5
 _Key = tuple[object, ShardMasks, Hashable, _Distribution | None]
 """The cache key of a template: (statement form, shards, `EdgeValues.layout`, distribution).
 
-The first lookup uses None for both the layout and the distribution. Its result can ask for a more
-specific key: a `FormEdges` asks for the layout, and a `_Distributed` asks for the distribution.
+The first lookup uses None for both the layout and the distribution. If it finds a `FormEdges`
+instead of a template, the lookup is repeated with the layout filled in. If it finds a
+`_Distributed`, the lookup is repeated with the distribution filled in.
 """
 TemplateCache = BoundedCache[_Key, _PlanTemplate | FormEdges | _Distributed]
 """The cache of plan templates. All statement forms share its memory budget."""
@@ -229,8 +231,8 @@ class FormPlans:
     ) -> None:
         """Store a template of `plan`, the plan that was made from `draft`.
 
-        `draft` is the draft from which the plan was made. `outline` is the plan's outline, if it
-        has one. The caller must have exclusive use of the form's syntax tree.
+        `outline` is the plan's outline, if it has one. The caller must have exclusive use of the
+        form's syntax tree.
         """
         try:
             self._learn(draft, plan, values, context, outline)

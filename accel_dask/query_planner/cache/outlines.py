@@ -58,16 +58,23 @@ class Outline(NamedTuple):
 
     inputs: _Inputs
     parsed: ParsedQuery
-    """The statement after the rollup rewrite. Its literals are those of an earlier statement."""
+    """The parsed statement, after it was rewritten to read rollups.
+
+    It still contains the literals of an earlier statement of the same form.
+    """
     sql: SqlTemplate
-    """The SQL template. Its first slots take the literals, and the remaining slots take `parts`."""
+    """The SQL template.
+
+    Its first slots are filled with the statement's literals. The remaining slots are filled with
+    the SQL that the functions in `parts` return.
+    """
     parts: tuple[Callable[[QueryDraft], str], ...]
     """Functions that each generate a shard-specific piece of the SQL, such as a FROM item."""
     reasons: tuple[str, ...]
     """The plan notes from the planner passes that are skipped when this outline is used."""
 
     def split(self, draft: QueryDraft, values: Values, context: PlanContext) -> QueryDraft:
-        """Return `draft` with a single fragment, whose SQL comes from this outline.
+        """Return `draft` with the SQL for a single executor added. The SQL comes from this outline.
 
         The outline's slots receive the literals in `values` and the SQL for the draft's scans.
         """

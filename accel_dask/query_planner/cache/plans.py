@@ -34,9 +34,9 @@ from accel_dask.sql_text.forms import DUCKDB, Form
 class PlanCache:
     """A thread-safe LRU cache of plans, keyed by statement and by statement form.
 
-    The caller can limit concurrent planning with the argument `turn`, a function that returns a
-    context manager. All parsing and planning happens inside that context manager. A cache hit does
-    not use it.
+    The methods that parse or plan take an argument `turn`, with which the caller can limit how many
+    statements are planned at once. All parsing and planning happens inside a `with turn():` block.
+    On a cache hit, `turn` is not called.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
@@ -71,11 +71,11 @@ class PlanCache:
     def plan(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> QueryPlan:
         """Return the plan for `sql` from the cache, or make the plan with `plan_query`.
 
-        `context` must not set `avoid` or `only`. Statements that differ only in comments get the
-        same plan, except for `QueryPlan.sql`.
+        `context.avoid` and `context.only` must be unset. Statements that differ only in comments
+        get the same plan, except for `QueryPlan.sql`.
 
         Raises:
-            QueryError: If the gate rejects the statement, or it names an unknown table.
+            QueryError: If the statement is invalid, is not allowed, or names an unknown table.
             NotResident: If no executor can run the statement now.
         """
         if plan := self._cached_plan(sql, context):
@@ -92,7 +92,7 @@ class PlanCache:
         This does not check that an executor is available.
 
         Raises:
-            QueryError: If the gate rejects the statement, or it names an unknown table.
+            QueryError: If the statement is invalid, is not allowed, or names an unknown table.
             NotResident: If one of its datasets has no epoch that is ready.
         """
         if self._cached_plan(sql, context):
@@ -107,7 +107,7 @@ class PlanCache:
         cached or the cached tree is in use.
 
         Raises:
-            QueryError: If the gate rejects the statement.
+            QueryError: If the statement is invalid or is not allowed.
         """
         form = DUCKDB.form(sql)
         parsed = self._known(sql, form, context, turn).private_copy(form)
@@ -121,7 +121,7 @@ class PlanCache:
         """Return a key for `sql` that ignores the literal values in its conditions.
 
         Raises:
-            QueryError: If the gate rejects the statement.
+            QueryError: If the statement is invalid or is not allowed.
         """
         parsed = self._known(sql, DUCKDB.form(sql), context, turn).parsed
         return parsed.form, parsed.fixed

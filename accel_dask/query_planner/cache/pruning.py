@@ -56,7 +56,7 @@ The functions are faster equivalents of `Comparison.truths`, and must select the
 
 _MAX_MEMO_ENTRIES: Final = 100
 _MAX_MEMO_LENGTH: Final = 200
-"""The maximum total length of the literals for which a pruning result is cached."""
+"""A pruning result is cached only if its literals have at most this many characters in total."""
 
 
 class FormPruning:
@@ -114,7 +114,8 @@ class _ShardTest(NamedTuple):
     common: _Bounds
     """The highest minimum and the lowest maximum of the column, across all shards.
 
-    This pair is a shortcut. A constant that passes the test against it passes for every shard.
+    The constant is compared with this pair first. If that test finds a possible match, then every
+    shard has a possible match, and the shards need not be tested one by one.
     """
 
 

@@ -104,8 +104,12 @@ class Aggregate:
     parts: tuple[str, ...] = (_SAME_CALL,)
     """The templates of the partial aggregates that each executor computes.
 
-    For the call `sum(x) FILTER (WHERE c)`, `{call}` is the whole call, `{rest}` is everything after
-    `sum`, `{0}` is `x`, and `{and}` is `AND (c)`. `{1}` is the second argument, if any.
+    For the call `sum(x) FILTER (WHERE c)`, the placeholders have these values:
+
+    - `{call}` is the whole call.
+    - `{rest}` is everything after `sum`.
+    - `{0}` is the first argument, `x`. `{1}` is the second argument, if there is one.
+    - `{and}` is `AND (c)`.
     """
     state: str = ""
     """The SQL template that turns a value from an executor back into an aggregate state.
@@ -218,7 +222,7 @@ def below(node: exp.Expr, is_windowed: bool = False) -> Iterator[tuple[exp.Expr,
     """Yield a pair for each child of `node`: the child, and whether it is a window function call.
 
     For example, the flag is true for `sum(x)` in `sum(x) OVER ()`. Such a call must not be treated
-    as an aggregate. The argument `is_windowed` is the flag of `node` itself.
+    as an aggregate. Pass `is_windowed=True` if `node` itself was yielded with a true flag.
     """
     is_around = isinstance(node, exp.Window) or (is_windowed and isinstance(node, _WRAPPERS))
     for child in node.iter_expressions():

@@ -4,8 +4,9 @@ A spread table is a table whose shards are spread over several executors. A part
 one executor runs on its shards, and the coordinator is the executor that merges the parts.
 
 A block is a SELECT that reads exactly one spread table. The block's other tables must be present on
-every executor. After FROM and WHERE, each row derives from one row of the spread table. The block's
-rows are therefore the union of the executors' rows.
+every executor. Each row that passes FROM and WHERE derives from exactly one row of the spread
+table. Each executor can therefore evaluate FROM and WHERE on its own shards, and the union of their
+results is the complete set of rows.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ class Block:
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
     hidden: int = 0
-    """How many keys at the end of `keys` were added for DISTINCT aggregates.
+    """The number of extra grouping keys, at the end of `keys`, that DISTINCT aggregates need.
 
     For example, `count(DISTINCT x)` adds the key `x`, which is not in the query's GROUP BY.
     """
@@ -149,8 +150,8 @@ class BlockReader:
             spread: The node IDs of the tables that have shards on executors other than the
                 coordinator.
             everywhere: The node IDs of the tables whose shards are all on every executor.
-            disjoint: A function that takes a scan and lowercase column names. It returns the
-                columns whose value ranges do not overlap between executors.
+            disjoint: A function that takes a scan and lowercase column names. It returns those of
+                the columns for which no two executors have overlapping ranges of values.
         """
         self._text = text
         self._names = names

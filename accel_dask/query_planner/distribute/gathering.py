@@ -4,8 +4,8 @@ The sending executors apply a condition if the query needs only rows that satisf
 condition refers to no other table, the coordinator does not evaluate it again. Columns that only
 this condition uses are then not sent.
 
-The sending executors can also apply a join, in the form `key IN (SELECT ...)`. The joined table
-must be filtered and must be present on every executor.
+The sending executors can also apply a join, in the form `key IN (SELECT ...)`. They do so only if
+the query has a condition on the other table of the join, and every executor has that table.
 """
 
 from __future__ import annotations
@@ -38,9 +38,10 @@ class Condition:
     reads: tuple[Scan, ...] = ()
     """The other tables that the condition reads."""
     span: tuple[int, int] | None = None
-    """The position of the condition in the SQL text. It is used to remove the condition.
+    """The position of the condition in the SQL text.
 
-    It is None if the coordinator must still evaluate the condition.
+    The sending executors apply the condition, so this text is removed from the coordinator's query.
+    The position is None if the coordinator must evaluate the condition too.
     """
 
 
@@ -164,8 +165,8 @@ def may_be_distinct(types: Iterator[str]) -> bool:
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
     """Yield the outer SELECTs that use the subquery `select` in WHERE or in a select list.
 
-    Their conditions can also filter the subquery's tables, because the subquery's result does not
-    matter for a row that an outer SELECT discards.
+    If an outer SELECT discards a row, the subquery's result for that row does not matter. The
+    conditions of these outer SELECTs can therefore also be used to filter the subquery's tables.
     """
     node: exp.Expr = select
     while node.parent is not None:

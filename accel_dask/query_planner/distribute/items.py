@@ -71,8 +71,9 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
 def check_order(block: Block, names: Sequence[str]) -> None:
     """Check that ORDER BY does not use an ambiguous result column name.
 
-    `names` lists the quoted names of the result columns. The coordinator's query gives every column
-    an alias. If two columns share a name, ORDER BY could then sort by the wrong column.
+    `names` lists the quoted names of the result columns. Unlike the user's query, the coordinator's
+    query gives every column an alias. If two columns share a name, its ORDER BY could therefore
+    choose a different one of them than the user's query would.
 
     Raises:
         NotMergeable: If ORDER BY uses such a name.
@@ -140,7 +141,7 @@ class SourceWriter:
     def width(self) -> int:
         """The minimum size in bytes of each row sent to the coordinator.
 
-        Only the distributed table's columns are counted.
+        Only the columns of the table that is spread over several executors are counted.
         """
         spread = self._block.spread
         name = folded(spread.reference.node.alias_or_name)

@@ -1,11 +1,13 @@
-"""Finds a lower bound for `ORDER BY time DESC LIMIT n` by reading a few recent rows.
+"""Speeds up `ORDER BY time DESC LIMIT n` by first finding a lower bound for the result's times.
 
 Rows are usually stored in ascending order of time. That is the worst case for DuckDB's top-N
-operator, because every row displaces an earlier one.
+operator, because every row that it reads replaces one of the n latest rows that it has found so
+far.
 
 Once n matching rows are known, all older rows can be skipped. A subquery called the *probe* looks
 for n such rows in two time windows: a short one and a long one. The window lengths are only
-guesses. If both windows have fewer than n matching rows, the bound is minus infinity.
+guesses. If both windows have fewer than n matching rows, the bound is minus infinity, and no rows
+are skipped.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from accel_dask.query_planner.plan import Scan
 
 TYPES: Final = frozenset(["TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])
 LIMITS: Final = range(1, 1001)
-"""The values of n for which the probe is used."""
+"""The values of n in `LIMIT n` for which this optimization is used."""
 _WINDOW_ROWS: Final = 4096
 """The number of rows that the short window is expected to contain."""
 _LONGER: Final = 32
@@ -46,9 +48,10 @@ class _Window(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """A subquery that finds a lower bound for the latest values of `column`.
+    """A subquery that finds a time before which a query for the latest rows need not read.
 
-    `rows` is the number of values that the query needs.
+    `column` is the time column by which the query sorts. `rows` is the number of rows that the
+    query needs.
     """
 
     scan: Scan
@@ -87,7 +90,7 @@ class Probe(NamedTuple):
         )
 
     def _limits(self) -> Iterator[tuple[exp.Expr, bool]]:
-        """Yield (constant, is_upper_limit) for each limit that WHERE sets on the column."""
+        """Yield (constant, is_upper_bound) for each bound in WHERE, such as `column < constant`."""
         for part in conjuncts_of(self.where) if self.where is not None else ():
             if isinstance(part, exp.Between) and has_only(part, "this", "low", "high"):
                 sides = [(part.this, part.args["high"], True)]

@@ -102,29 +102,29 @@ class Merge:
     width: int = 0
     """The minimum size in bytes of each row sent to the coordinator.
 
-    Only the distributed table's columns are counted.
+    Only the columns of the table that is spread over several executors are counted.
     """
     columns: list[PartColumn] = field(default_factory=list)
     items: list[tuple[str, str]] = field(default_factory=list)
-    """The select list of the merge query, as (expression, quoted name). Unused if the merge query
-    aggregates.
+    """The select list of the merge query, as (expression, quoted name). It is unused if the merge
+    query computes aggregates.
     """
     names: list[str] = field(default_factory=list)
-    """The quoted names of the result columns. Used only if the merge query aggregates."""
+    """The quoted names of the result columns. Used only if the merge query has aggregates."""
     ties: list[int] = field(default_factory=list)
-    """The select-list positions to append to ORDER BY to break ties. Used only if the merge query
-    aggregates.
+    """The select-list positions to append to ORDER BY to break ties. They are used only if the
+    merge query computes aggregates.
     """
     edits: list[Edit] = field(default_factory=list)
     """The edits that make the merge query read from the executors' partial results."""
     first: FirstRows | None = None
-    """A filter with which each executor discards the rows that sort beyond the LIMIT.
+    """A filter with which each executor keeps only the first rows that ORDER BY and LIMIT select.
 
-    It is unused if the merge query aggregates.
+    It is unused if the merge query computes aggregates.
     """
     order: list[tuple[str, str, str]] = field(default_factory=list)
-    """The sort keys, as (key in the partial query, key in the merge query, direction). Unused if
-    the merge query aggregates.
+    """The sort keys, as (key in the partial query, key in the merge query, direction). They are
+    unused if the merge query computes aggregates.
     """
 
 

@@ -27,8 +27,8 @@ FromShards = Callable[[Scan, Callable[[Scan], str]], str]
 """A function that takes a scan and a callback, and returns the SQL that the callback writes.
 
 The callback generates SQL from the shards of a scan. It always receives the dataset's scan, even if
-the statement reads a rollup. The callback must not contain any of the statement's literals, because
-the plan cache reuses it for other statements.
+the statement reads a rollup. The SQL that it generates must not depend on the statement's literals,
+because the plan cache reuses the callback for other statements.
 """
 
 _MIN_ROWS: Final = 20_000
@@ -39,7 +39,7 @@ With fewer rows, the longer SQL text costs more time than the faster conversion 
 _LAST_DAY: Final = 99_999
 _BITMAP_TYPES: Final = frozenset(["INTEGER", "BIGINT", "UINTEGER", "UBIGINT"])
 _BITMAP_BITS: Final = range(2**15, 2**24)
-"""The numbers of possible values for which a bitmap is worth using.
+"""A bitmap is used for `count(DISTINCT x)` if the number of possible values is in this range.
 
 Below this range, a hash table is small enough to fit in the CPU's cache.
 """
@@ -60,8 +60,9 @@ def range_edits(text: SplicedText, names: Names, from_shards: FromShards) -> Ite
 def _zone_edits(text: SplicedText, names: Names, from_shards: FromShards) -> list[Edit]:
     """Return edits that speed up expressions such as `ts AT TIME ZONE 'Europe/Paris'`.
 
-    Each edit adds a hint to the conversion. If one column's conversion cannot be edited, none is
-    edited. Otherwise, an expression in the select list might no longer match its copy in GROUP BY.
+    Each edit adds a hint to the conversion. If any conversion of a column cannot be edited, the
+    function returns no edits at all. Editing only some conversions could make an expression in the
+    select list differ from its copy in GROUP BY.
     """
     found = []
     for call, operand, zone in _conversions(text.parsed):
@@ -161,7 +162,10 @@ def _known_rows(scan: Scan) -> int:
 
 
 def _editable_span(call: exp.Expr, text: SplicedText) -> Sequence[int] | None:
-    """Return the start and end of `call`, or None if replacing the call could have side effects."""
+    """Return the start and end of `call`, or None if the call cannot safely be replaced.
+
+    For example, a replacement could rename a result column or overlap another edit.
+    """
     span = text.span(call) or text.operand_span(call)
     if span is None or isinstance(call.parent, exp.Dot) or is_part_of_name(call):
         return None

@@ -26,8 +26,8 @@ class Sample:
     key: str
     """A unique name, used for the random sort column or as a table alias.
 
-    The planner runs identical queries only once. Without a unique name in their SQL, two samples of
-    one table would therefore return the same rows.
+    The name makes the SQL of each sample different. The planner runs identical queries only once,
+    so two samples of one table would otherwise return the same rows.
     """
     size: str
     """The sample size as written in the query."""

@@ -31,7 +31,7 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Replace the table names in the user's SQL text with their shards.
 
     The rest of the text is preserved, so that DuckDB runs what the user wrote. If no single
-    executor has all shards, `spread_fragment` builds the fragment.
+    executor has all shards, `spread_fragment` divides the query among several executors.
 
     Raises:
         ScanLimit: If the query would gather more data than the tenant's limits allow.
@@ -62,7 +62,8 @@ def statement_sql(
     """Return the SQL for an executor that has all shards.
 
     The plan cache reuses this SQL for other shards and epochs. Any SQL that depends on a scan's
-    shards or edges must therefore come from the callbacks `relation` and `from_shards`.
+    shards, or on its edges (the partly selected time buckets of a rollup), must therefore come from
+    the callbacks `relation` and `from_shards`.
     """
     assert draft.parsed is not None
     names = Names(draft)

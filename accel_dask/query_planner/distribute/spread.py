@@ -1,8 +1,8 @@
-"""Builds the fragment for a query whose shards are on several executors.
+"""Builds the executors' SQL for a query whose shards are on several executors.
 
-One executor, the coordinator, runs the user's query. It reads data from the others through inputs.
-An input is a named table made up of parts, and a part is a query that one executor runs on its
-shards.
+One executor, the coordinator, runs the user's query. Each of the other executors runs a query on
+its own shards, called a *part*. The coordinator reads the combined results of several parts as a
+named table, called an *input*.
 
 If a SELECT can be computed in parts (see `blocks`), it is rewritten to read the partial results
 from an input. Any table outside such a SELECT is gathered. That is, the table is replaced with the
@@ -77,8 +77,9 @@ _INPUT_NAME: Final = re.compile(r"input_[0-9]+")
 _MAX_OWN_PART_ROWS: Final = 20_000
 """The largest LIMIT for which the coordinator reads its own shards with a separate query.
 
-That query is treated like a query on another executor, so its rows count toward the LIMIT. The
-statement can then finish without waiting for other executors. See `_Splitter._shares_of`.
+The coordinator stops waiting for the executors' queries as soon as they have returned enough rows
+for the LIMIT. If its own shards are read by such a query too, they may supply all the rows, and the
+statement can finish without waiting for other executors. See `_Splitter._shares_of`.
 """
 
 

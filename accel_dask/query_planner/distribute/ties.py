@@ -2,8 +2,9 @@
 
 Without tie-breaking, the order of rows with equal sort keys depends on threads, executors and
 replicas. This module appends all result columns to ORDER BY. After that, only identical rows can
-tie. The extra keys would defeat DuckDB's top-N optimization. To compensate, a single-table query
-first filters its rows by the first sort key.
+tie. However, the extra keys would defeat DuckDB's top-N optimization. To compensate, a query on a
+single table gets an extra filter. The filter uses only the first sort key, and discards the rows
+that cannot be within the LIMIT.
 """
 
 from __future__ import annotations
@@ -72,9 +73,9 @@ class FirstRows(NamedTuple):
     def condition(self, text: SplicedText, relation: str, bound: str = "") -> str:
         """Return a WHERE condition that discards the rows beyond the LIMIT.
 
-        The condition finds the first `self.rows` sort values in the FROM item `relation`. It keeps
-        the rows that have one of these values or NULL. `bound` is an optional SQL expression for a
-        lower bound on these values.
+        The condition has a subquery that sorts the FROM item `relation` and returns the first
+        `self.rows` values of the sort column. A row is kept if its sort column has one of these
+        values or is NULL. `bound` is an optional SQL expression for a lower bound on these values.
         """
         where = self.where
         name = quoted(self.scan.reference.node.alias_or_name)

@@ -109,8 +109,9 @@ def _days_between(node: exp.Expr, read: Read) -> Node:
 def only_handles_infinity(node: exp.Expr) -> bool:
     """Return whether the `coalesce` call `node` exists only to handle infinite dates.
 
-    The PostgreSQL translation turns a date function `f(d)` into `coalesce(f(d), CASE WHEN isinf(d)
-    THEN ... END)`. For a finite date, the two expressions are equal.
+    The translator from PostgreSQL's SQL to DuckDB's turns a date function `f(d)` into
+    `coalesce(f(d), CASE WHEN isinf(d) THEN ... END)`. For a finite date, the two expressions are
+    equal.
     """
     call = node.this.this if type(node.this) is exp.Cast else node.this
     if isinstance(call, exp.DateDiff):

@@ -19,8 +19,9 @@ from accel_dask.query_planner.fallback_sql.write import Writer
 class PostgresWriter(Writer):
     """Writes SQL for PostgreSQL.
 
-    The SQL compensates for two behaviors of PostgreSQL. NaN is an ordinary value rather than NULL,
-    and string comparisons depend on the locale.
+    The SQL compensates for two behaviors of PostgreSQL. First, PostgreSQL's tables can contain NaN,
+    whereas accel-dask loads NaN as NULL. Second, PostgreSQL's string comparisons depend on the
+    locale.
     """
 
     name = "postgres"

@@ -21,8 +21,9 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 def _decimal(kind: SqlType, name: str) -> bool:
     """Return whether the fallback engine's type `name` is compatible with the decimal `kind`.
 
-    `name` must be a decimal type with at most the scale of `kind`. Otherwise, the values in memory
-    would be rounded, but the fallback engine's values would not.
+    `name` must be a decimal type with no more decimal places than `kind`. If it had more, the
+    results could differ: the values in memory were rounded to `kind`, but the fallback engine's
+    values were not.
     """
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale

@@ -440,9 +440,9 @@ def contains_aggregate(node: Node) -> bool:
 def check_subqueries(condition: Node | None) -> None:
     """Check that `IN (SELECT ...)` occurs only at the top level of the WHERE condition.
 
-    The IN test may be the whole condition or an operand of a top-level AND. If the subquery returns
-    a NULL, the test is FALSE in some databases but NULL in DuckDB. At the top level, FALSE and NULL
-    both discard the row, so the difference does not matter.
+    The IN test may be the whole condition or an operand of a top-level AND. If no value matches and
+    the subquery returns a NULL, the test is FALSE in some databases but NULL in DuckDB. At the top
+    level, FALSE and NULL both discard the row, so the difference does not matter.
     """
     if condition is None:
         return
@@ -497,7 +497,10 @@ def _joined(op: str, kind: SqlType, values: list[Node], args: list[Node]) -> Nod
 
 
 def _case_of(conditions: list[Node], values: list[Node]) -> Node:
-    """Return a CASE with one value per condition. An additional value is the ELSE branch."""
+    """Return a CASE expression that pairs each of `conditions` with one of `values`.
+
+    If there is one more value than there are conditions, the last value is the ELSE branch.
+    """
     if len(values) == len(conditions):
         values = [*values, literals.null()]
     kind, values = unified(values, "CASE")

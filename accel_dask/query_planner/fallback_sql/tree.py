@@ -30,7 +30,10 @@ class Node:
     size: int = 0
     """The maximum size of the value: in bits for an integer, and in digits for a decimal."""
     is_exact: bool = True
-    """Whether all databases compute the same digits. A sum of DOUBLE values is not exact."""
+    """Whether all databases compute exactly the same value for this expression.
+
+    For example, this is False for a sum of DOUBLE values, whose rounding errors can differ.
+    """
     is_adaptable: bool = False
     """Whether this is an integer literal, which takes the type of the other operand."""
     query: Query | None = None

@@ -12,7 +12,8 @@ MAX_DIGITS: Final = 38
 _SMALL_DIGITS: Final = 18
 """The maximum DECIMAL precision that fits in DuckDB's 64-bit storage.
 
-If two factors both fit in 64 bits, DuckDB also limits their product to this precision.
+When DuckDB multiplies two decimals of at most this precision, it limits the product to this
+precision too.
 """
 
 

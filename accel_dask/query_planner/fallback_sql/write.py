@@ -1,8 +1,8 @@
 """Writes a portable query as SQL. Each dialect in `dialects.py` is a subclass of `Writer`.
 
-Each query and subquery has a fixed, simple form and uses generated names. The fallback engine
-therefore never has to resolve an alias, a column position or `*`. Letter case does not matter
-either.
+Each query and subquery has a fixed, simple form and uses generated names. The result therefore does
+not depend on the fallback engine's rules for aliases, column positions, `*` or the letter case of
+names.
 """
 
 # ruff: noqa: S608 - SQL is built from typed, quoted values and internal names
@@ -98,7 +98,7 @@ class Writer:
     # Queries
 
     def write(self, query: Query) -> str:
-        """Return the SQL for a query or expression.
+        """Return the SQL for a query.
 
         Raises:
             NotPortable: If this dialect cannot express it exactly.
@@ -180,8 +180,9 @@ class Writer:
     def single_group_clause(self, has_outputs: bool) -> str:
         """Return a HAVING clause that makes the query return one row, or '' if none is needed.
 
-        The clause is needed if an aggregate query has neither grouping keys nor aggregate calls.
-        `has_outputs` is false in that case.
+        A query that aggregates without GROUP BY must return one row. If its SQL contains no
+        aggregate call, the fallback engine would instead return a row for each input row. The
+        caller passes `has_outputs=False` in that case.
         """
         return "" if has_outputs else " HAVING COUNT(*) >= 0"
 
@@ -235,7 +236,7 @@ class Writer:
     # Expressions
 
     def expression(self, node: Node) -> str:
-        """Return the SQL for a query or expression.
+        """Return the SQL for an expression.
 
         Raises:
             NotPortable: If this dialect cannot express it exactly.

@@ -1,4 +1,1 @@
-"""The gate, which accepts only a single read-only statement. Start reading at `parse`.
-
-Start reading at `parse`.
-"""
+"""The gate, which accepts only a single read-only statement. Start reading at `parse`."""

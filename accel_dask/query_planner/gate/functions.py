@@ -1,11 +1,11 @@
 """The allowlist of functions, and the keywords that can precede a parenthesis.
 
-The gate rejects every function that is not listed here. Three kinds of function are deliberately
-omitted. The first kind can allocate any amount of memory without DuckDB tracking it. The second
-kind takes more than linear time. The third kind reads files, settings, the catalog or the running
-statement.
+The gate rejects every function that is not listed here. These functions are deliberately omitted:
 
-Some functions of the first kind are allowed with extra checks; see `SIZED`.
+- Functions that can allocate any amount of memory without DuckDB tracking it. A few of them are
+  allowed with extra checks; see `SIZED`.
+- Functions whose running time grows faster than the size of their input.
+- Functions that read files, settings, the catalog or the running statement.
 """
 
 from __future__ import annotations

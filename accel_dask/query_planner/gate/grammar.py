@@ -24,12 +24,15 @@ from accel_dask.query_planner.gate.lookahead import (
 from accel_dask.query_planner.physical import FIRST_TOKEN, OPERAND_SPAN, SPAN
 
 IS_PLUS: Final = "is_plus"
-"""The `meta` key that marks a unary plus. The parser represents `+x` as a parenthesis node."""
+"""The key in a syntax node's `meta` dictionary that marks a unary plus.
+
+The parser represents `+x` with the same node type as `(x)`. This key tells the two apart.
+"""
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks the table `t` in `SUMMARIZE t`.
 
-The planner replaces `t` with a subquery over shards. DuckDB requires FROM before a subquery there,
-so the planner must insert that keyword too.
+The planner replaces `t` with a subquery over shards. DuckDB requires the keyword FROM between
+SUMMARIZE and that subquery, so the planner must insert the keyword too.
 """
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)

@@ -1,8 +1,8 @@
 """Keeps automatic column and field names unchanged when an expression is rewritten.
 
-DuckDB derives names from SQL text for unnamed select-list items, PIVOT aggregates and `struct_pack`
-arguments. Such a name can become part of a value, for example in `to_json(t)`, UNPIVOT or
-SUMMARIZE. A rewrite must therefore make the original name explicit.
+If a select-list item, a PIVOT aggregate or a `struct_pack` argument has no explicit name, DuckDB
+derives a name from its SQL text. Such a name can become part of a value, for example in
+`to_json(t)`, UNPIVOT or SUMMARIZE. A rewrite must therefore make the original name explicit.
 
 Sometimes the planner cannot predict the name. It then skips an optional rewrite, or rejects the
 query if the rewrite is required.
@@ -58,11 +58,13 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
     """Yield edits that keep the names of result columns unchanged when `edits` are applied.
 
     If a column has no alias, DuckDB derives its name from its expression. Editing the expression
-    would change that name, so each new edit adds `AS original_name`. If the original name cannot be
-    predicted, the expression's SQL text is used as the alias.
+    would change that name, so this function yields an edit that appends `AS original_name` to the
+    expression. If the original name cannot be predicted, the expression's SQL text is used as the
+    alias.
 
     Raises:
-        UnsupportedQuery: If the name cannot be predicted and the query may use it as a value.
+        UnsupportedQuery: If the name cannot be predicted and the result's values might depend on
+            the name, as with UNPIVOT.
     """
     text = SplicedText(parsed, numbered_marks(parsed))
     given = {

@@ -239,8 +239,8 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
     """Check that the SQL text calls only allowed functions.
 
     A word before a parenthesis must be an allowed function, a type or a keyword. `declared` lists
-    the indexes of lexemes to skip, such as the table alias in `AS a(x, y)` and calls that were
-    already checked.
+    the indexes of the lexemes that are exempt from this rule. Examples are the table alias `a` in
+    `AS a(x, y)`, and the function names of calls that were already checked.
 
     Raises:
         UnsupportedQuery: If a function is not allowed, or a name is reserved by DuckDB.

@@ -1,9 +1,10 @@
 """Avoids parsing a statement again when only the values in its conditions have changed.
 
-A *place* is a literal or an IN list in a WHERE or ON condition. Neither the parser nor the gate
-examines the value of a place. New values can therefore be substituted without parsing the statement
-again. All remaining literals are *fixed*: two statements can share a parse only if their fixed
-literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is a place and 10 is fixed.
+A *place* is a literal or an IN list in a WHERE or ON condition. The values of these literals affect
+neither parsing nor validation. New values can therefore be substituted without parsing the
+statement again. All remaining literals are *fixed*: two statements can share a syntax tree only if
+their fixed literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is a place and 10 is
+fixed.
 """
 
 from __future__ import annotations
@@ -187,7 +188,8 @@ def _single_spaced(items: str) -> str:
 def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
     """Return the literals in the statement's conditions, keyed by their offset.
 
-    Literals that are already in `parsed.places` are omitted, because they may have been replaced.
+    Literals that are already in `parsed.places` are omitted, because their nodes may already hold
+    the values of another statement.
     """
     placed = {id(place.node) for place in parsed.places}
     literals = [

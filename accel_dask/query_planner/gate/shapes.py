@@ -1,9 +1,10 @@
-"""Computes a statement's shape, the SQL text with dummy values. Similar queries share a shape.
+"""Computes a statement's *shape*, which is its SQL text with dummy values in place of literals.
 
-A shape is still valid SQL. It keeps date parts, format strings and ORDER BY positions, because they
-determine whether a rollup can be used. For the same reason, a timestamp at the start of a month
-gets a dummy value at the start of a month. This also applies to minutes, hours, days, quarters and
-years.
+Similar queries share a shape. A shape is still valid SQL. It keeps date parts, format strings and
+ORDER BY positions, because they determine whether a rollup can be used. For the same reason, a
+timestamp that falls on the start of a month is replaced with a dummy timestamp that also falls on
+the start of a month. The start of a minute, hour, day, quarter or year is preserved in the same
+way.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Checks calls whose result size depends on an argument, such as `lpad(x, 10, '0')`.
 
-The SQL text alone must determine the maximum size. The length of a series (`range` or
-`generate_series`) is checked later against the tenant's limits; see `series`.
+A call is allowed only if its maximum result size is evident from the SQL text, without reading any
+data. The length of a series (`range` or `generate_series`) is checked later against the tenant's
+limits; see `series`.
 """
 
 from __future__ import annotations
@@ -31,8 +32,9 @@ _FIELDS: Final = {
 """Maps each formatting function to a regular expression for the widths in its format string.
 
 The expression captures the width part of each format field. It also matches the escapes `{{` and
-`%%`, so that they are skipped. In `format`, the character after `t` is a thousands separator, so
-`t}` does not end the field.
+`%%`, so that they are skipped. In a field of `format`, the letter `t` means that the next character
+is the thousands separator. A `}` that follows `t` is therefore that separator, and does not end the
+field.
 """
 _NUMBER: Final = re.compile(r"[0-9]+")
 _VARYING: Final = (

@@ -103,7 +103,10 @@ _STRUCTURE: Final = frozenset([
     "all", "and", "as", "by", "distinct", "from", "group", "having", "in", "is", "join", "limit",
     "not", "null", "on", "or", "order", "select", "union", "using", "where", "with",
 ])  # fmt: skip
-"""Common keywords. Syntax errors never advise the user to quote these words."""
+"""Common keywords, which a user is unlikely to have meant as names.
+
+The message for a syntax error near a keyword advises quoting the keyword, unless it is listed here.
+"""
 
 
 def _check_nested_with(lexemes: list[Lexeme]) -> None:
