@@ -1,8 +1,9 @@
-"""Stores query statistics. Gateways write reports, and the master combines them into ledgers.
+"""Stores query statistics. Gateways write reports, and the master adds them up per dataset.
 
-There are two kinds of statistics: which shards queries read (heat), and which rollups queries need.
-Each kind uses at most one key per live gateway and one per dataset. These keys are outside the
-prefix of the cluster's records, so a `Mirror` does not receive them.
+A dataset's totals are called its ledger. There are two kinds of statistics. "Heat" counts the reads
+of each shard. "Needs" describe the rollups that would make queries faster. Each kind uses at most
+one key per live gateway and one per dataset. These keys are outside the prefix of the cluster's
+records, so a `Mirror` does not receive them.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _UNSORTED: Final = msgspec.json.Encoder()
-"""An encoder that also accepts sets of unsortable elements. `encode` rejects such sets."""
+"""A JSON encoder that does not sort the elements of sets.
+
+`codec.encode` sorts them, and therefore fails if the elements have no order.
+"""
 
 
 def send_reports(
@@ -94,7 +98,10 @@ def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) ->
 def send_needs(
     store: StateStore, gateway: GatewayId, reports: Sequence[NeedsReport], lease_id: int
 ) -> None:
-    """Store a gateway's reports of needed rollups. The errors are as in `send_reports`."""
+    """Store a gateway's reports on which rollups would make its queries faster.
+
+    This function raises the same errors as `send_reports`.
+    """
     _send(store, needs_key(gateway), reports, lease_id)
 
 

@@ -168,8 +168,9 @@ class Campaign:
     def _follow(self, create_revision: int) -> None:
         """Wait until the leader record that was created at `create_revision` is gone.
 
-        If this master is the leader, the wait also ends when it loses its lease. A compaction or a
-        metastore outage does not end the wait.
+        If this master is the leader, the wait also ends when it loses its lease. The wait continues
+        if the metastore is unavailable, or if etcd compacts its history and so interrupts the
+        watch.
         """
         while self._keeps_following():
             try:

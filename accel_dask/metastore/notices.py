@@ -1,8 +1,8 @@
 """Creates a publish request when a source announces new data.
 
-A notification carries no data, because the master reads the source itself. A dataset has at most
-one active request and one queued request. Further notifications are merged into those requests, so
-a burst causes almost no writes.
+Such a notification does not contain the new rows; the master reads them from the source. A dataset
+has at most one active request and one queued request. Further notifications are merged into those
+requests, so a burst of notifications causes almost no writes.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def notify(
 ) -> Requested:
     """Request a publish of `snapshot`, or of the newest snapshot if `snapshot` is None.
 
-    The publish sees all data that was written before this call. That holds even if the new request
-    is merged with a queued one.
+    The master reads the source after this call, even if the new request is merged with a queued
+    one. It therefore finds all data that was written before the call.
 
     Raises:
         StoreError: If the request could not be written.

@@ -1,4 +1,4 @@
-"""Hold a dataset, request a publish and wait for its outcome."""
+"""Functions that request a publish, wait for its outcome, or keep a dataset at one snapshot."""
 
 from __future__ import annotations
 
@@ -67,7 +67,10 @@ def require_dataset(name: DatasetId, dataset: Dataset | None) -> Dataset:
 
 
 def check_holdable(view: ClusterView, dataset: DatasetId) -> None:
-    """Raise `ConfigError` if `dataset` cannot be published at a specific snapshot."""
+    """Raise `ConfigError` if users cannot choose which snapshot of `dataset` to publish.
+
+    They cannot if `dataset` shares an epoch set with other datasets.
+    """
     if len(members := members_of(view, dataset)) > 1:
         raise ConfigError(
             f"Cannot publish a specific snapshot of {dataset}. The datasets "
@@ -171,11 +174,11 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
 
 
 def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """Return the outcome of a publish request when the requested dataset got no new epoch.
+    """Return the outcome of a publish request that created no new epoch for its own dataset.
 
-    If the dataset belongs to an epoch set, the outcome depends on the other members of the set.
-    Return None while the set is still being published. If a member failed to load, the outcome
-    contains that member's failed epoch.
+    If the dataset belongs to an epoch set (a group of datasets that are published together), the
+    outcome depends on the other members of the set. Return None while the set is still being
+    published. If a member failed to load, the outcome contains that member's failed epoch.
     """
     if switch_of(view, requested.dataset) is not None:
         return None
@@ -190,7 +193,7 @@ def _is_waiting(view: ClusterView, requested: Requested) -> bool:
     """Return whether this particular publish request is still pending.
 
     The request is identified by its sequence number (`turn`). Later requests for the same dataset
-    are ignored, because they could keep arriving indefinitely.
+    do not count. Otherwise, a steady stream of new requests could make the caller wait forever.
     """
     request = view.publish_request(requested.dataset)
     if request is None or request.turn > requested.turn:

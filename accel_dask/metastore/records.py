@@ -55,10 +55,10 @@ FORMAT_VERSION: Final = 1
 
 _TICKET_KEY_BYTES: Final = 32
 _EXTENDED_KINDS: Final[set[str]] = set()
-"""The kinds of records in which this process has seen fields from a newer accel-dask version.
+"""The record kinds in which this process has seen unknown fields, added by a newer version.
 
-Writing a record of such a kind costs an additional read, which preserves those fields. The set is
-empty if the whole cluster runs one version.
+Before this process overwrites a record of such a kind, it reads the stored record, so that it can
+keep those fields. The set is empty if the whole cluster runs one version.
 """
 
 
@@ -77,8 +77,8 @@ def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None
 def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
     """Read all records at one revision, and return them as a cluster view.
 
-    To read a subset, pass the wanted record types after `store`. Each type then needs a separate
-    read. The view's revision is the revision of the first read.
+    To read only some types of records, pass those types after `store`. Each type is then read
+    separately, possibly at a different revision. The view reports the revision of the first read.
     """
     prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
     return view_of(*(store.read(prefix) for prefix in prefixes))

@@ -41,7 +41,7 @@ class RecordChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Actor:
-    """A tenant's user, for whom a gateway makes a change."""
+    """The user who asked a gateway to make an administrative change."""
 
     user: str
     user_id: str
@@ -51,9 +51,10 @@ class Actor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdminEvent:
-    """One transaction of an administrative operation.
+    """The audit log entry for one metastore transaction of an administrative operation.
 
-    The process that ran the operation reports its own identity. The identity is not verified.
+    The process that ran the operation fills in its own identity, such as `os_user` and `host`.
+    These values are not verified.
     """
 
     event_id: str

@@ -178,8 +178,8 @@ class ClusterView(View):
     def last_failure(self, dataset: DatasetId) -> Epoch | None:
         """Return the dataset's latest epoch if that epoch failed. Otherwise return None.
 
-        A later publish might have found its snapshot already being served, and so created no epoch.
-        The failure is then obsolete, and the result is also None.
+        Also return None if a later publish succeeded without creating an epoch, because the
+        requested snapshot was already being served. The failure then no longer matters.
         """
         epochs = self.epochs_of(dataset)
         if not epochs or epochs[-1].state is not EpochState.FAILED or epochs[-1].is_made_good:

@@ -35,8 +35,9 @@ def urgency(
     """Return the urgency of loading a shard, from 0 to 1.
 
     Urgency reaches 1 when half of `max_staleness` has passed. The other half is left for finishing
-    the load. Urgency is also 1 if the serving epoch is missing the shard. The result is None for a
-    cold shard that is being moved into memory, because queries can already read that shard's data.
+    the load. Urgency is also 1 if the shard belongs to the epoch being served and has no ready
+    replica. The result is None for a cold shard that is being moved into memory, because queries
+    can already read that shard's data.
 
     Args:
         loading_seconds: How long the load has been running. The dataset is assumed to be at least

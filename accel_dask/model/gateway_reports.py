@@ -31,8 +31,8 @@ class KnownGateway:
     report_token: str = field(repr=False)
     """The token that authorizes requests for `REPORT_PATH`.
 
-    The token is valid only for this gateway process. It is useless to another process that later
-    takes over the address.
+    The token is valid only for this gateway process. If another process later listens on the same
+    address and receives the token, it gains no access.
     """
     life_sign_in: str = ""
     """See `Gateway.life_sign_in`."""
@@ -54,5 +54,5 @@ class GatewayReport:
     record: Gateway | None = None
     """The gateway's current `Gateway` record, or None if it is not available.
 
-    The metastore might not have received this record.
+    The record comes directly from the gateway, so it can be newer than the metastore's copy.
     """

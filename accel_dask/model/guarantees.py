@@ -98,7 +98,7 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
 
 
 def check_possible(view: ClusterView, tenant: Tenant) -> None:
-    """Check that the largest host is large enough for each limit that the new quota raises.
+    """Check that each increased limit in the tenant's new quota fits on at least one host.
 
     Default values are always accepted, even if no host is large enough.
 

@@ -14,9 +14,9 @@ from accel_dask.model.ids import DatasetId, ShardId
 Heat = tuple[float, ...]
 """How often a shard has been read recently.
 
-The tuple contains several read counts, which decay exponentially at different rates. The last
-element is not a count: it measures how bursty the reads are, as the sum of the squares of the
-reported counts.
+Each element except the last is a count of reads in which older reads count less. These counts decay
+exponentially, each at a different rate. The last element is the sum of the squares of the reported
+counts. It is large if the reads come in bursts.
 """
 
 
@@ -36,7 +36,7 @@ class ShardReads:
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """How long it took to read or load some shards, and how large their source files are."""
+    """The total time spent reading or loading shards, and the total size of their source files."""
 
     ms: float = 0.0
     source_bytes: float = 0.0
@@ -77,7 +77,7 @@ class LedgerEntry:
     is_pinned: bool = False
     since_ns: int = 0
     because: str = ""
-    """The reason why the shard was last loaded into memory or evicted, at the time `since_ns`.
+    """The reason why the shard was last loaded into memory or evicted. `since_ns` says when.
 
     Empty if neither has happened since the shard was published.
     """

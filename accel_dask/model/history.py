@@ -12,8 +12,8 @@ from accel_dask.model.ids import Path
 class LongHistory:
     """A warning that the metastore's history is not being compacted.
 
-    The master removes the warning after the history up to the warning's own revision has been
-    compacted.
+    The master removes the warning once etcd has discarded the history from before the warning was
+    written.
     """
 
     KIND: ClassVar[str] = "long_history"

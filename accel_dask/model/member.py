@@ -1,8 +1,9 @@
 """The records with which masters, hosts and gateways register themselves.
 
 Every record except `ClusterMeta` is attached to a lease and is deleted when the lease ends. The
-revision at which a record was created is called its incarnation. Incarnations never repeat, so they
-can be used as fencing tokens.
+metastore revision at which a record was created is called its incarnation. Incarnations never
+repeat, so they distinguish a process's current registration from its earlier ones. They can
+therefore be used as fencing tokens, which reject writes made under an earlier registration.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class AcceptedKey:
     key: str
     """The secret key, in hexadecimal."""
     until_ms: int = 0
-    """The Unix time at which the key expires, or 0 while a rotation is in progress."""
+    """The Unix time at which the key expires. It is 0 (no expiry) until the key rotation ends."""
 
 
 def unexpired(keys: tuple[AcceptedKey, ...], now_ms: float) -> tuple[bytes, ...]:
@@ -175,7 +176,10 @@ class EngineLoad:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mismatch:
-    """A cached result or a rollup that differed from the dataset's rows and has been disabled."""
+    """A cached result or a rollup that was found to be wrong, and has been disabled.
+
+    It gave a different result than running the query on the dataset's rows.
+    """
 
     tenant: TenantId
     dataset: str = ""
@@ -211,7 +215,10 @@ class Gateway:
     later one.
     """
     latest_revision: Revision = _NEVER
-    """The gateway's newest routing revision. Tenants in `deferred` still use an earlier one."""
+    """The revision of the gateway's newest routing table.
+
+    Queries of the tenants in `deferred` are still routed with an older table.
+    """
     deferred: tuple[tuple[TenantId, Revision], ...] = ()
     """The tenants that are still routed with an earlier revision, each paired with that revision.
 
@@ -222,12 +229,16 @@ class Gateway:
     unreachable: tuple[WorkerId, ...] = ()
     """The hosts that this gateway's probes cannot reach."""
     unreached: tuple[ExecutorId, ...] = ()
-    """The executors on other hosts that are unreachable or have not been probed yet."""
+    """The executors that the gateway cannot reach or has not probed yet.
+
+    Executors on the hosts in `unreachable` are not listed here.
+    """
     probed_revision: Revision = _NEVER
     """The metastore revision that the gateway's probe results cover.
 
-    If an executor was READY at this revision, `unreachable` and `unreached` show its status. The
-    value is 0 until the gateway's first probes have finished.
+    For every executor that was READY at this revision, the fields `unreachable` and `unreached`
+    show whether the gateway can reach it. The value is 0 until the gateway's first probes have
+    finished.
     """
     unservable: tuple[DatasetId, ...] | None = None
     """The datasets that this gateway cannot serve, because a shard has no reachable executor.
@@ -237,8 +248,8 @@ class Gateway:
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """The replaced epochs that this gateway's open transactions still use."""
     life_sign_in: str = ""
-    """Identifies the gateway's machine and network namespace. Processes in the same namespace can
-    check directly whether the gateway is alive. Empty if no such check is possible. See
+    """Identifies the gateway's machine and network namespace. A process in the same namespace can
+    ask the kernel whether the gateway is still running. Empty if no such check is possible. See
     `system.liveness`.
     """
     started_ns: int = 0

@@ -34,9 +34,9 @@ def cold_limit_bytes(quota: Quota) -> int:
 def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
     """Return `quota` with DuckDB's memory limit lowered to fit in a process of `limit_bytes`.
 
-    The process also needs memory outside DuckDB: a fixed overhead, plus half of DuckDB's limit for
-    rows from other executors. With this margin, an oversized query fails with an error before the
-    kernel kills the executor.
+    The process also needs memory outside DuckDB: a fixed overhead, and space for rows that it
+    receives from other executors. That space is half as large as DuckDB's limit. With this margin,
+    an oversized query fails with an error before the kernel kills the executor.
     """
     room = (limit_bytes - PROCESS_BYTES) * 2 // 3
     return replace(quota, executor_memory_bytes=min(quota.executor_memory_bytes, room))

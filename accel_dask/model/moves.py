@@ -61,8 +61,8 @@ def spread_of(view: ClusterView, placement: Placement) -> Spread | None:
 def open_hosts(view: ClusterView, tenant: TenantId) -> tuple[WorkerId, ...]:
     """Return the live hosts on which the tenant's new replicas can be placed.
 
-    A draining host is included until the tenant's last replica has left it. Publishes can then
-    still succeed if the drain cannot finish.
+    A draining host is included until the tenant's last replica has left it. Otherwise, the tenant's
+    publishes could fail while no other host has room for its replicas.
     """
     draining = draining_hosts(view)
     if not draining:

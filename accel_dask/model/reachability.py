@@ -1,7 +1,8 @@
 """What gateways learn by probing executors, and how they report it to the master.
 
-A probe has two purposes. It tests the network path to an executor. It also lets a gateway check
-whether its routing table is still current, even while the metastore is unreachable.
+A probe has two purposes. It tests the network path to an executor. Its reply also contains the
+revision of the latest change that affects routing. A gateway can therefore detect that its routing
+table is outdated, even if it cannot reach the metastore.
 """
 
 from __future__ import annotations

@@ -72,8 +72,8 @@ def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int
 def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
     """Return the unused memory of a live host. Files that are about to be deleted count as free.
 
-    Otherwise, dropping one rollup would seem to free nothing, and the master would drop all
-    rollups.
+    If those files counted as used, dropping a rollup would seem to free no memory. The master would
+    then keep dropping rollups until none were left.
     """
     promised, wanted = promises_of(view, worker), view.wanted_shards.get(worker, frozenset())
     leaving = sum(size for shard_id, size in promised.files.items() if shard_id not in wanted)
@@ -95,7 +95,10 @@ def awaited_shards(view: ClusterView, epoch: Epoch, placement: Placement) -> fro
 
 
 def are_rollups_settled(view: ClusterView, key: DatasetId) -> bool:
-    """Return whether all of a dataset's rollups are either usable or known to be missing."""
+    """Return whether each rollup of the dataset is either usable or recorded as not built.
+
+    The result is False while any rollup is still being built or attached.
+    """
     dataset, route = view.dataset(key), build_routing(view).datasets.get(key)
     if dataset is None or route is None:
         return False

@@ -36,8 +36,9 @@ class Need:
     periods: frozenset[str] = frozenset()
     """The time columns that the SELECT restricts to a period.
 
-    If the period starts or ends inside a time bucket, the rollup cannot be used for that bucket.
-    The query reads the dataset's rows there, so smaller buckets can make it faster.
+    A rollup groups times into buckets, such as days. If the period covers only part of a bucket,
+    the query must read that part from the dataset's rows instead of the rollup. A rollup with
+    smaller buckets can therefore make the query faster.
     """
 
 
@@ -70,7 +71,8 @@ def merged(
 ) -> frozenset[Dimension]:
     """Return the coarsest dimensions from which both `first` and `second` can be computed.
 
-    `dates` names the DATE columns. Such a column does not have to be truncated to days.
+    For example, weeks and months can both be computed from days. `dates` names the DATE columns.
+    Their values are already whole days, so the result does not need to truncate them to days.
     """
     by_column = {dimension.column: dimension for dimension in first}
     for other in second - first:
@@ -83,7 +85,10 @@ def merged(
 
 @dataclass(frozen=True, slots=True)
 class NeedCount:
-    """Statistics on the queries with one `Need`. They cover the time since the last report."""
+    """A gateway's counts of the queries that need the same dimensions and measures.
+
+    The counts cover the time since the gateway's last report.
+    """
 
     need: Need
     queries: float
@@ -92,9 +97,15 @@ class NeedCount:
     scan_cpu_ms: float
     """The total CPU time of the scans."""
     assumed: float = 0.0
-    """The estimated number of additional queries that had this need but were not analyzed."""
+    """The estimated number of further queries that needed the same dimensions and measures.
+
+    The gateway analyzes only a sample of its queries, and extrapolates this number from the sample.
+    """
     firsts: float = 0.0
-    """How many of the counted and assumed queries were the first with their statement form."""
+    """How many of these queries had a form of SQL statement that the gateway had not yet analyzed.
+
+    Repetitions of a form are not counted. The number is extrapolated in the same way as `assumed`.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,7 +120,7 @@ class NeedsReport:
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """How often queries have a certain `Need`, and what these queries cost without a rollup."""
+    """How many queries need the same dimensions and measures, and their cost without a rollup."""
 
     need: Need
     queries: float
@@ -121,7 +132,7 @@ class Demand:
     firsts: float = 0.0
     """See `NeedCount.firsts`. This count decays like `queries`."""
     since_ns: int = 0
-    """The time at which the need was first reported."""
+    """The time at which a gateway first reported such a query."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +190,10 @@ class RollupLedger:
     demands: tuple[Demand, ...] = ()
     """The needs of recent queries. The most recently reported one is last."""
     builds: float = 0.0
-    """The number of recently created rollups. This count decreases at a constant rate."""
+    """The number of recently created rollups, which is used to limit how often rollups are built.
+
+    Each new rollup adds 1, and the number falls steadily toward 0 as time passes.
+    """
     chosen: tuple[Chosen, ...] = ()
     rejections: tuple[Rejection, ...] = ()
     decisions: tuple[Decision, ...] = ()

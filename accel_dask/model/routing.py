@@ -572,8 +572,8 @@ def _newest(
 ) -> tuple[_ExecutorShards, ...]:
     """Return the newest hot executor and the newest cold executor of each host in `holders`.
 
-    An older executor replaces an unreachable newest one, provided that the older executor is
-    reachable and has all of the same shards.
+    If the newest executor is unreachable, an older one is returned instead, provided that it is
+    reachable and has all of the newest executor's shards.
     """
     newest: dict[tuple[WorkerId, ExecutorKind], _ExecutorShards] = {}
     for executor, shards in sorted(holders, key=lambda holder: -holder.executor.generation):

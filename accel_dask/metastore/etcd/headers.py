@@ -34,8 +34,8 @@ class HeaderGuard:
         """Return the highest revision and Raft term seen so far.
 
         Call this method before sending a request, and later pass the result to `check` together
-        with the response. Responses can arrive out of order, so a floor that is read after sending
-        could be too high for a valid response.
+        with the response. If it were called after sending, the response to a later request could
+        already have raised these values. `check` would then reject a valid response as outdated.
         """
         return self._floor
 
@@ -52,7 +52,11 @@ class HeaderGuard:
             )
 
     def check(self, header: Any, floor: Floor, address: str) -> None:
-        """Check that a linearizable response is from this cluster and is not older than `floor`."""
+        """Raise `StoreMismatch` if a response is from another cluster or is outdated.
+
+        A response is outdated if its revision or Raft term is lower than that of `floor`. Use this
+        check only for linearizable requests, which must see the latest data.
+        """
         self.check_cluster(header, address)
         if header.revision < floor.revision:
             raise StoreMismatch(

@@ -30,7 +30,8 @@ class Renewals:
         """Renew a lease and return the monotonic time at which the renewal was sent.
 
         Return None if the current etcd member does not respond. The next call then tries another
-        member. The failure is also reported to the channel, unless `is_quiet` is True.
+        member. Unless `is_quiet` is True, the failure is also reported to the `EtcdChannel`, which
+        chooses the member for other requests.
 
         Raises:
             LeaseLost: If the lease has expired.

@@ -90,9 +90,9 @@ class LeaseProcess:
         return self._process.pid if self._process else 0
 
     def healthy_until(self) -> float:
-        """Return the expiry time of a heartbeat that is sent now, on the monotonic clock.
+        """Return the monotonic time until which a heartbeat sent now would be valid.
 
-        The helper renews the leases until that time.
+        The helper stops renewing the leases at that time, unless it gets another heartbeat.
         """
         return time.monotonic() + self._hang_seconds()
 

@@ -1,8 +1,9 @@
 """A small helper process that renews its parent's leases for as long as the parent is alive.
 
 Masters and host agents do heavy work at low priority, and Python runs one thread at a time, so an
-in-process renewal could be late even in a healthy process. The holder writes heartbeats for its
-leases to shared memory (`renewal_slots`). A lease without a recent heartbeat is not renewed.
+in-process renewal could be late even in a healthy process. The parent shows that it is healthy by
+writing a heartbeat for each lease to shared memory (`renewal_slots`). A lease without a recent
+heartbeat is not renewed.
 
 Usage: python -m accel_dask.metastore.etcd.renewal_process <socket> <memory>
 """
@@ -29,7 +30,7 @@ from accel_dask.system.logs import configure_logging, inherited_log_settings
 
 _MAX_PAUSE_SECONDS: Final = 0.5
 _RETRY_DIVISOR: Final = 30
-"""A lease's time to live divided by this number is the longest wait before retrying a renewal."""
+"""A failed renewal is retried after at most `ttl / _RETRY_DIVISOR` seconds."""
 _BYTES: Final = 65536
 
 

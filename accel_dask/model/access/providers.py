@@ -59,7 +59,7 @@ class IdentityProvider:
     groups_claim: str = "groups"
     """The claim that lists a user's groups."""
     group_roles: tuple[tuple[str, str], ...] = ()
-    """The additional roles that the members of each group have."""
+    """(group, role) pairs. A group's members have these roles in addition to `default_roles`."""
     statements_per_second: int = 100
     """The rate limit of each user at each gateway process. With 0, there is no limit."""
     connections: int = 64

@@ -17,7 +17,7 @@ BUILT_IN_ROLES: Final = (ADMIN, READER)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mask:
-    """An expression that hides a column. The role sees the expression's result instead."""
+    """A column mask. Users with the role see an expression's result instead of the real value."""
 
     column: str
     expression: str

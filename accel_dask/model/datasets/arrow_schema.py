@@ -42,7 +42,7 @@ _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
 _NATIVE_EXTENSIONS: Final = frozenset(
     {"arrow.uuid", "arrow.json", "google:sqlType:datetime", "google:sqlType:json"}
 )
-"""The Arrow extension types that mean the same when they are read as their storage type.
+"""The Arrow extension types whose values stay correct when read as the underlying plain type.
 
 BigQuery clients write the `google:` types.
 """
@@ -60,8 +60,9 @@ T = TypeVar("T")
 def arrow_kinds(value: bytes) -> Mapping[str, str]:
     """Return the Arrow types of the top-level columns that have an ambiguous Parquet type.
 
-    The values are `DURATION`, `PERIOD`, `INT128` and `BOOL8`. For timestamps, they are `TZ` (with a
-    time zone), `NS` or `US`. Other columns are omitted.
+    The result maps each such column's name to `DURATION`, `PERIOD`, `INT128` or `BOOL8`. A
+    timestamp column maps to `TZ` if it has a time zone. Without a zone, it maps to `NS` if its unit
+    is nanoseconds, and otherwise to `US`. Other columns are omitted.
 
     Args:
         value: The value of the footer key `ARROW:schema`. If it is invalid, the result is empty.
@@ -170,7 +171,10 @@ def _field(field: _Table) -> tuple[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """A FlatBuffer table. Its vtable gives the offset of each slot."""
+    """An object (a "table") in a FlatBuffer.
+
+    Its fields are numbered and are called slots. A list of offsets, the vtable, locates each slot.
+    """
 
     buffer: bytes
     position: int

@@ -15,7 +15,10 @@ from accel_dask.model.type_names import FLOATS, INTEGERS
 BoundKey = int | float | Decimal | str
 
 MEASURED_CHARACTERS: Final = 128
-"""The maximum length of a string bound in a loader's statistics. Longer strings are truncated."""
+"""The number of characters of a string column's minimum and maximum that a loader records.
+
+Longer strings are truncated.
+"""
 
 # ISO strings with four-digit years sort chronologically. Other strings have no sort key.
 _ISO = {

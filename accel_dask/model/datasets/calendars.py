@@ -2,8 +2,9 @@
 
 Parquet uses the proleptic Gregorian calendar. Some writers instead use the Julian calendar for days
 before 1582-10-15, and record this in the footer. These writers are Hive, Spark 2, and later Spark
-versions in the rebase mode `LEGACY`. The correction changes a value's day number so that its year,
-month and day are preserved.
+versions in the rebase mode `LEGACY`. A date is stored as a count of days since 1970, and the same
+count means a different date in each calendar. The correction adjusts the count, so that queries see
+the year, month and day that the writer meant.
 """
 
 from __future__ import annotations
@@ -60,7 +61,10 @@ class Calendar:
     zone: str = ""
     """The writer's time zone. Empty if it is UTC or unknown, or if the column contains dates."""
     is_local: bool = False
-    """Whether the values were local times in `zone` before the writer converted them to UTC."""
+    """Whether the writer converted the values from local times in `zone` to UTC.
+
+    If so, they are converted back to local times when they are read.
+    """
 
     def sql(self, value: str, kind: str, failure: str) -> str:
         """Return SQL that converts `value` to the standard calendar and time zone.
@@ -88,9 +92,10 @@ class Calendar:
 
 
 def _shift(day: str) -> str:
-    """Return SQL that computes how many days must be added to correct the Julian date `day`.
+    """Return SQL for the number of days to add to `day`, a date written in the Julian calendar.
 
-    The number decreases by one for each leap day that the Gregorian calendar omits.
+    The sum has the same year, month and day in the Gregorian calendar. The number decreases by one
+    at each leap day that only the Julian calendar has, such as 1500-02-29.
     """
     since = f"({day} + {_JULIAN_MARCH})"
     return f"(2 - floor({since} / 36525) + floor({since} / 146100))::INTEGER"

@@ -52,8 +52,9 @@ class ColdPolicy(StrEnum):
 
 
 MAX_RETAINED: Final = 32
-"""The maximum number of old epochs that a dataset can retain. There is a limit because every
-executor must attach all retained epochs.
+"""The maximum number of old epochs that a dataset can retain.
+
+There is a limit because executors must open the shard files of all retained epochs.
 """
 EVERY_HOST: Final = 1_000_000
 """A replica count that stands for one replica on every host."""
@@ -108,8 +109,8 @@ class Dataset:
     """How the shards are distributed across hosts."""
     shard_target_bytes: int = SHARD_TARGET_BYTES
     """The target size of a new shard, in bytes of source files. Actual sizes can differ by a factor
-    of about two. With `cold=allow`, the default is capped at one eighth of the tenant's shard
-    memory.
+    of about two. If this option is not set and the dataset has `cold=allow`, the target is at most
+    one eighth of the tenant's memory quota for shards.
     """
     merged_shard_bytes: int = 256 * 1024 * 1024
     """The maximum size of a merged shard, in bytes of source files. Shards are merged as they age.
@@ -124,8 +125,9 @@ class Dataset:
     cold: ColdPolicy = ColdPolicy.REFUSE
     """Whether queries can read the source's files when a shard is not in memory."""
     hot_shards: int | None = None
-    """The number of shards to load into memory, taken from the end of the sort order. By default,
-    memory is filled with the shards that save the most query time. Requires `cold=allow`.
+    """The number of shards to load into memory. The last shards in sort order are chosen, such as
+    the newest ones if rows are sorted by date. By default, memory is filled with the shards that
+    save the most query time. Requires `cold=allow`.
     """
     pin_where: str | None = None
     """A SQL condition that pins shards in memory. Every shard that might contain matching rows
@@ -140,8 +142,9 @@ class Dataset:
     only on request.
     """
     max_staleness_seconds: float = 300.0
-    """How soon new data should be served after a publish request or a poll detects it. Loads get
-    more CPU as this deadline approaches. After it passes, the dataset is reported as late.
+    """The time allowed for loading and serving new data. It starts when a publish is requested or a
+    poll finds the data. Loads get more CPU as the deadline approaches. After the deadline, the
+    dataset is reported as late.
     """
     fallback: FallbackSpec | None = None
     """The fallback engine, which runs queries that cannot be served from memory. By default there
@@ -156,14 +159,14 @@ class Dataset:
     switch to their new epochs atomically.
     """
     watermark: str = ""
-    """A column, such as a date. An epoch set switches to new epochs only if the watermark columns
-    of its datasets all have the same maximum value.
+    """The name of a column that shows how recent the data is, such as a date. The datasets of an
+    epoch set switch to new epochs only if their watermark columns all have the same maximum value.
     """
     retain_epochs: int = 0
     """The number of replaced epochs that stay in memory for `AS OF` queries and rollbacks."""
     retain_seconds: float = 0.0
     """How long a replaced epoch stays in memory. With 0 there is no time limit, and only
-    `retain_epochs` limits the retained epochs. If `retain_epochs` is not set, up to 32 epochs are
+    `retain_epochs` applies. If you set this option without `retain_epochs`, up to 32 epochs are
     retained.
     """
 
@@ -218,9 +221,10 @@ class PublishRequest:
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """This request's position in an unbroken series of requests for the dataset.
+    """A sequence number that orders the dataset's pending requests.
 
-    The position is 0 if no other request was pending when this one arrived.
+    It is 0 if no other request was pending when this one arrived. A request that is queued behind
+    another one gets the next number.
     """
     next: PublishRequest | None = None
     """A request that arrived while this one was pending, and that runs next.
@@ -233,8 +237,8 @@ class PublishRequest:
         """Combine this pending request with the new request `notice`, and return the result.
 
         If the two requests name different snapshots, `notice` replaces this request. If they name
-        the same snapshot, `notice` is queued behind this request. However, `notice` is dropped if
-        another request is already queued.
+        the same snapshot, `notice` is queued behind this request. If a request is already queued
+        there, `notice` is dropped, because the queued request will do the same work.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)

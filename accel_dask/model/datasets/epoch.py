@@ -117,8 +117,9 @@ class Epoch:
     plan_digest: str = ""
     """The SHA-256 hash of the stored load plan."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """The dataset's `cold` setting at the time when the epoch was created. `hot_shards` is copied
-    from the dataset at the same time.
+    """The dataset's `cold` setting at the time when the epoch was created.
+
+    The next field, `hot_shards`, is likewise a copy of the dataset's setting.
     """
     hot_shards: int | None = None
     notices: tuple[str, ...] = ()
@@ -129,9 +130,9 @@ class Epoch:
     contradictions: tuple[Contradiction, ...] = ()
     """The columns whose source statistics are known to be wrong. Those statistics are ignored."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
-    """Whether this epoch skips or applies idle Iceberg delete files.
+    """How this epoch treats "idle" Iceberg delete files: it either skips them or applies them.
 
-    A delete file is idle if its statistics show that it matches no rows.
+    A delete file lists rows to delete. It is idle if the statistics show that it matches no rows.
     """
     watermark: Watermark | None = None
     """The maximum value of the dataset's watermark column, measured before this epoch began
@@ -161,9 +162,10 @@ class Epoch:
     publish_nonce: str = ""
     """The unique ID (`nonce`) of the publish request that created this epoch."""
     same_rows_as: EpochNumber | None = None
-    """If a shard merge created this epoch, the number of the original published epoch.
+    """The number of the published epoch from which this epoch was derived by merging shards.
 
-    Both epochs have exactly the same rows. The value is None for all other epochs.
+    Both epochs have exactly the same rows. The value is None if this epoch was not created by a
+    merge.
     """
     merges_between: tuple[EpochNumber, ...] = ()
     """The numbers of the epochs between `same_rows_as` and this epoch.
@@ -178,7 +180,8 @@ class Epoch:
     is_made_good: bool = False
     """Whether this epoch's failure no longer matters.
 
-    This becomes true when a later publish finds that its snapshot is already being served.
+    This becomes true when a later publish has nothing to load, because the snapshot that it
+    requests is already being served.
     """
     served_from: int = 0
     """The metastore revision at which the master decided to start serving this epoch.
@@ -230,9 +233,10 @@ class Epoch:
 
     @property
     def data_as_of_ns(self) -> int:
-        """The Unix time at which the source committed the epoch's data, or 0 if it is unknown.
+        """The Unix time at which the source committed the epoch's data.
 
-        If the source does not report commit times, this is the time at which the publish began.
+        If the source does not report commit times, this is the time at which the publish began. If
+        neither time is known, it is 0.
         """
         return self.committed_ns or (self.story[0].at_ns if self.story else 0)
 

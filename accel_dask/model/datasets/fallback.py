@@ -53,7 +53,7 @@ _REASONS = {
 class FallbackSpec:
     """A dataset's fallback engine, and the policy for using that engine.
 
-    The engine must have its own access to the dataset's rows.
+    accel-dask sends the engine only queries, so the engine must be able to read the data itself.
     """
 
     engine: str

@@ -52,10 +52,9 @@ class LoadTask:
     The rows in these ranges came from source files that the new shard no longer includes.
     """
     trimmed_bytes: int = 0
-    """The total size of the source files that refreshes have removed from this shard.
+    """The total size of the source files whose rows earlier refreshes deleted from this shard.
 
-    The rows of those files were deleted, but may still occupy space in the shard file. See
-    `without`.
+    The deleted rows may still occupy space in the shard file. See `without`.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
@@ -116,7 +115,7 @@ class LoadOrder:
     limits the total size of the rollup files.
     """
     is_resident: bool = False
-    """Whether `rollups` are built from the host's shard file. If not, the source is read."""
+    """Whether to build `rollups` from the host's shard file, rather than from the source files."""
 
     # The host fills in the remaining fields.
     shard_dir: str = ""

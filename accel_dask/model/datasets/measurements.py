@@ -57,7 +57,8 @@ class InspectionResult:
     shard_count: int
     """The number of cold shards that the epoch had at the time of the check.
 
-    The epoch can gain cold shards before it is served, but it cannot lose any.
+    Before the epoch is served, more of its shards can become cold, but a cold shard stays cold. If
+    the count is unchanged, the check therefore still covers all cold shards.
     """
     contradictions: tuple[Contradiction, ...] = ()
     watermark: Watermark | None = None

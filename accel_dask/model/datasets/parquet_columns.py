@@ -178,8 +178,9 @@ def _file_column(
     """Convert a schema node to a column.
 
     Args:
-        kind: The node's DuckDB type. For a repeated node this can be the element type.
-        arrow: The Arrow kinds of the node and its children.
+        kind: The node's DuckDB type. If Parquet marks the node as repeated, the node stands for
+            both a list and its elements, so this can be the type of the elements.
+        arrow: The node's Arrow type name (see `arrow_kinds`), and the type names of its children.
     """
     children = _parts(node, kind)
     if children:

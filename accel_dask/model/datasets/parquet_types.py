@@ -310,8 +310,9 @@ def _convert_scalar(file_column: FileColumn, target: str) -> Conversion | None:
 def _declared(kind: str, target: str) -> Conversion | None:
     """Return a conversion from `kind` to `target`, a type that the user has declared.
 
-    These conversions, such as VARCHAR to DATE, are never applied without a declaration. Return None
-    if `kind` cannot be converted to `target`.
+    These conversions, such as VARCHAR to DATE, are applied only if the user specifies the column's
+    type. They are never chosen automatically. Return None if `kind` cannot be converted to
+    `target`.
     """
     if (kind, target) == ("BLOB", "VARCHAR"):  # old writers do not annotate strings
         found = _checked(kind, "decode({0})", "TRY(decode({0})) IS NOT NULL")

@@ -4,8 +4,9 @@ A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A 
 aggregate of an expression over the columns, as described in the package `measures`.
 
 In the rollup table, a dimension keeps its column's name and type. A truncated time is stored as the
-start of its interval. For example, `year(ts)` is constant within a day, so it gives the same result
-on a daily rollup as on the dataset.
+start of its interval. Queries can therefore apply a function to the stored time, if the function's
+result is constant within the interval. For example, `year(ts)` gives the same result on a daily
+rollup as on the dataset.
 """
 
 from __future__ import annotations
@@ -125,7 +126,7 @@ def rollup_key(table: RollupTable) -> str:
 
 
 def rollup_name(table: str) -> str:
-    """Return the name of the rollup that is stored in `table`."""
+    """Return a rollup's name, given the name of the table that stores the rollup."""
     return table.removeprefix(_TABLE_PREFIX)
 
 
@@ -276,8 +277,8 @@ def resolve_rollups(
 ) -> tuple[Rollup, ...]:
     """Return `rollups` with their dimensions and measures in a canonical spelling.
 
-    The names of a rollup's files depend on the spelling. A canonical spelling gives equivalent
-    rollups the same files.
+    The names of a rollup's files are derived from the text of its dimensions and measures. With a
+    canonical spelling, two declarations that mean the same use the same files.
 
     Raises:
         ConfigError, SchemaUnsupported: See `rollup_table`.

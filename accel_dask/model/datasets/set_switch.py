@@ -17,9 +17,10 @@ metastore transaction.
 class SetSwitch:
     """A publish in progress for an epoch set.
 
-    The datasets in the set are called members, and each member has one publish request. This record
-    is stored under the first member's name. The master completes the publish when it processes the
-    first member.
+    The datasets in the set are called members, and each member has one publish request. The master
+    processes datasets one at a time, so the first member represents the whole set. This record is
+    stored under that member's name, and the master completes the set's publish while processing
+    that member.
     """
 
     KIND: ClassVar[str] = "set_switch"

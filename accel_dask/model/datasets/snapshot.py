@@ -43,8 +43,8 @@ class Column:
     has_na: bool = False
     """Whether the column has a pandas nullable type, such as `Int64`.
 
-    If pandas wrote several of the files, all of them must use a nullable type. The flag affects
-    only how the client compares missing values.
+    This is true only if the column has a nullable type in every file that pandas wrote. The flag
+    affects only how the client compares missing values.
     """
     default: str | None = None
     """The default value, which is used for files that lack the column. It is a string that DuckDB
@@ -61,8 +61,9 @@ class Column:
     parts: tuple[Column, ...] = ()
     """The children of a nested column.
 
-    The children are a struct's fields, a list's `element`, or a map's `key` and `value`. The tuple
-    is empty if the children have no field IDs and the files use the same names as `type`.
+    The children are a struct's fields, a list's `element`, or a map's `key` and `value`. They are
+    listed only if `type` is not enough to find them in the files: that is, if they have field IDs,
+    or have other names in the files.
     """
 
 
@@ -105,7 +106,7 @@ class IdleDeletes(StrEnum):
     NONE = "none"
     SKIPPED = "skipped"
     APPLIED = "applied"
-    """The deletes are applied anyway, because the statistics are known to be wrong."""
+    """Idle delete files are applied, because the statistics that mark them as idle are wrong."""
 
 
 class Matching(StrEnum):
@@ -245,7 +246,8 @@ class SourceSnapshot:
     """The columns that were renamed or added after this snapshot was written.
 
     Each pair contains the column's current name and its name in the snapshot. For an added column,
-    the second name is None. A time travel query on the source table sees the snapshot's names.
+    the second name is None. A query that reads this snapshot from the source table (time travel)
+    must use the old names.
     """
     notices: tuple[str, ...] = ()
     """Messages for the dataset's owner, such as which columns were omitted and why."""

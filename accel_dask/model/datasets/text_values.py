@@ -71,8 +71,6 @@ def known_type(text: str) -> str | None:
 def pattern_of(kind: str) -> str | None:
     """Return a regular expression for values of the type `kind`, or None if `kind` is unsupported.
 
-    Return None for other types.
-
     The expression checks only the format, so it also matches values that are out of range.
     """
     decimal = _DECIMAL.fullmatch(kind)

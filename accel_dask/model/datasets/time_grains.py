@@ -1,8 +1,9 @@
 """Defines the time units, called grains, to which a rollup can truncate a time column.
 
 The values that are truncated to the same instant form a *bucket*. Buckets of a TIMESTAMP WITH TIME
-ZONE are always in UTC. Queries in another time zone can use these buckets if the zone's offset is a
-multiple of the grain. Today, the offset of every zone is a multiple of 15 minutes.
+ZONE are always in UTC. Queries in another time zone can use these buckets if the zone's offset from
+UTC is a multiple of the bucket length. For example, hourly buckets suit UTC+1 but not UTC+5:30.
+Buckets of 15 minutes suit the current offset of every zone.
 """
 
 from __future__ import annotations
@@ -76,9 +77,9 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
 def bucket_bounds(grain: str, value: str, kind: str) -> tuple[str, str]:
     """Return SQL for the start and the end of the time bucket that contains `value`.
 
-    `kind` is the type of `value`. Neither expression raises an error. If the start is out of range
-    for the type, it is NULL, and the bucket has no rows. If only the end is out of range, the end
-    is infinity.
+    `kind` is the type of `value`. Neither expression raises an error. If the type cannot represent
+    the start, the first expression is NULL, so a comparison with it matches no rows. If the type
+    cannot represent the end, the second expression is infinity.
     """
     is_zoned = kind == _ZONED
     start = truncation(grain, f"make_timestamp(epoch_us({value}))" if is_zoned else value)

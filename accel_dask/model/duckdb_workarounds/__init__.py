@@ -1,8 +1,8 @@
 """Rewrites SQL to avoid known DuckDB bugs.
 
 Each bug has one module here and one test in `tests/query_planner/test_engine_faults.py`. The test
-runs plain DuckDB, and fails once the bug is fixed. When a test fails, delete its module and require
-the fixed DuckDB version in `pyproject.toml`.
+checks that DuckDB still has the bug, so it fails once DuckDB is fixed. When that happens, delete
+the workaround's module and require the fixed DuckDB version in `pyproject.toml`.
 """
 
 from __future__ import annotations

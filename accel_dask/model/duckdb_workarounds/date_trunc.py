@@ -1,11 +1,11 @@
 """Works around a DuckDB bug in comparing `date_trunc('hour', d)` with a constant, for a DATE `d`.
 
 DuckDB 2.0 rewrites the comparison as a range condition on `d`, and casts both ends of the range to
-the type of `d`. For a DATE, both ends become the same day, so even midnight does not match. DuckDB
-does this only if `d` is a plain column. The workaround therefore replaces `d` with the equivalent
-`coalesce(d, NULL)`.
+the type of `d`. For a DATE, both ends become the same day, so the range is empty. No row matches,
+even if the constant is midnight of that row's date. DuckDB does this only if `d` is a plain column.
+The workaround therefore replaces `d` with the equivalent `coalesce(d, NULL)`.
 
-With the unit `era`, the bug affects every column type.
+`date_trunc('era', d)` has the bug for every type of `d`, not only for DATE.
 """
 
 from __future__ import annotations
@@ -41,8 +41,9 @@ class Truncation(NamedTuple):
     column: str
     """The name of the truncated column, in lower case and without a table qualifier.
 
-    The name is empty if the argument is an expression. It is also empty for the unit `era`, where
-    the bug affects every column type.
+    The planner uses the name to skip the rewrite for column types that the bug does not affect. The
+    name is empty if the argument is not a plain column. It is also empty for the unit `era`, which
+    must be rewritten for every column type.
     """
 
     @property

@@ -16,7 +16,7 @@ up to one minute longer.
 FAILURE_SECONDS: Final = 60.0
 """A failure counts as resolved if it has not happened again for this many seconds.
 
-This does not apply if its cause is known to persist.
+However, a failure stays unresolved if its cause is known to be still present.
 """
 
 
@@ -62,7 +62,7 @@ class DatasetFailure:
     in_a_row: int = 0
     """The number of consecutive failures.
 
-    The count restarts when an executor runs a query on the dataset.
+    The count is reset to 0 when an executor successfully runs a query on the dataset.
     """
 
 

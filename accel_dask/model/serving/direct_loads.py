@@ -28,7 +28,7 @@ class DirectLoads:
     """The pending shard loads of a host, sent through the metastore instead of through Dask.
 
     The record exists whenever the host's Dask worker is disconnected from the leader's scheduler.
-    It can list no loads at all. Only the master writes it.
+    Its list of loads can be empty. Only the master writes it.
     """
 
     KIND: ClassVar[str] = "direct_loads"

@@ -1,4 +1,7 @@
-"""Measurements that executors return with a query's result. They appear in the query's receipt."""
+"""Measurements that executors return with a query's result.
+
+They appear in the query's receipt, which is the report on how the query was executed.
+"""
 
 from __future__ import annotations
 

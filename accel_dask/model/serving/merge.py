@@ -1,4 +1,4 @@
-"""Merges, in which hosts combine several served shards into one in the background."""
+"""The record of a shard merge, in which hosts combine several shards into one in the background."""
 
 from __future__ import annotations
 

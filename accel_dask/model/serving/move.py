@@ -57,7 +57,7 @@ class MoveState(StrEnum):
     CANCELING = "CANCELING"
     """The master is removing the target hosts from the placements, in several transactions."""
     BLOCKED = "BLOCKED"
-    """The source is draining, but its replicas fit on no other host."""
+    """The source host is draining, but its replicas fit on no other host."""
     FAILED = "FAILED"
     """A target host could not serve the shards. This record is kept to delay the next attempt."""
 
@@ -92,7 +92,7 @@ class Move:
     """The new host of all datasets with `spread=together`, or None if they do not move."""
     shards: tuple[ShardMove, ...] = ()
     empties_source: bool = False
-    """Whether the source also gives up the tenant's datasets with `spread=everywhere`."""
+    """Whether the source host also drops its copies of datasets with `spread=everywhere`."""
     reason: str = ""
     """Why the move is blocked or has failed."""
 

@@ -36,8 +36,9 @@ REPLICA_EDGES: Final[dict[ReplicaState, frozenset[ReplicaState]]] = {
 }
 """The allowed state transitions.
 
-A replica enters LOADING again if its host failed during the load. It goes from READY to FAILED if
-its file is found to be corrupt. A replica that is no longer needed can be deleted in any state.
+A replica can return to LOADING if its host failed during the load, so that the load starts again.
+It goes from READY to FAILED if its file is found to be corrupt. A replica that is no longer needed
+can be deleted in any state.
 """
 
 

@@ -46,7 +46,7 @@ class MissingCause(StrEnum):
     NOT_SMALLER = "NOT_SMALLER"
     """An automatic rollup has more than half as many rows as its shards."""
     TOO_MANY_FILES = "TOO_MANY_FILES"
-    """The tenant's other rollups already use up the number of files that an executor can attach."""
+    """The tenant's other rollups have already reached the limit on files per executor."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +72,7 @@ class RollupFile(NamedTuple):
     hosts: tuple[WorkerId, ...] = ()
     """The hosts that must store the file."""
     ready: tuple[WorkerId, ...] = ()
-    """The hosts whose executors must attach the file."""
+    """The hosts on which the file is ready. Their executors must attach it."""
     rows: int = 0
     file_bytes: int = 0
     is_failed: bool = False

@@ -5,7 +5,8 @@ with its size and hash, and the signature covers only that header. The receiver 
 authenticate the sender before it allocates memory for the payload.
 
 Each tenant has its own ticket key, derived from the cluster's key. An executor has only its own
-tenant's key. Gateways and other tenants' executors therefore reject anything that it signs.
+tenant's key. Even a compromised executor therefore cannot sign anything that a gateway or another
+tenant's executor would accept.
 """
 
 from __future__ import annotations

@@ -4,13 +4,15 @@ The SQL translators and the client can each add different casts to the same form
 have the same key if they differ only in ways that cannot change a value:
 
 - Arithmetic on integers and decimals is exact unless it raises an error, so a cast to a wider exact
-  type is not part of the key. The types may differ, and the planner casts the result.
+  type is not part of the key. Two expressions with the same key can therefore have different types.
+  The query planner casts the result to the type that the query expects.
 - Every other conversion is part of the key, whether it is written or implicit.
 - The two operands of a commutative operator, and the elements of an IN list, are sorted.
 
-Nothing is reassociated or folded, because that changes floating-point results. An expression is
-rejected if DuckDB would round a decimal implicitly. The loader compares each derived type with
-DuckDB's before it builds a rollup.
+Operations are not regrouped, as in `(a + b) + c` to `a + (b + c)`, and constant expressions are not
+evaluated, because that can change floating-point results. An expression is rejected if DuckDB would
+round a decimal implicitly. The loader compares each derived type with DuckDB's before it builds a
+rollup.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from accel_dask.model.type_names import FLOATS, INTEGERS, abbreviated, enum_labe
 MAX_DIGITS: Final = 38
 _INT64_DIGITS: Final = 18
 _DOUBLE_DIGITS: Final = 15
-"""The maximum number of digits for which a DECIMAL literal's key uses Python's `float`.
+"""The maximum number of digits in a DECIMAL literal that this module converts to DOUBLE itself.
 
 Up to this length, DuckDB and Python both convert the literal to the nearest DOUBLE. DuckDB might
 round a longer literal differently.
@@ -75,7 +77,8 @@ _SIGNATURES: Final[dict[tuple[str, ...], str]] = {
 def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expression:
     """Return `node` with a type and a key assigned to every subexpression.
 
-    `resolve` must convert a parsed column reference into a typed one by calling `column`.
+    `resolve` is called for each column reference. It must look up the column's type, and return a
+    typed reference that it builds with the function `column`.
 
     Raises:
         UnsupportedExpression: If a function or a combination of types is not supported.
@@ -174,7 +177,7 @@ def _converted_key(node: Expression, kind: str) -> str:
 
 
 def _keys(operands: Sequence[Expression], kind: str) -> list[str]:
-    """Return the keys of `operands` after their implicit conversion to the type `kind`."""
+    """Return the `Expression.key` that each operand has once it is converted to the type `kind`."""
     if exact_size(kind):
         return [operand.key for operand in operands]
     return [_converted_key(operand, kind) for operand in operands]
@@ -183,8 +186,8 @@ def _keys(operands: Sequence[Expression], kind: str) -> list[str]:
 def _common_type(name: str, operands: Sequence[Expression], *, is_result: bool = True) -> str:
     """Return the type to which DuckDB converts `operands` to compare or combine them.
 
-    If `is_result` is False, the width of an integer or decimal result can differ from DuckDB's
-    choice.
+    Pass `is_result=False` if the operands are only compared. The exact type then matters less, so
+    the returned integer or decimal type can be wider or narrower than the one DuckDB uses.
     """
     operands = [operand for operand in operands if operand.type != "NULL"]
     kinds = {operand.type for operand in operands}

@@ -37,11 +37,13 @@ SKETCH: Final = "approx_count_distinct"
 """The name of the aggregate function for approximate distinct counts (HyperLogLog sketches).
 
 DuckDB's sketch has 1,024 registers. The lowest ten bits of a value's hash select a register. The
-register keeps the largest number of trailing zeros that it has seen in the remaining bits.
+sketch counts the trailing zeros in the remaining bits of the hash, and the register keeps the
+highest such count.
 
-For each group and register, a rollup stores one row with the value that had the most trailing
-zeros. The stored values produce the same sketch as all values of the group. A query can therefore
-apply `approx_count_distinct` to the stored values.
+Only one value therefore determines each register: the value whose hash has the most trailing zeros.
+A rollup stores that value, in one row for each group and register. The stored values produce the
+same sketch as all values of the group. A query can therefore apply `approx_count_distinct` to the
+stored values.
 """
 _REGISTER_BITS: Final = 10
 VARIANCES: Final = frozenset(
@@ -117,7 +119,10 @@ class Measure:
 
     @property
     def subgroup_sql(self) -> str:
-        """The SQL of the additional grouping key that the measure needs, or an empty string."""
+        """An additional GROUP BY expression that the measure needs, or an empty string.
+
+        Only `approx_count_distinct` needs one. See `SKETCH`.
+        """
         is_sketch = self.function == SKETCH
         return f"hash({self.argument_sql}) % {2**_REGISTER_BITS}" if is_sketch else ""
 

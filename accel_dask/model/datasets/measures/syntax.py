@@ -149,7 +149,7 @@ def _depth(node: Expression) -> int:
 
 
 class _Parser:
-    """A recursive-descent parser. Predicates cannot be chained without parentheses."""
+    """A recursive-descent parser. It rejects chained comparisons, such as `a < b < c`."""
 
     def __init__(self, text: str) -> None:
         self._tokens: list[str] = []
