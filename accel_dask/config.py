@@ -99,8 +99,8 @@ class MasterSettings:
     """Directory for the data of this master's etcd member. It must be on a persistent disk."""
     lease_seconds: float = 5.0
     """Time until another master takes over from a failed leader. A leader has failed if it exits,
-    freezes or loses its connection to the metastore. If the leader's process keeps running but
-    makes no progress, the takeover needs 10 more seconds.
+    freezes or loses its connection to the metastore. If the leader stays connected but makes no
+    progress, the takeover takes 10 seconds longer.
     """
     tick_seconds: float = 1.0
     """Maximum interval between runs of the control loop. The loop also runs after every change."""
@@ -112,14 +112,15 @@ class MasterSettings:
     """
     plan_seconds: float = 600.0
     """Time limit for listing and planning a source's snapshot. If it is exceeded, the publish
-    fails. Database sources use their own `seconds` option instead."""
+    fails. For a database source, the dataset's option named `seconds` sets the limit instead.
+    """
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
     reach_seconds: float = 10.0
-    """Time limit for gateways to reach a new epoch's executors. The epoch fails if more than half
-    of the gateways cannot reach them in this time. When replicas move to another host, gateways
-    have the same amount of time to reach the executor on that host. With 0, the master does not
-    check whether gateways can reach new executors.
+    """Time limit for gateways to connect to a new epoch's executors. The epoch fails if more than
+    half of the gateways cannot connect in this time. The same limit applies to connecting to a
+    host's executor when replicas move to that host. With 0, the master does not check whether
+    gateways can reach new executors.
     """
     retire_grace_seconds: float = 0.0
     """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new
@@ -135,7 +136,8 @@ class MasterSettings:
     residency_seconds: float = 30.0
     """How often the master chooses which shards to keep in memory. This applies only to datasets
     with `cold=allow`. The master collects access statistics from the gateways, and then loads or
-    evicts shards. With 0, shards stay as they were published.
+    evicts shards. With 0, the shards that were loaded by the publish stay in memory, and no others
+    are loaded.
     """
     turnover_per_hour: float = 1.0
     """Limits how fast shards in memory are replaced by more useful shards. The value is the
@@ -222,7 +224,7 @@ class HostSettings:
     stops without moving them.
     """
     executor_grace_seconds: float = 300.0
-    """How long an executor keeps serving queries if its lease is not renewed."""
+    """How long an executor keeps serving queries after its host's lease has expired."""
     loader_memory_bytes: int = 1024 * 1024 * 1024
     """DuckDB memory limit for each loader."""
     load_stall_seconds: float = 300.0
@@ -255,7 +257,10 @@ _ORIGIN: Final = re.compile(
     r"(?!http://.*:80$|https://.*:443$)"
     r"[a-z][a-z0-9+.-]*://([a-z0-9_.-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?"
 )
-"""An origin as browsers send it. Origins are compared as strings, so no other spelling matches."""
+"""Matches a web origin in the form that browsers send: in lower case, without a default port.
+
+Origins are compared as strings, so a setting in any other form would never match a request.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -304,11 +309,15 @@ class GatewaySettings:
     max_subscription_tiles: int = 64
     """Maximum number of tiles in one subscription."""
     max_tile_bytes: int = 1024 * 1024
-    """Maximum size of the rows of one tile, in JSON."""
+    """Maximum size, as JSON, of the result of one tile. A tile is one query of a subscription."""
     subscription_bytes_per_tenant: int = 128 * 1024 * 1024
-    """Memory for the statements and results of one tenant's tiles. A shared tile counts once."""
+    """Maximum memory for the SQL and the results of the queries in one tenant's subscriptions. A
+    query that several subscriptions share counts once.
+    """
     subscription_refresh_seconds: float = 60.0
-    """How often a tile runs again if its result can change without a publish, as with `now()`."""
+    """How often a subscribed query is rerun if its result can change while the data stays the same,
+    for example because the query calls `now()`.
+    """
     subscription_heartbeat_seconds: float = 15.0
     """How long a subscription can be idle before the gateway sends a heartbeat."""
     upload_dir: str = ""
@@ -360,16 +369,17 @@ class GatewaySettings:
     The executors' CPU time counts toward the limit. With 0, nothing is verified.
     """
     compile_cpu_percent: float = 5.0
-    """Maximum percentage of a gateway's time spent on parsing one tenant's statements. Only large,
-    uncached statements count. Above this limit, the tenant's large statements wait. The limit
-    applies only while other tenants are active.
+    """Maximum percentage of a gateway's time spent on parsing one tenant's large, uncached
+    statements. If a tenant exceeds this limit, the gateway delays that tenant's large statements.
+    The limit applies only while other tenants are active.
     """
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
     """Lifetime of a Flight SQL session token. The token is renewed while the session is in use. If
-    a connection is idle for longer, its token expires. The connection must then be reopened,
-    because drivers do not log in again. With 0, a session lasts as long as the user's token.
+    a connection is idle for longer than this lifetime, its token expires. The connection must then
+    be reopened, because drivers do not log in again. With 0, a session lasts as long as the token
+    with which the user logged in.
     """
     shutdown_delay_seconds: float = 0.0
     """How long a gateway keeps accepting connections after SIGTERM. During this time, it reports
@@ -492,8 +502,9 @@ class QueryLogSettings:
     not logged.
     """
     audit_key_file: str = ""
-    """File that contains the key for the audit log's hash chains. The key must have at least 32
-    characters. If not set, anyone who can write the log's files can recompute the chains.
+    """File that contains the key for the audit log's hash chains, which reveal whether the log has
+    been altered. The key must have at least 32 characters. If not set, anyone who can write the
+    log's files can hide a change by recomputing the hashes.
     """
     flush_seconds: float = 5.0
     """How often a gateway writes its buffered log rows. If the gateway is killed, the buffered rows
@@ -546,9 +557,9 @@ class Settings:
     commands. If not set, Dask's own configuration applies.
     """
     executor_tls: TlsFiles = field(default_factory=TlsFiles)
-    """Mutual TLS certificates for the connections that gateways and executors open to executors.
-    The certificate must be valid for the name `accel-dask-executor`. Its CA must not be trusted by
-    Dask or etcd. If not set, the connections are not encrypted.
+    """Mutual TLS certificates for connections to executors, whether from gateways or from other
+    executors. The certificate must be valid for the name `accel-dask-executor`. Its CA must not be
+    trusted by Dask or etcd. If not set, the connections are not encrypted.
     """
 
 

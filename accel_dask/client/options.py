@@ -32,15 +32,15 @@ class Options:
     timeout_ms: int = 30_000
     """The timeout of each query. The tenant's own timeout also applies."""
     max_retries: int = 8
-    """How often a query is retried if the gateway is overloaded. Each retry waits as long as the
-    gateway asks, and all attempts share `timeout_ms`.
+    """How many times a query is retried if the gateway is overloaded. Each retry waits as long as
+    the gateway asks, and all attempts share `timeout_ms`.
     """
     fallback: Fallback = Fallback.WARN
     """The policy for queries that would run on a fallback engine."""
     result_cache: bool = True
     """Whether to allow cached results. If False, every query is executed."""
     rollups: bool = True
-    """Whether to allow rollups. If False, queries scan the base rows and bypass all caches."""
+    """Whether to allow rollups. If False, queries scan the dataset's rows and bypass all caches."""
     preview_rows: int = 20
     """The number of rows in a notebook preview. With 0, no preview is shown and no query runs."""
     progress_ms: int = 300

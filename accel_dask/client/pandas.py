@@ -44,7 +44,7 @@ cut, qcut = hybrid(cutting.cut), hybrid(cutting.qcut)
 
 
 def __getattr__(name: str) -> Any:
-    """Return pandas' own attribute `name`. A function also accepts lazy frames."""
+    """Return pandas' own attribute `name`. A function is wrapped to accept lazy frames too."""
     if name.startswith("_") and name != "__version__" or not hasattr(pandas_owner("module"), name):  # noqa: RUF021
         raise AttributeError(f"Module accel_dask.client.pandas has no attribute {name!r}.")
     if name.startswith("read_"):
@@ -169,8 +169,9 @@ def read_sql_table(
 def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) -> Any:
     """Concatenate frames or series by rows, or by columns if `axis` is 1.
 
-    Unlike in pandas, concatenated rows are unordered. With `axis=1`, the objects must either have
-    the same rows or have an index.
+    Unlike in pandas, the rows of the result have no defined order. With `axis=1`, the rows must be
+    matched up, so either all objects must select the same rows from one frame, or each object must
+    have an index.
 
     Examples:
         >>> pd.concat([orders.head(1), orders.tail(1)]).sort_values("id").compute()
@@ -266,7 +267,7 @@ def crosstab(
 
 @hybrid
 def isna(obj: Any) -> Any:
-    """Return whether values are missing. Local objects are passed to pandas.
+    """Return whether values are missing. If `obj` is not lazy, pandas handles the call.
 
     Examples:
         >>> pd.isna(orders.amount).sum()
@@ -277,7 +278,7 @@ def isna(obj: Any) -> Any:
 
 @hybrid
 def notna(obj: Any) -> Any:
-    """Return whether values are not missing. Local objects are passed to pandas.
+    """Return whether values are not missing. If `obj` is not lazy, pandas handles the call.
 
     Examples:
         >>> pd.notna(orders.amount).sum()
@@ -303,7 +304,9 @@ def unique(values: Any) -> Any:
 @hybrid
 @pandas_compatible_function("module", "to_datetime")
 def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> Any:  # noqa: A002 - pandas' name
-    """Convert a series of strings or dates to timestamps. Local objects are passed to pandas.
+    """Convert a series of strings or dates to timestamps.
+
+    If `arg` is not a lazy series, pandas handles the call.
 
     Args:
         format: A `strptime` format without `%z`. The default is ISO 8601.

@@ -332,12 +332,13 @@ class Session:
         Args:
             name: The name of a new dataset, or of one that was uploaded before.
             frame: A pandas, Polars or Dask DataFrame, or an Arrow table or stream. A Dask frame is
-                computed one partition at a time. A pandas index is stored in columns, unless it
-                only numbers the rows, and is the index of the returned frame.
+                computed one partition at a time. A pandas index is stored as columns, and becomes
+                the index of the returned frame. An index that only numbers the rows is dropped.
             replace: Whether an existing uploaded dataset can be replaced.
 
         Raises:
-            PermissionDenied: If the user is not an administrator, or the dataset has a source.
+            PermissionDenied: If the user is not an administrator, or `name` is an existing dataset
+                that was not uploaded.
             QuotaExceeded: If the frame exceeds a limit for uploads.
             LoadError: If the rows cannot be loaded, for example for lack of memory.
 
@@ -376,7 +377,8 @@ class Session:
 
         Raises:
             UnknownTable: If the dataset does not exist.
-            PermissionDenied: If the dataset was not uploaded, or a view or a role uses it.
+            PermissionDenied: If the dataset was not created by an upload, or if a view or a role
+                refers to it.
 
         Examples:
             >>> session.drop("goals")  # doctest: +SKIP

@@ -27,7 +27,7 @@ from accel_dask.wire import oidc
 
 DEFAULT_SCOPE: Final = "openid profile email offline_access"
 RENEW_SECONDS: Final = 60.0
-"""How long before its expiry a token is replaced. This margin lets most queries finish."""
+"""A token is replaced this many seconds before it expires, so that most queries finish in time."""
 _DEVICE_GRANT: Final = "urn:ietf:params:oauth:grant-type:device_code"
 _POLL_SECONDS: Final = 5.0
 """The default polling interval of RFC 8628. Each `slow_down` response adds the same amount."""
@@ -220,8 +220,8 @@ class SavedLogin:
     def find(cls, url: str | None, user: str | None = None) -> SavedLogin | None:
         """Return the saved login for the gateway `url`, or None if there is none.
 
-        If `url` is None, exactly one login must be saved. If `user` is given and is not `JWT_USER`,
-        the result is None: that user logs in without a JWT.
+        If `url` is None, return the only saved login, or None if there are several. Saved logins
+        provide only JWTs, so the result is also None if `user` names a user other than `JWT_USER`.
         """
         urls = [one for one in saved_logins() if url is None or one == url.rstrip("/")]
         return cls(urls[0]) if len(urls) == 1 and user in (None, "", JWT_USER) else None

@@ -148,7 +148,8 @@ class FlightTransport:
     ) -> ResultStream:
         """Start `sql` and return its stream once the first batch is ready.
 
-        `name` identifies the query for `cancel`. Each of `lists` is the value of one parameter.
+        `name` identifies the query for `cancel`. Each array in `lists` is the value of one SQL
+        parameter.
 
         Raises:
             AccelError: If the gateway rejects the query or the query fails.
@@ -450,7 +451,7 @@ def _translated() -> Iterator[None]:
 
 
 def _one_row(lists: Sequence[pa.Array]) -> bytes:
-    """Return an Arrow IPC stream with one row, in which each of `lists` is one value."""
+    """Return an Arrow IPC stream with one row, and one list column for each array in `lists`."""
     columns = [pa.ListArray.from_arrays([0, len(values)], values) for values in lists]
     row = pa.record_batch(columns, names=[str(number) for number in range(len(columns))])
     sink = pa.BufferOutputStream()

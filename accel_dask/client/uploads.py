@@ -88,7 +88,10 @@ def _of_dask(frame: Any) -> Rows:
 
 
 def _flat(frame: Any, *, has_index: bool) -> Any:
-    """Return `frame` with string labels. If `has_index`, the index becomes the first columns."""
+    """Return `frame` with its column labels converted to strings.
+
+    If `has_index` is true, the index levels become the first columns.
+    """
     if frame.columns.nlevels > 1:
         raise UnsupportedOperation(
             "A frame with several levels of column labels cannot be published. Give each column "

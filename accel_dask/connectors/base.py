@@ -77,8 +77,9 @@ class SnapshotSource(Protocol):
     def distrust_statistics(self) -> None:
         """Make `plan` apply every delete file, regardless of statistics.
 
-        Normally, `plan` can skip a delete file that matches no rows according to the statistics.
-        This method is called after the source's statistics have been found to be wrong.
+        A delete file lists rows that were deleted from the table. Normally, `plan` can skip such a
+        file if the statistics show that it matches no rows. This method is called after the
+        source's statistics have been found to be wrong.
         """
         return
 
@@ -111,7 +112,7 @@ class SnapshotSource(Protocol):
         return
 
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:  # noqa: ARG002
-        """Return the pin labels that begin with `prefix`, whichever cluster set them."""
+        """Return the pin labels that begin with `prefix`, including those of other clusters."""
         return ()
 
     def renew_pins(self, labels: Collection[str]) -> None:  # noqa: ARG002

@@ -59,8 +59,8 @@ class Capabilities:
     extracts: bool = False
     """Whether the connector copies the source's rows to Parquet files under `extract_dir`.
 
-    For such a connector, the master always pins snapshots. The master also sets no timeout for
-    planning, so the connector must enforce its own.
+    For such a connector, the master always calls `SnapshotSource.pin` to keep these files. The
+    master also sets no timeout for planning, so the connector must enforce its own.
     """
     has_iceberg_snapshots: bool = False
     """Whether the snapshot IDs are Iceberg snapshot IDs. If so, a fallback engine can read the same
@@ -158,12 +158,12 @@ class Connector:
     ) -> Iterable[SourceTable]:
         """Return the tables at the location of `dataset`, sorted by label.
 
-        The secrets in `dataset` are not resolved. Before connecting, call `with_secrets` to get a
-        resolved copy. The returned sources are saved in the metastore, so they must not contain the
-        values of secrets.
+        `dataset` contains only references to its secrets. Before connecting, call `with_secrets` to
+        get a copy that contains their values. The `source` of each returned table is saved in the
+        metastore, so it must not contain these values.
 
         Args:
-            on_skip: Called for each table that cannot be declared. Its argument is the reason.
+            on_skip: Called for each table that cannot become a dataset. Its argument is the reason.
         """
         raise ConfigError(
             f"The {self.name} connector cannot list tables. Declare each table with `accel-dask "
@@ -225,7 +225,7 @@ class Connector:
 
     @contextmanager
     def reporting_missing_packages(self, dataset: Dataset) -> Iterator[None]:
-        """Convert an `ImportError` to `MissingPart`, which names the package to install."""
+        """Convert an `ImportError` to a `MissingPart` error that names the package to install."""
         try:
             yield
         except MissingPart:

@@ -45,7 +45,10 @@ def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
 
 
 def check_required(connector: Connector, options: Mapping[str, str]) -> None:
-    """Raise `ConfigError` if a required option is missing. A secret reference counts as set."""
+    """Raise `ConfigError` if a required option is missing.
+
+    An option also counts as set if it is given as `NAME_env` or `NAME_file`.
+    """
     missing = connector.missing_options({**options, **{base_name(k): options[k] for k in options}})
     if missing:
         raise ConfigError(

@@ -19,8 +19,8 @@ class SourceDescription:
     columns: tuple[Column, ...]
     """The columns that the dataset would load, with their DuckDB types."""
     rows: int
-    """The total number of rows in all files. Deletes and the dataset's row filter are not
-    applied.
+    """The total number of rows in all files. This includes deleted rows, and rows that the
+    dataset's row filter excludes.
     """
     deleted_rows: int | None
     """An upper bound on the number of deleted rows.

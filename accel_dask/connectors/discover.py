@@ -36,7 +36,7 @@ def discover(
     The dataset's name is used only in error messages.
 
     Args:
-        skipped: Called for each table that cannot be declared. Its argument is the reason.
+        skipped: Called for each table that cannot become a dataset. Its argument is the reason.
 
     Raises:
         ConfigError, SourceUnavailable: If the location cannot be listed.

@@ -20,7 +20,10 @@ SUFFIXES: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
         "duckdb": (".duckdb", ".ddb"),
     }
 )
-"""The suffixes of each format, by the name of its connector and command-line option."""
+"""The file name suffixes of each format.
+
+The key is the format's name, which is also the name of its connector and command-line option.
+"""
 
 
 def format_hint(paths: Iterable[str]) -> str:

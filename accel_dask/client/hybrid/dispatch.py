@@ -671,7 +671,7 @@ def _new(cls: type) -> Any:
 
 
 def intercept(cls: Any) -> None:  # noqa: C901 - one short function for each special method
-    """Enable hybrid execution for a class of lazy objects."""
+    """Patch the lazy class `cls`, so that each call on its objects runs in SQL or in pandas."""
     names = ("getattr", "setattr", "setitem", "array_ufunc", "copy", "dir", "reduce_ex")
     old = {name: getattr(cls, f"__{name}__", _refused) for name in names}
 

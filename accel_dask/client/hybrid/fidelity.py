@@ -45,8 +45,9 @@ _FAITHFUL: Final = REDUCTIONS | frozenset([
 def is_faithful(name: str, inputs: list[View], options: Mapping[str, Any]) -> bool:
     """Return whether the step `name` yields the same values as pandas when applied to `inputs`.
 
-    A step that numbers the rows again changes how pandas aligns them, whereas SQL combines the
-    values of the same source row. `options` are the step's keyword arguments.
+    Most steps that renumber the rows, such as a sort with `ignore_index=True`, do not. pandas then
+    matches the rows of two operands by their new numbers, whereas SQL still matches the values that
+    come from the same source row. `options` are the step's keyword arguments.
     """
     if options.get("ignore_index") or (name == "groupby" and not options.get("sort", True)):
         return False
@@ -88,7 +89,7 @@ def is_in_stored_order(view: View) -> bool:
 
 
 def is_in_group_order(view: View) -> bool:
-    """Return whether `view` is an aggregation with pandas' row order and labels."""
+    """Return whether `view` is an aggregation whose row order and index match pandas'."""
     *steps, source = _chain(view.rows)
     if not isinstance(source, Aggregate) or _has_unfaithful_aggregate(source):
         return False

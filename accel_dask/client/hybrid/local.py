@@ -20,9 +20,13 @@ class Local:
     """The methods of lazy frames that remain useful after the rows have been fetched."""
 
     _origin = ""
-    """The description of the step that left SQL, and of the queries that fetched its input."""
+    """A description of the step that ran in pandas, and of the queries that fetched its input."""
     _numbering: frozenset[str] = frozenset()
-    """The queries whose rows were numbered from 0 when they were fetched."""
+    """The queries from which this object's row numbers come.
+
+    The rows of each query are numbered from 0 when they are fetched, so the same number in the
+    results of two queries does not identify the same row.
+    """
 
     def compute(self, *, dtype_backend: str = "numpy") -> Any:
         """Return the data as a plain pandas object. No query runs."""
@@ -49,7 +53,7 @@ class Local:
         return Text(self._origin or "pandas   The result was computed from fetched rows.")
 
     def info(self, *args: Any, **kwargs: Any) -> None:
-        """Print pandas' summary, with the name of pandas' own class."""
+        """Print the output of pandas' `info`, showing pandas' class name instead of this one."""
         self.compute().info(*args, **kwargs)
 
 
@@ -74,7 +78,10 @@ class Series(Local, pd.Series):  # type: ignore[misc]
 
 
 def numbering_of(value: Any) -> frozenset[str]:
-    """Return the queries that numbered the rows of `value`, if its labels are row numbers."""
+    """Return the queries from which the row numbers of `value` come.
+
+    The result is empty unless `value` is a `Local` object whose index consists of row numbers.
+    """
     is_numbered = isinstance(value, Local) and _has_row_numbers(value)
     return value._numbering if is_numbered else frozenset()
 
@@ -84,7 +91,10 @@ def _has_row_numbers(value: Any) -> bool:
 
 
 def check_numbering(name: str, numbering: frozenset[str], operands: list[Any]) -> None:
-    """Raise `AlignmentError` if the rows of an operand were numbered by other queries."""
+    """Raise `AlignmentError` if an operand's row numbers come from other queries than `numbering`.
+
+    pandas would match the rows by these numbers, and would thus combine unrelated rows.
+    """
     if numbering and any(theirs and theirs != numbering for theirs in map(numbering_of, operands)):
         raise misaligned(name)
 

@@ -32,7 +32,7 @@ def by_position(frame: Any, key: Any) -> Any:
 
 
 def info(frame: Any, *, buf: Any = None) -> None:
-    """Print the number of rows, and the dtype and the number of values of each column."""
+    """Print the number of rows, and each column's dtype and count of non-missing values."""
     import pandas as pd
 
     frame = frame.to_frame() if frame._is_series else frame

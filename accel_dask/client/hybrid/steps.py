@@ -1,7 +1,8 @@
 """Records the calls that built a lazy frame, and replays them in pandas.
 
-The replay starts from the earliest frames that are within `options.max_local_rows`. For a small
-dataset, that frame is the dataset itself, so row labels and ties come out as they do in pandas.
+The replay fetches the earliest frames in the chain of calls that have at most
+`options.max_local_rows` rows, and runs the later calls in pandas. A small dataset is therefore
+fetched whole, so the row labels and the order of tied rows are the same as in pandas.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Size:
     counted_at: float = 0.0
     pins: object = None
     uploads: int = 0
-    """The number of datasets that the session had published or dropped at the time of the count."""
+    """How many times the session had published or dropped a dataset when the rows were counted."""
 
 
 @dataclass(slots=True, eq=False)
@@ -70,7 +71,7 @@ class Step:
     is_dataset: bool = False
     size: Size = field(default_factory=Size)
     cached: tuple[frozenset[object], Any] | None = None
-    """The step's pandas value, preceded by the version of the data that it was computed from."""
+    """A pair: the version of the input data, and the pandas value that was computed from it."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the step as None, so that a pickled frame never contains fetched rows."""
@@ -95,7 +96,10 @@ def step_of(frame: Lazy) -> Step:
 
 
 def dataset_step(frame: Lazy, known: Step | None) -> Step:
-    """Mark `frame` as a whole dataset. Reuse the step `known` if it has the same scan."""
+    """Return the step of `frame`, and record in it that the frame reads a whole dataset.
+
+    If the existing step `known` has the same `Scan` node as `frame`, that step is reused.
+    """
     if known is None or known.frame._view.rows is not frame._view.rows:
         known = step_of(frame)
         known.is_dataset = True
@@ -172,7 +176,11 @@ def _is_large_join(step: Step) -> bool:
 
 
 def replay_plan(steps: Sequence[Step]) -> dict[Step, bool]:
-    """Map each required step to whether its rows are fetched. A step follows its inputs."""
+    """Decide how to obtain the pandas value of `steps` and of the steps that they depend on.
+
+    A step maps to True if its rows are fetched with SQL, and to False if it is replayed in pandas.
+    In the dict, a replayed step comes after its inputs.
+    """
     replays_all = is_small(steps)
     plan: dict[Step, bool] = {}
     pending = list(steps)
@@ -233,7 +241,10 @@ def _version(step: Step) -> object:
 
 
 def _pins(step: Step) -> object:
-    """Return this thread's snapshot. Threads that share a step can read different epochs."""
+    """Return the epochs that this thread has pinned with `Session.snapshot()`.
+
+    Threads that share a step can have pinned different epochs.
+    """
     return frozenset((step.frame._session._snapshots.current() or {}).items())
 
 

@@ -68,11 +68,12 @@ class DType:
 
     @property
     def is_exact(self) -> bool:
-        """Whether this is a decimal type that must not lose digits in a conversion to float.
+        """Whether this is a decimal type whose digits are all significant.
 
-        This is true for a decimal column and for its sum. It is also true for a decimal times an
-        integer. It is false for the product of two decimals, because the extra digits of that
-        product are not significant.
+        Such a value must not be converted to a float if that would lose digits. The property is
+        true for a decimal column and for its sum. It is also true for a decimal times an integer.
+        It is false for the product of two decimals, because the extra digits of that product are
+        not significant.
         """
         return self.kind is Kind.DECIMAL and "(" in self.sql
 

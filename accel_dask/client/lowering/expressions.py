@@ -68,7 +68,7 @@ class Literal(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Call(Expr):
-    """An operation whose operands come from one row. `values` has the SQL for each `op`."""
+    """An operation on values of a single row. The module `values` generates its SQL from `op`."""
 
     op: str
     operands: tuple[Expr, ...]

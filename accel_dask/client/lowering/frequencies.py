@@ -205,8 +205,8 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
     """Return the label of a bin that spans several periods, such as the three months of `3MS`.
 
-    The label is normally the start of the first period in the bin. An end-of-period frequency, such
-    as `ME`, uses the start of the last period instead.
+    The label is normally the start of the first period in the bin. For an end-of-period frequency,
+    such as `3ME`, this function returns the start of the last period instead.
 
     Args:
         start: The start of the period that contains the row's timestamp.

@@ -44,7 +44,10 @@ class Scan(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Text(Node):
-    """The result of a SQL string, which is either the user's query or a list of local values."""
+    """A node that reads the result of a query given as SQL text.
+
+    The text is either the user's own query, or a generated query that lists local values.
+    """
 
     sql: str
     fields: tuple[Field, ...]
@@ -62,7 +65,7 @@ class Text(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Filter(Node):
-    """The rows that satisfy `predicate`, according to pandas' rules."""
+    """The rows for which `predicate` is true, with missing values treated as in pandas."""
 
     input: Node
     predicate: Expr

@@ -452,9 +452,12 @@ def is_in(expr: Expr, members: list[Any]) -> Expr:
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
     """Return whether `isin([member])` matches the missing values in a column of type `dtype`.
 
-    `member` is a missing value, such as None or NaN. In a numeric or timestamp column, only the
-    column's own kind of missing value matches. For timestamps, that is NaT. `has_times` is true if
-    the list passed to `isin` also contains timestamps. In that case, pandas treats `member` as NaT.
+    `member` is a missing value, such as None or NaN. In a numeric or timestamp column, it matches
+    only if the column uses the same marker for missing values: NaN or `pd.NA` for numbers, and NaT
+    for timestamps.
+
+    `has_times` is true if the list passed to `isin` also contains timestamps. In that case, pandas
+    converts `member` to NaT.
     """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
@@ -469,7 +472,7 @@ def _compares(one: Kind, other: Kind) -> bool:
 
 
 def fail_if_matches(found: Expr, text: Expr, pattern: str, message: str) -> Expr:
-    """Add a run-time check to the expression `found`.
+    """Return an expression that has the same value as `found`, but also checks `text`.
 
     The query fails with `message` if `text` matches the RE2 regular expression `pattern`.
     """

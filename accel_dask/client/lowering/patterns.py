@@ -59,7 +59,7 @@ def before_last_line_end(pat: str) -> str | None:
 
 
 def ascii_substitute(pat: str) -> tuple[str, str]:
-    """Return a pattern that matches non-ASCII letters, and an ASCII replacement character.
+    """Return a pattern for non-ASCII letters, and an ASCII character to replace them with.
 
     RE2 finds word boundaries only around ASCII word characters. Replacing the non-ASCII letters in
     a string makes RE2 find the same boundaries as Python. The replacement character does not occur

@@ -91,7 +91,10 @@ class Compiled:
     If one of their columns changes its type, the compiled SQL becomes invalid.
     """
     pins: tuple[tuple[str, int], ...] = ()
-    """The (dataset, epoch) pairs for which the SQL is valid."""
+    """The (dataset, epoch) pairs that the query must read.
+
+    The SQL contains values that were computed from these epochs, such as the edges of bins.
+    """
     lists: tuple[Any, ...] = ()
     """The Arrow array for each parameter of the SQL."""
 
@@ -522,8 +525,8 @@ def _keys_of(
 ) -> dict[ScopeKey, None]:
     """Return the `Scope` keys of the columns and window functions that `exprs` use.
 
-    A window function in `windows` or `scope` counts as a single column, because a subquery computes
-    it. The function's input columns are left out.
+    If a window function is in `windows` or `scope`, a subquery computes it. The result then
+    includes the function itself, but not the columns that the function reads.
     """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]

@@ -1,6 +1,7 @@
 """Small builders for sqlglot nodes.
 
-Functions are built as anonymous nodes, so that sqlglot's generator does not rewrite them.
+SQL function calls are built as `exp.Anonymous` nodes, which sqlglot prints as they are. It could
+rewrite a call to a function that it recognizes.
 """
 
 from __future__ import annotations

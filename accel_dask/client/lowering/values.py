@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""The `meta` key that holds the column in the sqlglot node for `enum_code(column)`."""
+"""A key in the `meta` dict of the sqlglot node for `enum_code(column)`. Its value is the column."""
 
 
 class Reference(NamedTuple):
@@ -96,9 +96,9 @@ class Values:
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
         """Return a SQL condition that is true where the boolean `expr` equals `wanted`.
 
-        `expr` is evaluated by the rules of pandas. In all other rows, the condition is false or
-        NULL. A COALESCE could turn NULL into false, but DuckDB and the planner could then no longer
-        use the condition to skip data.
+        `expr` is evaluated by the rules of pandas. Where it does not equal `wanted`, the condition
+        is either false or NULL. NULL is deliberately not converted to false, because a COALESCE
+        would prevent DuckDB and the planner from using the condition to skip data.
         """
         match expr:
             case Column():
@@ -127,9 +127,9 @@ class Values:
     def keys(self, keys: Sequence[Key]) -> list[exp.Expr]:
         """Return the ORDER BY terms for `keys`, treating NaN as missing.
 
-        Each term normally replaces NaN with NULL. However, DuckDB already sorts NaN after all
-        numbers. The last key therefore needs no replacement if it is ascending and puts missing
-        values last.
+        Each term normally replaces NaN with NULL, so that the two are tied and the next key
+        decides. The last key skips this replacement if it is ascending and puts missing values
+        last, because DuckDB already sorts NaN after all numbers.
         """
         last = len(keys) - 1
         return [
@@ -163,9 +163,10 @@ class Values:
         return sql.connect(kind, [self.when(operand, wanted) for operand in expr.operands])
 
     def _is_certain(self, expr: Expr) -> bool:
-        """Return whether the SQL condition for `expr` can be used as a value without COALESCE.
+        """Return whether the SQL condition for `expr` already gives pandas' boolean value.
 
         This is true if the condition is NULL only where pandas would return a missing value.
+        Otherwise, a COALESCE must convert NULL to false.
         """
         if isinstance(expr, Call):
             if expr.op in {"isna", "notna"} or (expr.dtype.has_na and expr.op in _PROPAGATE_NA):

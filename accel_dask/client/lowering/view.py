@@ -33,7 +33,7 @@ class Item:
     label: Hashable
     expr: Expr
     is_group_key: bool = False
-    """Whether this index level is a grouping key. A missing key sorts after all other keys."""
+    """Whether this index level is a grouping key. If so, its missing values sort last."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -55,9 +55,10 @@ class View:
     index: tuple[Item, ...] = ()
     finish: Finish | None = None
     has_row_level: bool = False
-    """Whether pandas would add the row numbers to this result as an extra index level.
+    """Whether pandas' version of this result has the row numbers as an extra index level.
 
-    Lazy frames omit that level, but methods such as `droplevel` must still count it.
+    An example is the result of `groupby(...).rolling(...)`. Lazy frames omit that level, but
+    methods such as `droplevel` must number the levels as if it were there.
     """
 
     @property
@@ -207,8 +208,8 @@ def _derived(
 def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
     """Return a node from which both `expr` and the columns of `rows` can be read.
 
-    `expr` belongs to the node `other`. Return None unless the two nodes contain the same rows. The
-    returned node is sorted like `rows`.
+    `expr` is an expression over the node `other`. The returned node has the same rows and sort keys
+    as `rows`. Return None if the rows of `rows` cannot be matched with those of `other`.
     """
     if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows

@@ -102,7 +102,7 @@ class Over:
         return self.grouped(_plain(window, expr))
 
     def edge(self, expr: Expr, func: str) -> Expr:
-        """Return the first or last non-missing value of the partition."""
+        """Return the partition's first or last non-missing value. `func` is `first` or `last`."""
         keys = self.order(func)
         keys = keys if func == "first" else reversed_keys(keys)
         present = Key(call("isna", dtypes.BOOL, expr))

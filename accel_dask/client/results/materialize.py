@@ -162,8 +162,8 @@ def _with_labels(frame: Any, view: View) -> Any:
 def _with_missing_keys(index: Any, keys: Any, items: Sequence[Item]) -> Any:
     """Return a MultiIndex that stores missing group keys as pandas' `groupby` does.
 
-    A missing key becomes the last value of its level, instead of having the code -1. `unstack`
-    depends on this representation.
+    A MultiIndex normally marks a missing value with the code -1. Here, the missing value is instead
+    added to the end of the level's values. `unstack` depends on this representation.
     """
     import pandas as pd
 

@@ -21,7 +21,7 @@ class Pivot:
     is_one: bool
     """Whether the `values` argument was a single label rather than a list.
 
-    A single label does not appear in the column labels of the result.
+    If so, the result's columns have no level for the name of the value column.
     """
     fill_value: Any = None
     dropna: bool = True

@@ -1,4 +1,7 @@
-"""The provenance of a result, as read from the gateway's receipt."""
+"""The provenance of a result: where its query ran, and which data it read.
+
+This information comes from the *receipt*, a record that the gateway sends with each result.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,8 @@ class UsedDataset:
     same_rows_as: int | None = None
     """The published epoch that has the same rows as `epoch`.
 
-    This field is set only if `epoch` was created by merging shards.
+    This field is set only if `epoch` was not published itself, but was created by merging the
+    shards of a published epoch.
     """
 
 
@@ -34,9 +38,11 @@ class Provenance:
     reason: str = ""
     """Why the query ran on the fallback engine."""
     fallback: str = ""
-    """Why the query used a fallback engine: `miss`, `breach`, `error` or `policy`.
+    """Why the query used a fallback engine, or an empty string if it used none.
 
-    The value is empty if no fallback engine was used.
+    The reasons are `miss` (the data was not in memory), `breach` (the query exceeded a limit),
+    `overload` (it would have waited too long), `error` (no executor responded) and `policy` (all
+    queries go to the fallback engine).
     """
     engine: str = ""
     is_pinned: bool | None = None
@@ -104,9 +110,9 @@ _ROUTE_DESCRIPTIONS: Final = {
 def published_epoch(dataset_info: Mapping[str, Any]) -> int:
     """Return the number of the epoch that the dataset's last publish created.
 
-    `dataset_info` is the gateway's description of the dataset. Merging shards later creates a new
-    epoch with the same rows. A query that requests the published epoch still works after such a
-    merge.
+    `dataset_info` is the gateway's description of the dataset. The current epoch can be newer than
+    the published one, because merging shards creates a new epoch with the same rows. A query that
+    requests the published epoch still works after such a merge.
     """
     return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 

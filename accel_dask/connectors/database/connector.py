@@ -1,4 +1,4 @@
-"""The entry point of the database connector. Its registered name is `engine`."""
+"""The entry point of the database connector, which users select with `--connector engine`."""
 
 from __future__ import annotations
 

@@ -81,7 +81,9 @@ class Extract:
     """The file names, relative to `ExtractOrder.location`."""
     notices: tuple[str, ...] = ()
     types: tuple[tuple[str, str], ...] = ()
-    """The columns that are stored as strings in the files, as (name, type) pairs. See `Pin.types`.
+    """The columns that are stored as strings in the files, as (name, DuckDB type) pairs.
+
+    These are the columns whose type has no equivalent in Parquet.
     """
     inferred: tuple[tuple[str, str], ...] = ()
     """The types that were inferred from values. See `Pin.inferred`."""
@@ -90,7 +92,7 @@ class Extract:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Message:
     rows: int = 0
-    """The number of rows read so far. A message with no other field is a progress report."""
+    """The number of rows read so far. A progress report sets only this field."""
     ok: Extract | None = None
     code: str = ""
     message: str = ""

@@ -198,8 +198,9 @@ def _labels(
 ) -> list[str]:
     """Return the labels of an ENUM column in ascending order.
 
-    The column's declaration does not list all labels correctly. It shows `?` for characters above
-    U+FFFF. It also omits the empty label, which MySQL uses for invalid values.
+    Unless `is_empty` is true, the labels are also read from the rows, because the column's
+    declaration is not reliable. It shows `?` for characters above U+FFFF. It also omits the empty
+    label, which MySQL uses for invalid values.
     """
     labels = {
         number: _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[0], escape[0][1]), label)

@@ -69,7 +69,8 @@ _BYTE_ORDER: Final = frozenset(
 _FIRST_DAY: Final = -2_440_588
 """PostgreSQL's earliest date (4714-11-24 BC), as a number of days relative to 1970.
 
-The driver converts `infinity` and `-infinity` to values before this date.
+The driver converts both `infinity` and `-infinity` to values before this date, which is how they
+are detected.
 """
 _DAY_US: Final = 86_400_000_000
 _INFINITY: Final = "select nullif({0}, 'infinity')"

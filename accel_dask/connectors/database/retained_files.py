@@ -17,7 +17,7 @@ from accel_dask.model.codec import decode, encode
 
 _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
-"""Matches a pin's path relative to `extract_dir`. Unrelated files there do not match."""
+"""Matches the path of a pin file, relative to `extract_dir`, and no other file's path."""
 _WEEK: Final = 7 * 24 * 3600.0
 """The lifetime of a pin that is not renewed, in seconds.
 
@@ -33,7 +33,10 @@ class Pin:
     read_ns: int
     """The time at which the table was read."""
     types: tuple[tuple[str, str], ...] = ()
-    """The columns that are stored as strings in the files, as (name, type) pairs."""
+    """The columns that are stored as strings in the files, as (name, DuckDB type) pairs.
+
+    These are the columns whose type has no equivalent in Parquet.
+    """
     inferred: tuple[tuple[str, str], ...] = ()
     """The columns whose types were inferred from their values, as (name, type) pairs.
 
@@ -98,8 +101,8 @@ class RetainedFiles:
     def abandoned(self) -> frozenset[str]:
         """Return the names of the datasets that have expired pins.
 
-        This finds datasets that were deleted while no master was running. The file store must be
-        the top-level `extract_dir`, not the directory of one dataset.
+        This finds datasets that were deleted while no master was running. Call it on an instance
+        that was created for the whole `extract_dir`, not for the directory of one dataset.
         """
         ages = self._store.ages().items()
         return frozenset(

@@ -1,8 +1,8 @@
 """Computes version strings for database tables. A poll detects a change by comparing these strings.
 
 Some changes do not affect the version string, so each table is also read at least once per
-`recheck_period`. If the table is unchanged, the read produces identical files and no new epoch is
-created.
+`recheck_period`. If the table turns out to be unchanged, that read produces identical files and no
+new epoch is created.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ _SERVER: Final = """pg_current_snapshot()::text
     || CASE WHEN EXISTS (SELECT FROM pg_foreign_table) THEN clock_timestamp()::text ELSE '' END"""
 """SQL that returns a version string for the whole server.
 
-The string changes whenever any transaction ends. Foreign tables can change without a local
-transaction. If the database has any, every call returns a new string.
+The string changes whenever any transaction ends. If the database has foreign tables, the string
+changes on every call, because such tables can change without a local transaction.
 """
 _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 150000
     AND current_setting('track_counts')::bool AND NOT pg_is_in_recovery()
@@ -74,7 +74,7 @@ def postgres_version(engine: OlapEngine, table: str) -> str:
 
 
 def partition_versions(cursor: Any, table: str) -> str:
-    """Return the visible version of each partition of a StarRocks or Doris table."""
+    """Return a string with the current version of each partition of a StarRocks or Doris table."""
     cursor.execute(f"SHOW PARTITIONS FROM {base_of(table, '', '`')}")
     names = [column[0] for column in cursor.description]
     indexes = [names.index(name) for name in _PARTITIONS]
@@ -93,6 +93,7 @@ def recheck_period(dataset: str, seconds: float, now: float) -> int:
 def no_version(now: Callable[[], int] = time.time_ns) -> str:
     """Return a different version string on every call, for databases that report no version.
 
-    Every poll then reads the table. Unchanged data is not reloaded.
+    Every poll then extracts the table again. If the extracted files are the same as before, the
+    hosts do not reload them.
     """
     return f"at {now()}"

@@ -32,7 +32,8 @@ _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
 """The target size of a file, measured by the in-memory size of its rows.
 
-After reaching this size, a file ends at the next boundary row. It always ends at 8 times this size.
+After reaching this size, a file ends at the next boundary row (see the module's docstring). If no
+such row comes, the file ends at 8 times this size.
 """
 _BOUNDARY_ROWS: Final = 1024
 """The average distance, in rows, between boundary rows. A file can end after a boundary row."""
@@ -157,8 +158,8 @@ def _sorted_sql(schema: pa.Schema, order: Order) -> str:
 class _Stream:
     """Splits sorted rows into files and row groups.
 
-    Rows are taken in steps of `_STEP_ROWS`, counted from the start of each file. A file's bytes
-    therefore depend only on its own rows, and not on the files before it.
+    Rows are taken in steps of `_STEP_ROWS`, counted from the start of each file. The content of a
+    file therefore depends only on its own rows, and not on the files before it.
     """
 
     def __init__(self, rows: Iterable[pa.RecordBatch]) -> None:

@@ -65,9 +65,9 @@ _TYPES: Final = MappingProxyType(
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
-"""The Delta Lake reader version in which column mapping is implicitly supported.
+"""The version of Delta Lake's reader protocol that always includes column mapping.
 
-With later reader versions, a table must list the feature explicitly.
+A table with a later version supports column mapping only if it lists that feature.
 """
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (

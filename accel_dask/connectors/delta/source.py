@@ -120,8 +120,8 @@ class DeltaSource(SnapshotSource):
     def history(self) -> tuple[SnapshotInfo, ...]:
         """Return the table versions that still have their log files and data files.
 
-        VACUUM removes the oldest files first. If one version is complete, the later versions are
-        assumed to be complete too.
+        VACUUM removes the oldest files first. So if one version still has all of its files, the
+        later versions are assumed to have theirs too.
         """
         with self._operation():
             newest, log = self._open(), DeltaLog(self._files())

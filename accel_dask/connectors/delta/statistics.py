@@ -32,9 +32,9 @@ _REPLACEMENT: Final = "\ufffd"
 character.
 """
 _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
-"""Characters that some writers append to a truncated string maximum.
+"""Characters that some writers append to a string column's maximum after truncating it.
 
-Appending such a character does not always produce an upper bound. For example, U+FFFD sorts before
+The result is meant to be an upper bound, but it is not always one. For example, U+FFFD sorts before
 every emoji. The characters are therefore removed before the maximum is used.
 """
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
@@ -42,9 +42,9 @@ _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
 string column's maximum is cut off at the first such character.
 """
 _LAST_ODD_OFFSET: Final = 1972
-"""The last year in which a time zone's UTC offset was not a whole number of minutes.
+"""The last year in which any time zone had a UTC offset that included seconds.
 
-The log omits the seconds of such an offset.
+The log omits these seconds, so a logged timestamp up to this year can be off by up to a minute.
 """
 
 
@@ -92,8 +92,8 @@ def _floats(lower: str | None, upper: str | None) -> _Bounds:
 def _doubles(lower: str | None, upper: str | None) -> _Bounds:
     """Round `lower` down and `upper` up to single-precision values.
 
-    The column may have been widened from FLOAT to DOUBLE. A logged `1.1` is then the FLOAT value,
-    which equals the DOUBLE 1.100000023841858.
+    The column's type may have been changed from FLOAT to DOUBLE after the bounds were logged. A
+    logged `1.1` then stands for the FLOAT 1.1, which is read as the DOUBLE 1.100000023841858.
     """
     lower, upper = _floats(lower, upper)
     return (
@@ -122,7 +122,7 @@ def _timestamps(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _moved(text: str | None, *, is_upper: bool) -> str | None:
-    """Widen a timestamp bound, because the writer may have truncated the timestamp."""
+    """Move a timestamp bound outward, because the writer may have truncated the timestamp."""
     if text is None:
         return None
     try:

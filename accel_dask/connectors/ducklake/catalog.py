@@ -19,7 +19,10 @@ from accel_dask.errors import ConfigError, SourceUnavailable
 from accel_dask.model.names import quoted, quoted_text
 
 _SECONDS: Final = 60
-"""The timeout for reading the catalog. The master sets none for connectors that extract rows."""
+"""The timeout for reading the catalog.
+
+This connector needs its own timeout, because the master sets none for connectors that extract rows.
+"""
 _BUSY_SECONDS: Final = 10
 _SQLITE_HEADER: Final = b"SQLite format 3\0"
 _FILE_LOCKS: Final[dict[Path, threading.Lock]] = {}
@@ -51,7 +54,10 @@ class Catalog:
         return len(self.cursor.description)
 
     def inlined_value(self, column: str, kind: str) -> str:
-        """Return SQL that reads an inlined column of the type `kind` as a string or as bytes."""
+        """Return SQL that reads a column of the rows that are stored in the catalog itself.
+
+        `kind` is the column's type. The SQL returns the values as strings or as bytes.
+        """
         # PostgreSQL stores strings as bytea, because its text type cannot contain NUL.
         is_bytes = kind == "BLOB" or (self.kind == "postgresql" and kind in {"VARCHAR", "JSON"})
         # Without the table's alias, SQLite would take an unknown name for a string literal.
@@ -60,7 +66,11 @@ class Catalog:
 
 @contextmanager
 def open_catalog(location: Path | EngineSettings, schema: str) -> Iterator[Catalog]:
-    """Begin a transaction. `schema` contains the catalog's tables, or is empty for the default."""
+    """Open the catalog and begin a transaction.
+
+    `schema` names the database schema that contains the catalog's tables. An empty string means the
+    default schema.
+    """
     if isinstance(location, EngineSettings):
         with _postgres(location, schema) as catalog:
             yield catalog

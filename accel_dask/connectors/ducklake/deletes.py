@@ -1,9 +1,9 @@
 """Builds one deletion vector that covers all hidden rows of a data file.
 
 DuckLake hides rows in three ways: with a delete file, with deletes that are inlined in the catalog,
-and with a column that says in which snapshot each row was inserted. Hosts cannot apply a delete
-file directly. The file can include the deletes of later snapshots, and the paths in it are outdated
-after the data files have been moved.
+and with a column that says in which snapshot each row was inserted. A delete file cannot simply be
+passed to the hosts, for two reasons. It can include the deletes of later snapshots, and the paths
+in it are outdated if the data files have been moved.
 """
 
 from __future__ import annotations

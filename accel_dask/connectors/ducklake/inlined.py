@@ -1,4 +1,7 @@
-"""Copies the rows that are inlined in the catalog to Parquet files, which hosts can read."""
+"""Copies inlined rows to Parquet files, which hosts can read.
+
+*Inlined* rows are rows that DuckLake stores in the catalog database instead of in a data file.
+"""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -16,7 +19,11 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted_text
 
 _ROW_ID: Final = Column(name="row_id", type="BIGINT", field_id=2147483540)
-"""Always written, because the rows may have none of the dataset's columns. The ID is reserved."""
+"""A column that is written to every file, because a Parquet file needs at least one column.
+
+The inlined rows may have none of the dataset's columns. The field ID is a reserved one, so no
+column of the table has it.
+"""
 
 
 def write_inlined(inlined: InlinedRows, directory: Path) -> Path:

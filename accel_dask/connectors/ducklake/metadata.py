@@ -1,4 +1,4 @@
-"""Reads a table's metadata from the catalog, as version 1.0 of the specification defines it.
+"""Reads a table's metadata from the catalog, following version 1.0 of DuckLake's specification.
 
 See https://ducklake.select/docs/stable/specification/introduction. The queries run unchanged in
 DuckDB, SQLite and PostgreSQL.
@@ -22,7 +22,10 @@ from accel_dask.model.names import did_you_mean, folded, quoted
 _VERSION: Final = "1.0"
 _ENCRYPTED: Final = "The DuckLake is encrypted, which is not supported. Use an unencrypted copy."
 _SYSTEM_COLUMNS: Final = 3
-"""An inlined table begins with `row_id`, `begin_snapshot` and `end_snapshot`."""
+"""The number of columns that precede the data in a catalog table of inlined rows.
+
+These columns are `row_id`, `begin_snapshot` and `end_snapshot`.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,7 +160,7 @@ class TableMetadata:
         return [(snapshot, _milliseconds(time)) for snapshot, time in rows]
 
     def commit_time(self, snapshot: int) -> int | None:
-        """Return a snapshot's Unix time in milliseconds, or None if the table is not in it."""
+        """Return a snapshot's Unix time in milliseconds, or None if it lacks the table."""
         rows = self.catalog.rows(
             "SELECT CAST(snapshot_time AS VARCHAR) FROM ducklake_snapshot "
             f"WHERE snapshot_id = {snapshot} AND snapshot_id >= {self._created}"
@@ -187,7 +190,7 @@ class TableMetadata:
         return below(None)
 
     def partition_fields(self, snapshot: int) -> Sequence[int]:
-        """Return the IDs of the fields by whose order the table is partitioned."""
+        """Return the IDs of the fields that partition the table by their value or by their year."""
         rows = self.catalog.rows(
             "SELECT column_id FROM ducklake_partition_column WHERE transform IN "
             f"('identity', 'year') AND table_id = {self.table.table_id} AND partition_id IN "

@@ -40,7 +40,10 @@ from accel_dask.object_stores.options import is_remote, storage_options
 
 _INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
 _INLINED: Final = "~inlined"
-"""The partition of inlined rows. It sorts last, so that it does not divide the other files."""
+"""The partition name for the files that contain copies of inlined rows.
+
+The name sorts last, so that these files do not come between the table's other files.
+"""
 
 
 class DuckLakeSource(SnapshotSource):
@@ -80,7 +83,10 @@ class DuckLakeSource(SnapshotSource):
         return self._plan(snapshot, self._copy)
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:
-        """Describe a snapshot without copying inlined rows. Their files have an empty path."""
+        """Describe a snapshot without copying its inlined rows to files.
+
+        The files that would contain these rows are listed with an empty path.
+        """
         return self._plan(snapshot, lambda inlined: _inlined_file(inlined, "", 0))
 
     def history(self) -> tuple[SnapshotInfo, ...]:

@@ -95,7 +95,10 @@ class _FileConnector(Connector):
         ]
 
     def check_connectivity(self, probe: Probe) -> None:
-        """Check the files and their columns. Hosts need no access, so no file is returned."""
+        """Check that the files and their columns can be read.
+
+        Hosts read only the extracted copies, so this method returns no file for them to test.
+        """
         option = probe.dataset.source.option
         probe.step(
             "files",

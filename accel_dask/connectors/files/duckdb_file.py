@@ -109,7 +109,7 @@ def _connect(file: Path) -> duckdb.DuckDBPyConnection:
 
 
 def _tables(database: duckdb.DuckDBPyConnection) -> dict[str, tuple[str, str]]:
-    """Return the SQL name and the definition of each table and view, by the name that users see."""
+    """Map the name of each table and view to its quoted, qualified name and its SQL definition."""
     return {
         name if schema == "main" else f"{schema}.{name}": (f"{quoted(schema)}.{quoted(name)}", sql)
         for schema, name, sql in database.execute(_TABLES).fetchall()

@@ -44,10 +44,17 @@ class _Candidates:
     kinds: list[str] = field(default_factory=lambda: list(INFERRED_TYPES))
     first_value: str | None = None
     outlier: tuple[int, str, str] | None = None
-    """The last value that excluded a type that most values had: its row, type and description."""
+    """The last value that ruled out a likely type, such as `n/a` in a column of integers.
+
+    The tuple contains the value's row number, the type that was ruled out, and a description of the
+    value.
+    """
 
     def add(self, rows: Rows, offset: int, converter: Converter) -> None:
-        """Remove the types that do not fit `rows`, which come after `offset` other rows."""
+        """Remove the types that do not fit the batch `rows`.
+
+        `offset` is the number of rows in the earlier batches.
+        """
         values = rows.values(self.name)
         count = len(values.strings) - values.strings.null_count
         if not count:

@@ -28,13 +28,14 @@ READ_BYTES: Final = 8 * 1024 * 1024
 _QUIET_SECONDS: Final = 1.0
 """How long a local file must be unchanged before its rows are accepted.
 
-A small file can be read completely between two writes of the program that is still producing it.
+Another program may still be writing the file. Without this wait, a small file could be read between
+two writes, and its incomplete content would be accepted.
 """
 _PARSING_OPTIONS: Final = (
     "path", "table", "query", "encoding", "delimiter", "quote", "header", "names", "null_values",
     "date_format", "timestamp_format",
 )  # fmt: skip
-"""The options that determine the values. Types are inferred again if one of them changes."""
+"""The options that affect which values are read. If one changes, types are inferred again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +127,7 @@ class DatabaseFileSource(FileSource):
 
     product: ClassVar[str]
     signature: ClassVar[tuple[int, bytes]]
-    """The offset and the bytes that identify a database file."""
+    """The magic bytes that identify the file format, as (offset in the file, bytes)."""
     log_suffix: ClassVar[str]
     """The suffix of the write-ahead log, which has the commits that are not yet in the file."""
 

@@ -29,7 +29,10 @@ _HINTS: Final = {
     "DATE": "DATE",
     "BLOB": "BLOB",
 }
-"""The preferred type of a column whose declared type contains the key. The first match applies."""
+"""Maps a substring of a column's declared SQLite type to the preferred DuckDB type.
+
+For example, `INT` matches `SMALLINT`. The first match applies.
+"""
 _COLLATION_NOTICE: Final = (
     "The table declares a collation, which is ignored. Strings are compared by their bytes, so "
     "case is significant."

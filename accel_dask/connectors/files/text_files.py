@@ -32,7 +32,8 @@ _BATCH_CHARACTERS: Final = 2 * 1024 * 1024
 _UNDECODABLE: Final = "\udcff"
 """Replaces bytes that cannot be decoded. Valid text never contains this lone surrogate.
 
-Files are decoded in blocks, so an exception from the decoder would not identify the line.
+The marker is used to find the line with the invalid bytes. An exception from the decoder would not
+identify that line, because files are decoded in blocks.
 """
 _MARK_ERRORS: Final = "accel-dask-mark"
 
@@ -204,7 +205,10 @@ class TextSource(FileSource):
                     yield rows
 
     def _extended(self, rows: Rows, keys: Sequence[tuple[str, str | None]], offset: int) -> Rows:
-        """Add the row numbers, and the values of directory names such as `year=2025`."""
+        """Add a column to `rows` for each directory name such as `year=2025` in the file's path.
+
+        If the `row_number` option is set, also add a column of row numbers.
+        """
         count, names = len(rows.positions), set(map(folded, rows.columns))
         columns = dict(rows.columns)
         for key, text in keys:

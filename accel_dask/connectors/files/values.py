@@ -22,7 +22,7 @@ _SHOWN_CHARACTERS: Final = 60
 
 
 class Form(IntEnum):
-    """What the source itself records about the type of a value."""
+    """The kind of a value as it is written in the source, such as a JSON string or a number."""
 
     FIELD = 0
     """A field of a CSV file, which can be of any type."""
@@ -50,7 +50,10 @@ INFERRED_TYPES: Final[Mapping[str, tuple[Form, ...]]] = MappingProxyType(
         "BLOB": (Form.BYTES,),
     }
 )
-"""The types that can be inferred, in order of preference, each with the forms that it accepts."""
+"""The types that can be inferred, in order of preference.
+
+Each type maps to the kinds of source value (`Form`) that can be converted to it.
+"""
 _INFERRED_PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
     {
         # A leading zero or plus sign indicates a code, such as a postal code or phone number.
@@ -63,7 +66,10 @@ _INFERRED_PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
         "TIME": r"[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,6}0*)?",
     }
 )
-"""The formats that are stricter for an inferred type than for a declared type."""
+"""The pattern that a column's values must match for each of these types to be inferred.
+
+If the user declares the type, more notations are accepted, such as 007 for the integer 7.
+"""
 _DECLARED_BOOLEAN: Final = "(?i:true|false|t|f|yes|no|y|n|1|0)"
 
 
@@ -98,7 +104,7 @@ class Rows:
     """A batch of rows from one file."""
 
     unit: str
-    """The text before a position in messages, such as `/data/a.csv, line`."""
+    """The text that precedes a line or row number in messages, such as `/data/a.csv, line`."""
     positions: Sequence[int]
     columns: Mapping[str, Values]
 

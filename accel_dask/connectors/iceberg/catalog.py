@@ -238,7 +238,7 @@ def _names(catalog: Catalog) -> Iterator[str]:
 
 
 def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[str, str | None]:
-    """Look up `table` in a SQL catalog, and return its catalog name and metadata location.
+    """Return the name of the SQL catalog that contains `table`, and the table's metadata location.
 
     One database can contain several named catalogs. Users rarely know the catalog name, so all
     catalogs are searched unless `catalog_name` is set.
