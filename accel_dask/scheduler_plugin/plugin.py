@@ -78,7 +78,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         """Initialize the plugin.
 
         `on_opened` is called once the metastore is open and the lease renewal process has started.
-        After that, it is safe to lower this process's priority.
+        The callback can lower this process's priority, because the renewal process is already
+        running and does not inherit the change.
         """
         self._on_opened = on_opened
         self._store: StateStore | None = None

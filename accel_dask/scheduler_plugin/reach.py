@@ -94,7 +94,7 @@ def why_irreplaceable(
 def is_overdue(round_: Round, waiting: Path, plans: Sequence[ExecutorPlan]) -> bool:
     """Return whether gateways have taken too long to reach the executors in `plans`.
 
-    `waiting` is the path of a record. The wait began when that record last changed.
+    The time is measured from the last change to the metastore record at the path `waiting`.
     """
     ages, settings = round_.ages, round_.settings
     if ages.exceeds(waiting, settings.reach_seconds) and is_settled(round_, plans):

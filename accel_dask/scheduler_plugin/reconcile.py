@@ -2,8 +2,8 @@
 
 The controller calls this module at every change and every tick. Commits are independent, so a
 conflict in one does not block the others. After a conflict, the next round repeats the decision.
-Once all commits have been applied, a second call returns nothing until a host, a gateway or the
-clock changes.
+Once all commits have been applied, further calls return no commits until a host or a gateway
+changes, or time passes.
 
 Decisions are cached. A decision is recomputed only when one of its inputs changes, or when a
 timeout from `Ages.exceeds` expires. A decision must therefore read all of its inputs from its
@@ -179,7 +179,7 @@ class _NextRound(Exception):
 
 
 class _Planned:
-    """The cluster view as it will be after this round's commits so far have been applied.
+    """A projected cluster view, which includes the commits already decided in this round.
 
     Placement uses this view, so that two decisions cannot allocate the same memory.
     """
@@ -359,7 +359,8 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
 def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Commit]:
     """If a load failed for lack of memory, yield commits that retire the tenant's RETAINED epochs.
 
-    This gives the next publish more memory.
+    These are earlier epochs that were kept in memory. Removing them leaves more memory for the next
+    publish.
     """
     if failed.error_code == QuotaExceeded.code:
         for retained in retained_of(round_.view, epoch.tenant):
@@ -367,9 +368,9 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
 
 
 def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
-    """Yield a commit that lists the hosts where the epoch's loads wait for other Dask tasks.
+    """Yield a commit that records which hosts are too busy to load the epoch's shards.
 
-    The list is shown to operators.
+    A host is busy if it is running other Dask tasks. The list of hosts is shown to operators.
     """
     waited_for = {worker for worker, _ in missing_pairs(round_.view, placement)}
     busy = tuple(sorted(waited_for & round_.ages.busy_hosts))
@@ -709,7 +710,8 @@ def fail_epoch(
 def _delete_old_failures(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
     """Yield commits that delete the dataset's old FAILED epochs.
 
-    The newest epoch is kept for as long as the dataset exists. It determines the next epoch number.
+    The newest epoch is kept even if it has failed, because it determines the next epoch number. It
+    is deleted only with the dataset.
     """
     view = round_.view
     epochs = view.epochs_of(dataset)

@@ -99,8 +99,9 @@ class Round:
 def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, ...]:
     """Return a commit's preconditions, reduced to the number that one transaction allows.
 
-    Only preconditions about hosts are dropped. Dropping them is safe. A host can also fail just
-    after a commit, so the master already copes with commits that name a lost host.
+    Only preconditions about hosts are dropped, so the commit might succeed although one of its
+    hosts was just lost. This is safe: a host can also fail just after a commit, and the master
+    already handles that case.
     """
     excess = len(requirements) - _MAX_REQUIREMENTS
     if excess <= 0:

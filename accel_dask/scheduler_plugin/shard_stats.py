@@ -33,8 +33,10 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import inspection_results
 
 MAX_EPOCH_BYTES: Final = 600_000
-"""The maximum encoded size of an epoch's record and its placement record together. Switching epochs
-writes two epoch records in one transaction, which is limited to 1,500,000 bytes.
+"""The maximum encoded size of an epoch's record and its placement record together.
+
+A transaction is limited to 1,500,000 bytes, and a switch between epochs writes the records of both
+epochs in one transaction.
 """
 MAX_STATS_BYTES: Final = 300_000
 """The maximum size of the column statistics of all shards of an epoch."""

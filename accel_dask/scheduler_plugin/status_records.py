@@ -64,7 +64,7 @@ class DatasetScoped(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HoldStatus:
-    """The hold that keeps a dataset at one snapshot."""
+    """Describes a hold, which keeps a dataset at one snapshot instead of following its source."""
 
     snapshot: str
     since_seconds: float

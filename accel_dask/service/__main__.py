@@ -1,7 +1,7 @@
 """Run the given roles, using the settings file in `ACCEL_CONFIG`.
 
-`accel-dask serve` replaces itself with this program. Each supervised process starts as another copy
-of the program.
+`accel-dask serve` replaces itself with this program. If the roles need several processes, the
+program supervises them, and starts each one by running itself again with `--process=NAME`.
 """
 
 from __future__ import annotations

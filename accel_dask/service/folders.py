@@ -117,8 +117,9 @@ def add_hosts(
 def renew_certificates(directory: Path) -> tuple[tuple[str, ...], tuple[Path, ...]]:
     """Renew the certificates and keys that the cluster's CAs have issued.
 
-    Return the folders' names and a list of the skipped certificates. A certificate is skipped if it
-    comes from another CA, such as a public one. The CAs, the tokens and the settings do not change.
+    Return the names of the machines' folders, and the paths of the skipped certificates. A
+    certificate is skipped if it comes from another CA, such as a public one. The CAs, the tokens
+    and the settings do not change.
 
     Raises:
         ConfigError: If `directory` was not written by `create_cluster` or cannot be written.

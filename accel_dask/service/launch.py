@@ -255,8 +255,8 @@ def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
 def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> None:
     """Keep the processes running until a signal arrives, and then stop the groups in reverse order.
 
-    A process that keeps exiting is restarted indefinitely, so that it does not take down the
-    machine's other roles.
+    A process that keeps exiting is restarted indefinitely. Giving up and exiting would also stop
+    the machine's other roles.
     """
     names = [name for group in groups for name in group]
     supervisor, stop = Supervisor(None), threading.Event()

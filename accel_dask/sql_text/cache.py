@@ -24,8 +24,8 @@ exception, the lookup fails with that exception and can be retried.
 MAX_INLINE_LENGTH: Final = 2048
 """The length above which a statement's literals count as expensive to analyze.
 
-The length is the total number of characters in all literals. Above it, the cache enters its `Turn`
-before analyzing them.
+The length is the total number of characters in all literals. Above it, the analysis counts against
+the caller's limit on concurrent work (see `Turn`).
 """
 TREE_BYTES_PER_CHARACTER: Final = 200
 """The estimated size of a syntax tree, in bytes per character of SQL."""

@@ -2,9 +2,10 @@
 
 For example, `SELECT x FROM t WHERE y = 1` and `SELECT x FROM t WHERE y = 2` have the same form.
 
-A form is found with regular expressions, so that a cache can be searched without parsing. A cache
-must still confirm with its parser that each placeholder is a literal. Any literal that the cache
-cannot substitute must be part of the cache key.
+A form is found with regular expressions, so that a cache can be searched without parsing. The
+regular expressions can be wrong, so a cache must still confirm with its parser that each
+placeholder stands for a literal. Any literal that the cache cannot substitute must be part of the
+cache key.
 
 Literals with an unusual spelling (`1e5`, `E'\\n'`, `$$a$$`) remain part of the form. A statement
 that is too long, or that the dialect's tokenizer might read differently, has no placeholders.

@@ -86,7 +86,7 @@ def original_span(
 
 
 def _marks(sql: str) -> Iterator[tuple[int, int, str]]:
-    """Yield the start and end of each placeholder, and its text after the first character."""
+    """Yield the start and end of each placeholder, and its text without the leading `?` or `$`."""
     start, previous = 0, ""
     for _, text in tokens(sql):
         end = start + len(text)

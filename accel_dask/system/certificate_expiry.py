@@ -14,9 +14,10 @@ from accel_dask.system.reloading import watched_files
 
 _WARNING_SECONDS: Final = 30 * 86400
 _WARNING_SHARE: Final = 0.2
-"""The remaining fraction of a short-lived certificate's lifetime that triggers a warning.
+"""A short-lived certificate causes a warning when less than this fraction of its lifetime remains.
 
-Tools such as cert-manager renew earlier, when a third of the lifetime remains.
+Tools such as cert-manager renew a certificate when a third of its lifetime remains, so a normal
+renewal comes before the warning.
 """
 
 
@@ -34,7 +35,10 @@ class Validity:
 
 
 def certificates_in_use() -> dict[tuple[str, str], Validity]:
-    """Return the validity period of each loaded certificate, keyed by purpose and setting."""
+    """Return the validity period of each loaded certificate, keyed by purpose and setting.
+
+    The purpose is a name such as `dask`. The setting is the one that names the certificate's file.
+    """
     return {
         (files.name, setting): validity
         for files in watched_files()

@@ -18,8 +18,8 @@ from prometheus_client.registry import Collector
 STUCK_SECONDS: Final = 120.0
 """A loop that makes no progress for this long fails the liveness check.
 
-The limit is much longer than any metastore timeout. Otherwise a metastore outage could restart a
-process that is still serving queries.
+The limit is much longer than any metastore timeout. Otherwise a metastore outage could fail the
+check, and a process that is still serving queries would be restarted.
 """
 
 Check = Callable[[], str]

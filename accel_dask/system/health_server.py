@@ -27,7 +27,10 @@ _TEXT: Final = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A JSON document that is protected by its own `token` instead of the web token."""
+    """A JSON document that the server returns only to clients that present `token`.
+
+    This token is separate from the web token, which protects `/metrics`.
+    """
 
     token: str
     render: Callable[[], bytes]

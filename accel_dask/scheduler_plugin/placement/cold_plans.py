@@ -50,7 +50,11 @@ def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
 
 
 def is_spare_cold(view: ClusterView, plan: ExecutorPlan, attachment: Attachment) -> bool:
-    """Return whether a cold executor on a lost host no longer needs `attachment`."""
+    """Return whether a cold executor on a lost host can stop serving the shard in `attachment`.
+
+    It can stop if a cold executor on another host serves the shard, or if the shard's epoch is
+    deleted or does not allow cold reads.
+    """
     epoch = view.epoch(DatasetId(plan.tenant, attachment.dataset), attachment.epoch)
     if epoch is None or epoch.cold is ColdPolicy.REFUSE:
         return True

@@ -103,10 +103,10 @@ def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
 def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> ShardsByEpoch:
     """Return the shards that the tenant's executor on `worker` should attach.
 
-    For each dataset, the executor attaches the retained epochs and one more epoch: the epoch that
-    is being validated, or else the serving epoch. An epoch is attached once all of its shards on
-    this host are READY. Until then, the executor keeps the undamaged shards that it has already
-    attached.
+    For each dataset, the executor attaches the epoch that is being validated, or the serving epoch
+    if none is being validated. It also attaches the earlier epochs that are retained in memory. An
+    epoch is attached once all of its shards on this host are READY. While some are not READY, the
+    executor only keeps the undamaged shards that it had attached before.
 
     After a host restart, each dataset is attached either completely or not at all. If one dataset's
     files are lost, the other datasets are still attached.
@@ -239,7 +239,7 @@ def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:
 
 
 def _should_finish_starting(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -> bool:
-    """Return whether an outdated executor should finish starting before it is replaced.
+    """Return whether to wait for an outdated executor to finish starting before replacing it.
 
     Without this wait, a rapid series of publishes would replace each new executor before it could
     start. The wait is limited to a quarter of `validate_seconds`.

@@ -131,8 +131,9 @@ def _together_candidates(
     then by their size. The other hosts follow in groups (see `_samples`), and each group is ordered
     by free memory. `chosen` contains the hosts that the caller has accepted so far.
 
-    During a move, the old host is preferred until the move removes it. The move itself adds the new
-    host to each new epoch.
+    While shards are being moved to another host, this order still prefers the old host, until the
+    move removes the shards from it. The code that runs the move adds the new host to each new
+    epoch.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -175,8 +176,8 @@ def _together_candidates(
 def _drawbacks(view: ClusterView, worker: WorkerId, others: Collection[WorkerId]) -> _Drawbacks:
     """Return a pair: whether `worker` is draining, and how many of `others` are in its zone.
 
-    `others` lists the hosts that store the shard's other replicas. The count is 0 if every zone
-    already has a replica.
+    `others` lists the hosts that store the shard's other replicas. If every zone already has a
+    replica, sharing a zone is unavoidable, so the count is reported as 0.
     """
     sharers = zone_sharers(view, worker, others)
     if sharers and len(set(map(zones(view).get, others)) - {None}) == _zone_count(view):
@@ -304,7 +305,8 @@ def _existing_hosts(
 ) -> list[WorkerId]:
     """Return the hosts that already store the shard for this tenant, best first.
 
-    The host `surplus` comes last, because its replica is temporary and belongs to a move.
+    While a shard is being moved between hosts, it temporarily has one replica too many. `surplus`
+    is the host of that extra replica, and comes last.
     """
     ready = {replica.worker for replica in view.ready_replicas(shard_id)}
     holding = [

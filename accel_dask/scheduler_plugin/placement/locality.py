@@ -19,7 +19,7 @@ _MAX_DEPTH: Final = 8
 _MAX_ITEMS: Final = 1000
 """The number of items to examine in each list or dict when searching a task for a `ShardRef`.
 
-The reference is always among a Dask task's first arguments.
+Later items can be skipped, because a `ShardRef` is always among a Dask task's first arguments.
 """
 
 

@@ -29,9 +29,9 @@ _LAST_RETRY_SECONDS: Final = 3600.0
 _MAX_FAILED_FILES: Final = 3
 """After this many files of a rollup have failed, the remaining files are not attempted."""
 _SAMPLE_ROWS: Final = 100_000
-"""The minimum sample for judging the size of an unfinished rollup, in dataset rows.
+"""The number of dataset rows that a partly built rollup must cover before its size is judged.
 
-A rollup is not rejected as too large on a smaller sample.
+Until then, the rollup is not rejected as too large.
 """
 _REASON_CHARACTERS: Final = 300
 _NO_HOST: Final = "no host has memory for an executor that could read it; add a host or memory"
@@ -73,7 +73,10 @@ class RollupFiles:
         return self._without_hopeless(_with_files(stored, tuple(files)))
 
     def built_only(self, stored: StoredRollup) -> StoredRollup:
-        """Stop building rollup files for a replaced epoch, and keep only the attached files."""
+        """Keep only the rollup files that executors already use, and stop building the others.
+
+        This applies to an epoch that has been replaced by a newer one.
+        """
         files = []
         for shard_id, file in stored.by_id.items():
             # A rollup file that stayed on a host after its base shard had left would block a drain
@@ -84,7 +87,10 @@ class RollupFiles:
         return _with_files(stored, tuple(files))
 
     def attached(self, stored: StoredRollup) -> StoredRollup:
-        """Mark the finished files as ready, or drop an automatic rollup that saves too little."""
+        """Mark the rollup's finished files as ready.
+
+        An automatic rollup is dropped instead if it is not much smaller than the dataset.
+        """
         view, files = self.round.view, []
         for shard_id, file in stored.by_id.items():
             built = [r for r in view.ready_replicas(shard_id) if r.worker in file.hosts]
@@ -136,11 +142,11 @@ class RollupFiles:
         return tuple(w for w in file.ready if is_intact(self.round.view, w, shard_id))
 
     def _with_hosts(self, shard_id: ShardId, file: RollupFile) -> RollupFile:
-        """Assign a rollup file to the hosts of its base shard.
+        """Assign a rollup file to the hosts of its base shard, from which the file is computed.
 
-        A query might need both the file and the shard. If the shard is cold, the file stays on its
-        current hosts unless they are draining. Moving such a file would require another read of the
-        source.
+        The two share their hosts because a query might need both. A cold shard has no hosts, so its
+        rollup file stays where it is, unless those hosts are draining. Moving such a file would
+        require another read of the source.
         """
         live, ready = self.round.view.workers, self._intact(shard_id, file)
         hosts = self.placement.workers_of(file.base)
@@ -212,8 +218,9 @@ class RollupFiles:
     def _why_too_large(self, stored: StoredRollup) -> str:
         """Return a message if the rollup has more than half as many rows as its base shards.
 
-        The comparison uses the totals over all shards. One small shard alone often has no repeated
-        values, and would make the rollup look useless.
+        The comparison uses the totals over all shards. A single small shard often has no repeated
+        values. Its rollup file then has as many rows as the shard, even if the rollup as a whole is
+        useful.
         """
         view, rows, base_rows = self.round.view, 0, 0
         for shard, file in zip(self.epoch.shards, stored.files, strict=False):

@@ -1,7 +1,7 @@
 """Limits the number of a tenant's rollup files.
 
-Even a small file costs each executor memory and startup time. An executor that could not start
-would make all of the tenant's publishes fail.
+Even a small file costs each executor memory and startup time. With too many files, an executor
+could not start, and all of the tenant's publishes would then fail.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ _MAX_FILES_PER_EPOCH: Final = 4000
 _EXECUTOR_BYTES_PER_FILE: Final = 4 * 80 * 1024
 """The executor memory that a tenant needs for each rollup file.
 
-An attached file takes 80 KiB. Rollup files are limited to a quarter of an executor's memory.
+An attached file takes 80 KiB. The value is four times that size, because rollup files may use only
+a quarter of an executor's memory.
 """
 
 

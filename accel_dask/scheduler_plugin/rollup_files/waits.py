@@ -54,7 +54,8 @@ def waits_for_files(round_: Round, epoch: Epoch, placement: Placement) -> bool:
 def waits_for_executors(round_: Round, epoch: Epoch) -> bool:
     """Return whether a VALIDATING epoch should wait for executors to attach its rollup files.
 
-    This matters for hosts that store rollups of cold shards but none of the epoch's hot shards.
+    A host can store rollup files of cold shards without storing any of the epoch's hot shards.
+    Without this check, the epoch would not wait for that host's executor.
     """
     view = round_.view
     record = view.rollups(epoch.dataset_id, epoch.number)

@@ -1,8 +1,8 @@
 """Health checks that are based on probes and on the gateways' own reports.
 
-The metastore's records show only which processes can reach the metastore. Only the gateways know
-whether queries succeed. The functions here are pure;
-`probes.py` performs the I/O.
+The metastore's records show which processes can reach the metastore, but not whether queries
+succeed. Only the gateways know that. The functions here have no side effects; `probes.py` performs
+the I/O.
 """
 
 from __future__ import annotations
@@ -76,9 +76,10 @@ def serving_gateways(view: ClusterView, probes: Probes) -> tuple[Gateway, ...]:
 
 
 def is_in_grace_period(view: ClusterView, route: DatasetRoute, gateways: Sequence[Gateway]) -> bool:
-    """Return whether every gateway still serves a dataset whose executors are unregistered.
+    """Return whether all gateways still serve a dataset although its executors are unregistered.
 
-    This is the case for a few minutes after hosts have lost contact with the metastore.
+    When hosts lose contact with the metastore, the registrations of their executors expire.
+    Gateways keep using those executors for a few more minutes.
     """
     reports = [gateway.unservable for gateway in gateways if gateway.unservable is not None]
     placement = view.placement(route.dataset_id, route.epoch)

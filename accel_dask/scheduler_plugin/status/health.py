@@ -350,9 +350,10 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
 
 
 def _check_failed_queries(view: ClusterView, gateways: Sequence[Gateway]) -> Iterator[Problem]:
-    """Yield a problem for each dataset whose queries are failing through the cluster's fault.
+    """Yield a problem for each dataset whose queries are failing because of a cluster fault.
 
-    The problem is an error if some gateway could not run any of its recent queries on the dataset.
+    The problem is an error if several queries in a row on the dataset have failed at one gateway,
+    unless the errors concern a fallback engine. Otherwise the problem is a warning.
     """
     failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
     for gateway in gateways:

@@ -16,8 +16,8 @@ from accel_dask.scheduler_plugin.status_records import MasterRow, Problem
 _DETACHED_NS: Final = 25 * 10**9
 """How long a host can be disconnected from Dask before the status reports a problem.
 
-During this time, the host receives its loads through the metastore. The limit is long enough for a
-Dask worker to restart, even on a busy machine.
+While the host is disconnected, it is told through the metastore which shards to load. The limit is
+long enough for a Dask worker to restart, even on a busy machine.
 """
 
 

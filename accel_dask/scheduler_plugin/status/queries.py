@@ -41,7 +41,10 @@ def failure_rows(gateways: Iterable[Gateway], now_ns: int) -> tuple[FailureRow, 
 
 
 def reuse_rows(gateways: Iterable[Gateway]) -> tuple[ReuseRow, ...]:
-    """Return each tenant's reuse statistics, summed over the gateways, busiest tenant first."""
+    """Return statistics on how each tenant's queries were served, such as from the result cache.
+
+    The counts are summed over the gateways. The busiest tenant comes first.
+    """
     totals: dict[str, dict[str, Any]] = {}
     for reuse in (reuse for gateway in gateways for reuse in gateway.reuse):
         values = asdict(reuse)

@@ -77,8 +77,8 @@ class Column(NamedTuple, Generic[R_contra]):
     is_extra: bool = False
     """Whether this is a secondary column.
 
-    The CLI omits such columns. In a narrow window, the web page hides all secondary columns except
-    `LONG` ones.
+    The CLI omits such columns. In a narrow window, the web page hides them too, unless they have
+    the kind `LONG`.
     """
 
 

@@ -1,7 +1,7 @@
 """The WHERE predicates of a cached query, such as `day > '2026-01-01'`.
 
-The rest of the query's translation is reused as it is. A predicate is translated again when its
-literals or parameters have new values.
+When a cached query runs with new literals or parameters, only the predicates that contain the new
+values are translated again. The rest of the query's translation is reused as it is.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def identity(values: Values, slots: Sequence[int]) -> str:
 
 
 class Verbatim(NamedTuple):
-    """A set of literals that can be copied into SQL without translation.
+    """Describes which literal values can be inserted into cached SQL without a new translation.
 
     For example, suppose that `name` is a string column. Then `name = 'x'` and `name = 'y'`
     translate to the same SQL apart from the string.
@@ -104,8 +104,8 @@ class Term(Protocol[_C_contra]):
     ) -> str | None:
         """Translate the predicate to DuckDB's SQL, with `values` as its literals and parameters.
 
-        If `observe` is given, the translation must read the context through `observe(context)`, so
-        that each read is recorded.
+        If `observe` is given, the translation must use `observe(context)` in place of `context`.
+        That proxy records which session state the translation reads.
 
         Return None if the result is not a Boolean expression, or if translating the predicate
         affects the rest of the statement.
@@ -143,13 +143,16 @@ class Condition(Generic[_C]):
     term: Term[_C]
     slots: tuple[int, ...]
     first_values: str
-    """A cache key that identifies the literal values in `first_sql`. See `identity`."""
+    """A cache key for the literal values with which the predicate was first translated.
+
+    `first_sql` is the result of that translation. See `identity` for the key's format.
+    """
     first_sql: str
     reads: Reads
     """The session state, such as settings, on which `first_sql` and `template` depend."""
     template: SqlTemplate | None
     classes: tuple[tuple[int, Verbatim], ...]
-    """Pairs of a slot and the set of values that `template` accepts in that slot."""
+    """The values that `template` accepts, as one `(slot, accepted values)` pair for each slot."""
 
     def known_sql(self, context: _C, values: Values) -> str | None:
         """Return the predicate's cached SQL for the given literal values.

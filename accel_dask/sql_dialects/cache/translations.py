@@ -1,10 +1,10 @@
 """Caches translations by statement form, which is the statement without its literal values.
 
-A different literal can change the translation in any way, so the cache never substitutes literals
-in translated SQL. Instead, it works as follows:
+Changing a literal can change other parts of the translation too. The cache therefore cannot simply
+replace the literals in translated SQL. Instead, it works as follows:
 
 1. A new query is translated a second time, with a marker in place of each WHERE predicate. The
-   result is a *template*, which cannot depend on the values in those predicates.
+   result is a *template*, which therefore does not depend on the values in those predicates.
 2. The template is stored only if filling in the predicates gives the ordinary translation.
 3. On a cache hit, the ordinary rules translate the predicates whose values have changed.
 

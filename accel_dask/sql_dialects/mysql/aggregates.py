@@ -38,8 +38,10 @@ class Rows:
     over: str
     """The OVER clause, or the empty string for an aggregate over a group."""
     anchor: str = ""
-    """An always-true FILTER clause for an aggregate inside nested SELECTs. The clause names a
-    column of the intended SELECT. This forces DuckDB to aggregate the rows of that SELECT.
+    """An always-true FILTER clause that tells DuckDB which SELECT the aggregate belongs to.
+
+    An aggregate in a subquery can aggregate the rows of an enclosing SELECT. The clause names a
+    column of the intended SELECT, which forces DuckDB to choose that SELECT.
     """
     accumulates: bool = False
     """Whether MySQL stores the aggregate's intermediate result in a temporary table."""

@@ -227,9 +227,10 @@ def _argument_scope(scope: Scope) -> Scope:
 def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
     """Determine which SELECT an aggregate belongs to. Return its scope and a FILTER clause.
 
-    An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL first finds
-    the innermost SELECT that provides a column to the aggregate's arguments. From there, it moves
-    inward until it finds a clause that allows aggregates.
+    An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL chooses the
+    innermost SELECT whose columns appear in the aggregate's arguments. If the subquery is in a
+    clause of that SELECT that forbids aggregates, such as WHERE, MySQL tries the next SELECT
+    inward, and so on.
 
     DuckDB uses a different rule, so it could choose the wrong SELECT. The FILTER clause prevents
     that by naming a column of the right SELECT. Its condition is always true. If no FILTER clause
@@ -328,7 +329,7 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _distinct_strings(rows: aggregates.Rows, text: Value, separator: Value, how: str) -> Value:
-    """Translate GROUP_CONCAT(DISTINCT text) for a string that ignores case."""
+    """Translate GROUP_CONCAT(DISTINCT text) where `text` has a case-insensitive collation."""
     pairs = rows.call("array_agg", TEXT, f"struct_pack(k := {text.sort_key}, v := {text})")
     ordered = f"{'list_reverse_sort' if how.startswith('DESC') else 'list_sort'}({pairs})"
     items = f"list_transform({ordered}, lambda pair: struct_extract(pair, 'v'))"

@@ -30,7 +30,8 @@ _ALL_ROWS: Final = 2**60
 def selected(node: exp.Expr, scope: Scope, per_row: Sequence[Named] = ()) -> list[Named]:
     """Translate the select list, and name its columns as MySQL does.
 
-    If `scope` has groups, `per_row` is the same select list, translated without grouping.
+    The select list of a grouped query is translated twice. In the second call, `scope.groups` is
+    set, and `per_row` is the result of the first call, which ignored the grouping.
     """
     found: list[Named] = []
     for item in node.expressions:
@@ -92,9 +93,9 @@ def _name(item: exp.Expr) -> str:
 def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
     """Translate a WHERE or ON condition to a list of predicates that must all be true.
 
-    Some predicates refer only to the columns of one subquery in FROM. MySQL evaluates those inside
-    the subquery, before its aggregates are rounded. Their translations use the unrounded values
-    too.
+    If a predicate refers only to the columns of one subquery in FROM, MySQL evaluates it inside
+    that subquery. The predicate then sees the subquery's aggregates before they are rounded. To
+    match MySQL, such a predicate is translated to use the unrounded values.
     """
     unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
     if not unrounded:
@@ -137,7 +138,11 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
 
 
 def _repeatable(value: Value, key: Value) -> Value:
-    """Return `key`, which is derived from `value`. Reject a key that would call RAND() again."""
+    """Return `key`, the expression by which `value` is grouped or sorted.
+
+    Reject the query if `key` differs from `value` and contains RAND(). The two expressions would
+    each call RAND(), and get different numbers.
+    """
     if key.sql != value.sql and "random()" in key.sql:
         raise refused(
             "grouping or sorting by a string that depends on RAND()",

@@ -73,7 +73,10 @@ def _parsed_if_numeric(value: Value) -> Value:
 
 
 def leading_number(text: Value, to: Type) -> Value:
-    """Convert the number at the start of the string `text` to `to`, or return 0."""
+    """Convert the number at the start of the string `text` to the type `to`.
+
+    The result is 0 if the string does not start with a number.
+    """
     if text.formatted and text.example.isdigit():
         return text.cast(to)
     pattern = "[-+]?[0-9]+" if to.kind is Kind.INTEGER else _ANY_NUMBER
@@ -246,7 +249,8 @@ def read_moment(value: Value, *, is_strict: bool = False) -> Value:
     """Convert `value` to a date or a datetime.
 
     Unlike `as_moment`, this function parses every non-constant string as DATETIME(6), even if it
-    holds only a date. Use it only where that choice does not affect the result's type.
+    holds only a date. Use it only if the enclosing expression has the same type for a date as for a
+    datetime.
 
     A string without digits, such as 'n/a', gives NULL unless `is_strict` is set.
     """

@@ -34,7 +34,11 @@ def strongest(values: Iterable[Value]) -> Collation:
 
 
 def passes_collation(node: exp.Expr) -> bool:
-    """Return whether the operand `node` contributes to the collation of its parent's result."""
+    """Return whether the operand `node` affects the collation of the expression that contains it.
+
+    For example, the branches of a CASE affect the collation of its result, but its conditions do
+    not.
+    """
     is_tested = node.arg_key == "this" and isinstance(node.parent, exp.Case | exp.If | exp.Ordered)
     return not is_tested and node.arg_key != "partition_by"
 
@@ -42,7 +46,7 @@ def passes_collation(node: exp.Expr) -> bool:
 def is_caseless(text: object) -> bool:
     """Return whether every comparison with the constant `text` is independent of case.
 
-    This holds if all of its characters, such as digits, sort before the letters.
+    This holds if `text` contains only characters that sort before `A`, as in '2026-01-31'.
     """
     return isinstance(text, str) and max(text, default="") < "A"
 

@@ -2,9 +2,10 @@
 
 Two kinds of expression need an aggregate in DuckDB, although they have none in MySQL:
 
-- A string key that ignores case. DuckDB groups by `lower(x)`, and `min(x)` is the displayed value.
-- A column that is not a key. MySQL allows it if a primary key or an equality determines its value.
-  Datasets have no keys, so the query verifies that each group has only one value.
+- A case-insensitive GROUP BY key `x`. DuckDB groups by `lower(x)`, and selects `min(x)` as the
+  value.
+- A column that is not in GROUP BY. MySQL allows it if a primary key or an equality determines its
+  value. Datasets have no primary keys, so the query verifies that each group has only one value.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ class Groups:
         *,
         is_rollup: bool,
     ) -> None:
-        """Analyze `keys`, which is empty if all rows form one group.
+        """Analyze the GROUP BY `keys`. If there are none, all rows form one group.
 
-        `columns` are the columns in FROM. `available` is the SQL of further expressions that must
-        be left unchanged.
+        `columns` are the columns in FROM. `available` lists the SQL of other expressions that can
+        be selected as they are, without being wrapped in an aggregate.
         """
         self._has_keys, self._is_rollup = bool(keys), is_rollup
         self._tables = {name for column in columns for name in _TABLE.findall(column.sql)[:1]}
@@ -59,7 +60,7 @@ class Groups:
         return as_shown(value).sql in self._keys
 
     def per_group(self, value: Value) -> Value:
-        """Return the value for a group, given an expression on the group's rows."""
+        """Rewrite the per-row expression `value`, so that DuckDB accepts it in a grouped SELECT."""
         if value.is_constant or (self.is_key(value) and as_shown(value) != value):
             return value
         sql, has_other_columns = self._substituted(value.sql)
@@ -91,9 +92,10 @@ class Groups:
         )
 
     def _substituted(self, sql: str) -> tuple[str, bool]:
-        """Replace the keys in `sql` with their values for a group, and other columns with `min`.
+        """Rewrite `sql` so that it has one value for each group.
 
-        Return the new SQL, and whether there are such other columns.
+        Each GROUP BY key is replaced by the SQL that selects it. Any other column `c` becomes
+        `min(c)`. Return the new SQL, and whether `sql` contained a column that is not a key.
         """
         tokens = list(_TOKEN.finditer(sql))
         ends = {token.end() for token in tokens}

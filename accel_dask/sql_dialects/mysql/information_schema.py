@@ -83,8 +83,9 @@ def _columns(schema: str, name: str) -> tuple[Output, ...]:
 def metadata_table(name: str, session_rows: Iterable[Row], schema: str = METADATA) -> Relation:
     """Return the system relation `schema.name`. Both names must be lowercase.
 
-    If the table's contents depend on the session, the rows are taken from `session_rows`. Only four
-    tables are stored in the catalog process. The others are written into the statement.
+    If the table's contents depend on the session, the rows are taken from `session_rows`. The
+    catalog process stores only `schemata`, `tables`, `columns` and `views`. For any other table,
+    the rows are written into the generated SQL as constants.
     """
     columns = _columns(schema, name)
     if schema != METADATA:

@@ -233,7 +233,10 @@ class QueryTranslator:
     def _select(
         self, node: exp.Expr, scope: Scope, use: Use, extra: tuple[str, str] | None = None
     ) -> Relation:
-        """Translate a SELECT. `extra` is the table and the name of a further column to return."""
+        """Translate a SELECT.
+
+        `extra` is a `(table, column)` pair that names a column to add to the select list.
+        """
         # Modifiers such as SQL_BIG_RESULT are only hints.
         only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")
         source = self._from(node, scope)
@@ -282,9 +285,9 @@ class QueryTranslator:
     def _distinct(
         self, outputs: Sequence[Named], rest: str, order: Sequence[tuple[Value, str]], limit: str
     ) -> Relation:
-        """Translate a SELECT DISTINCT that ignores case.
+        """Translate a SELECT DISTINCT that compares strings without regard to case.
 
-        An ordinary DISTINCT runs first, so that only its result must be converted to lowercase.
+        A case-sensitive DISTINCT runs first, so that fewer rows need to be converted to lowercase.
         """
         selected = [output.value for output in outputs]
         hidden = [Named("", "", key) for key, _ in order if key not in selected]
@@ -508,7 +511,7 @@ def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: b
 
 
 def _nested_operation(node: exp.Expr) -> exp.Expr | None:
-    """Return the set operation, such as a UNION, that `node` contains inside any parentheses.
+    """Return `node` without its enclosing parentheses if it is a set operation, such as a UNION.
 
     Return None if `node` is not a set operation. Also return None if it has its own clauses, such
     as LIMIT.
@@ -537,9 +540,10 @@ def _has_spellings(values: Sequence[Value]) -> bool:
 def _grouped(
     columns: Sequence[Named], source: str, suffix: str = "", only_if: str = ""
 ) -> Relation:
-    """Return one row of `source` for each combination of `columns`, by their collations.
+    """Return the distinct values of `columns` in `source`, comparing strings by their collations.
 
-    `only_if` is a FILTER clause for the rows from which the spelling of a string is taken.
+    If 'a' and 'A' count as equal, one of these spellings must be chosen for the result. `only_if`
+    is an optional FILTER clause that limits the rows from which it is chosen.
     """
     keys = ", ".join(column.value.distinct_key.sql for column in columns)
     outputs = [
@@ -579,7 +583,10 @@ def _recursive_step(union: exp.Expr, name: str) -> tuple[exp.Expr, exp.Table]:
 
 
 def _widened(value: Value, constant: object) -> Value:
-    """Give a column of a recursive CTE's first SELECT a type that can hold the later rows."""
+    """Widen the type of `value`, a column in the first SELECT of a recursive CTE.
+
+    The wider type must also hold the values that the recursion produces.
+    """
     if value.kind is Kind.TEXT:
         is_date = (
             isinstance(constant, str) and len(constant) == 10 and re.fullmatch(MOMENT, constant)

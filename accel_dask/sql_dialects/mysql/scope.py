@@ -20,6 +20,9 @@ from accel_dask.sql_dialects.mysql.values import Collation, Constant, Type, Valu
 class Subqueries(Enum):
     """Describes whether an expression in the select list contains subqueries.
 
+    `IN_CONSTANT` and `PER_ROW` both mean that it does. They distinguish a constant expression from
+    one that is evaluated for each row.
+
     MySQL normally merges a derived table (a SELECT in FROM) into the outer query. It does not merge
     the derived table if its select list has a `PER_ROW` expression.
     """
@@ -46,7 +49,10 @@ class Output(NamedTuple):
     condition uses the hidden column.
     """
     collation: Collation | None = None
-    """The collation of a query's column. A table's column has None, and follows the session."""
+    """The collation of a query's column.
+
+    It is None for a table's column, whose collation depends on the session.
+    """
     example: str = ""
     """See `Value.example`."""
 

@@ -97,7 +97,11 @@ def regexp(value: Value, pattern: Value) -> Value:
 
 
 def _with_exact_end(result: Value, text: Value, pattern: Value) -> Value:
-    """Fail the query if `$` might match before a final line break, which RE2 cannot express."""
+    """Make the query fail if the pattern uses `$` and `text` ends in a line break.
+
+    In MySQL, `$` can match before that line break. DuckDB's regular expression library, RE2, cannot
+    express this rule.
+    """
     if _AS_RE2["$"] not in str(pattern.constant):
         return result
     return guarded(

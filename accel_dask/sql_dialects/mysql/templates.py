@@ -48,7 +48,7 @@ _LITERAL_PARENTS: Final = (
 )  # fmt: skip
 """The syntax nodes whose literal operands the cache can replace.
 
-A literal's value does not affect how sqlglot builds these nodes.
+Replacing is safe because sqlglot builds these nodes in the same way for every literal value.
 """
 _AROUND_SELECTS: Final[tuple[type[exp.Expr], ...]] = (
     exp.Subquery,
@@ -69,7 +69,7 @@ _WORDS: Final = Verbatim(
     lambda slot: f"Sample {slot}",
     ("A", " 1'Z\\%\""),
 )
-"""The strings that are written in lowercase when they are compared without regard to case."""
+"""The strings that the cache can insert, in lowercase, into a case-insensitive comparison."""
 _WORD_LITERALS: Final[Mapping[str, Verbatim]] = {
     LiteralType.STRING: _WORDS,
     LiteralType.STRING_LIST: lists(_WORDS),

@@ -46,7 +46,10 @@ _READ_PATTERNS: Final = {
     "%M": "[A-Za-z]{3,9}",
     ",": ",",
 }
-"""The specifiers of STR_TO_DATE. Those that are not in `_PARSE_PATTERNS` have a varying width."""
+"""Maps each format specifier of STR_TO_DATE to a regular expression for the text that it reads.
+
+The specifiers that are not in `_PARSE_PATTERNS` read a varying number of characters.
+"""
 _DATE_PARTS: Final = ({"%Y"}, {"%m", "%c", "%b", "%M"}, {"%d", "%e"})
 _TRUNCATIONS: Final = {
     ("%Y-01-01", "%Y-%m-%d"): "year",
@@ -55,9 +58,10 @@ _TRUNCATIONS: Final = {
     ("%Y-%m-%d %H", "%Y-%m-%d %H"): "hour",
     ("%Y-%m-%d %H:%i", "%Y-%m-%d %H:%i"): "minute",
 }
-"""Maps the format pairs that Metabase uses for truncating dates to time units.
+"""Maps a pair of date formats to the unit, such as `month`, to which the pair truncates a date.
 
-The key `(first, second)` stands for `STR_TO_DATE(DATE_FORMAT(d, first), second)`.
+Metabase truncates a date `d` with `STR_TO_DATE(DATE_FORMAT(d, first), second)`. The keys are the
+pairs `(first, second)`.
 """
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
 """The format strings that Metabase uses to compute the start of a week. Each maps to a pair: the

@@ -217,10 +217,11 @@ def _microseconds(value: Value) -> str:
 
 
 def duration(microseconds: str, places: int) -> Value:
-    """Return a TIME, given SQL for its length.
+    """Return a TIME value, given SQL for a duration in microseconds.
 
-    DuckDB has only times of day, so the query fails for other values. Functions such as
-    TIME_TO_SEC use the length directly, and therefore support MySQL's whole range.
+    MySQL's TIME can be negative or exceed 24 hours. DuckDB's cannot, so the query fails for such a
+    value. Functions such as TIME_TO_SEC use the microseconds directly, and therefore support
+    MySQL's whole range.
     """
     time = Value(f"CAST(make_timestamp({microseconds}) AS TIME)", Type(Kind.TIME, "TIME", places))
     time = guarded(

@@ -42,7 +42,7 @@ class Collation(IntEnum):
     """How a string is compared. If operands have different collations, the highest one applies."""
 
     DEFAULT = 0
-    """Case is significant, unless another operand ignores case."""
+    """Comparisons are case-sensitive, unless the other operand has a case-insensitive collation."""
     IGNORES_CASE = 1
     EXPLICITLY_IGNORES_CASE = 2
     EXPLICITLY_BINARY = 3
@@ -146,11 +146,14 @@ class Value:
     """
     collation: Collation = Collation.DEFAULT
     has_one_spelling: bool = False
-    """Whether no two values of this string differ only in case, as with the names of months."""
+    """Whether the expression never returns two strings that differ only in case.
+
+    For example, a month's name is always spelled 'May', and never 'MAY'.
+    """
     decoded: Value | None = None
     """The original string, if this binary string is the result of `BINARY x`."""
     microseconds: str = ""
-    """SQL for the length of a duration. Unlike `sql`, it can be negative or exceed 24 hours."""
+    """SQL for a TIME value in microseconds. Unlike `sql`, it can be negative or exceed 24 hours."""
 
     @property
     def kind(self) -> Kind:

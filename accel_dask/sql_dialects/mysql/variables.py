@@ -100,7 +100,11 @@ def _character_set(value: Constant) -> Constant:
 
 
 def _result_character_set(value: Constant) -> Constant:
-    """Also accept `binary`, which means that strings are sent in their stored encoding."""
+    """Validate the character set for results.
+
+    Unlike `_character_set`, this function accepts `binary`, which means that strings are sent in
+    their stored encoding.
+    """
     return _character_set(None if str(value).lower() == "binary" else value)
 
 

@@ -1,7 +1,7 @@
 """PostgreSQL's session settings.
 
-SET accepts a setting that cannot change a result. For any other setting, SET fails unless the
-gateway implements the value.
+If a setting cannot affect query results, SET accepts any valid value for it. For the other
+settings, SET accepts only the values whose behavior the gateway implements.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from accel_dask.sql_dialects.postgres.syntax.statements import ISOLATIONS
 SERVER_VERSION: Final = "15.0"
 """The PostgreSQL version whose SQL and catalog are emulated."""
 Settings = Mapping[str, str]
-"""Setting values by lowercase name. A setting without an effect is present only if it was set."""
+"""The values of a session's settings, keyed by lowercase name.
+
+Settings that the gateway ignores are included only if the client has set them.
+"""
 
 REPORTED: Final = (
     "application_name", "client_encoding", "DateStyle", "integer_datetimes", "IntervalStyle",
@@ -66,8 +69,8 @@ _FIXED: Final = {
 }
 """The settings that cannot be changed.
 
-Each maps to its value and a regular expression. If SET is given a matching value, it succeeds but
-has no effect.
+Each maps to its fixed value and a regular expression for the values that SET accepts. Such a SET
+succeeds but changes nothing.
 """
 _NUMBER: Final = r"-?[\d.]+(e-?\d+)? *([kMGT]?B|[um]?s|min|h|d|)"
 _VALID: Final = {"bool": f"{_SWITCH}|yes|no", "integer": _NUMBER, "real": _NUMBER, "string": ".*"}
@@ -88,9 +91,9 @@ _WITHOUT_EFFECT: Final = {
     for name, rule in _without_effect()
     if name not in (*_CHANGEABLE, *_FIXED, "timezone")
 }
-"""The other settings of PostgreSQL, each with its default and the values that SET accepts.
+"""The settings that the gateway ignores, each with its default and the values that SET accepts.
 
-A setting that could change a result accepts only its default.
+If a setting would affect query results in PostgreSQL, SET accepts only its default.
 """
 _MAX_VALUE: Final = 256
 

@@ -134,8 +134,8 @@ class PostgresTranslator:
     def _form(self, text: str) -> Form:
         """Return the statement form of `text`, in which placeholders replace the literals.
 
-        The latest result is cached, because `split` and `translate` usually receive the same text
-        in turn.
+        The latest result is cached, because `split` and `translate` usually receive the same text,
+        one call after the other.
         """
         last_text, form = self._last_form
         if text != last_text:

@@ -32,7 +32,7 @@ TENANT_SCHEMA: Final = 16_384
 Each schema's tables get OIDs from the range that follows the schema's own OID.
 """
 _DATABASE_OID: Final = 16_384
-"""pgAdmin hides a database with a lower OID, as a part of the system."""
+"""The OID of the database. With a lower OID, pgAdmin would hide it as a system database."""
 _IO_FUNCTION_SUFFIXES: Final = {
     "typinput": "in",
     "typoutput": "out",
@@ -42,7 +42,7 @@ _IO_FUNCTION_SUFFIXES: Final = {
 _PSEUDO_TYPES: Final = {
     "record": 2249, "void": 2278, "trigger": 2279, "internal": 2281, "event_trigger": 3838,
 }  # fmt: skip
-"""The types that tools compare with a function's result type."""
+"""The OIDs of the pseudo-types that tools use to filter functions by result type."""
 _NAMES: Final = {
     "kind": types.TEXT,
     "oid": types.OID,
@@ -64,7 +64,8 @@ class _Table(NamedTuple):
 def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
     """Yield the statements that create and fill the catalog. See `CatalogFlavor.setup`.
 
-    Only the relations in `FILLED` are created. The translator writes the others into the query.
+    Only the relations in `FILLED` are created. For any other relation, the translator writes the
+    contents directly into the query that reads it.
     """
     rows: dict[str, list[Row]] = {}
     for relation, row in _rows(tenant, routes):
@@ -80,10 +81,12 @@ def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[
 def rows_query(
     columns: Mapping[str, PgType], rows: Sequence[Row], defaults: Row | None = None
 ) -> str:
-    """Return a SELECT that produces `rows`. A missing column has its default, or else is NULL.
+    """Return a SELECT that produces `rows`.
+
+    If a row omits a column, the value is taken from `defaults`, or is NULL.
 
     Each column is passed as one JSON array, which DuckDB parses much faster than VALUES. A column
-    with a single value is passed as a constant.
+    that has the same value in every row is passed as a constant.
     """
     given, items = set[str]().union(*rows), []
     for name, kind in columns.items():

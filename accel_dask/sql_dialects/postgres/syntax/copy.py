@@ -1,4 +1,7 @@
-"""Parses `COPY ... TO STDOUT`, with the current option syntax and the one before PostgreSQL 9."""
+"""Parses `COPY ... TO STDOUT`.
+
+Options can use either the current syntax or the syntax of versions before PostgreSQL 9.
+"""
 
 from __future__ import annotations
 
@@ -121,7 +124,7 @@ def _options(given: dict[str, _Argument]) -> CopyOptions:
 
 
 def _check_unambiguous(options: CopyOptions) -> None:
-    """Reject the options with which a reader could not find the values again."""
+    """Reject COPY options that would make the output ambiguous, such as a newline as delimiter."""
     delimiter, null, is_csv = options.delimiter, options.null, options.format == "csv"
     if any(
         len(one) != 1 or not one.isascii() for one in (delimiter, options.quote, options.escape)

@@ -117,7 +117,7 @@ def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
 def _explain_options(tokens: Tokens) -> bool:
     """Parse the options of EXPLAIN, and return whether they include ANALYZE.
 
-    The options that only choose the details of PostgreSQL's plans are ignored.
+    Options such as VERBOSE, which only control how much detail PostgreSQL prints, are ignored.
     """
 
     def option() -> bool:

@@ -63,7 +63,7 @@ _REWRITES: Final = {
     "placing": " Use left(), substr() and ||.",
     **dict.fromkeys(("row with", "rows with"), " Filter by rank() OVER (ORDER BY ...) instead."),
 }
-"""How to rewrite the unsupported syntax that starts with these words."""
+"""Maps the first words of some unsupported syntax to the advice that its error message gives."""
 _NO_KEYS: Final = (Kind.STRING, Kind.QUOTED)
 _KINDS: Final = {kind.value: kind for kind in Kind}
 _END: Final = Token(Kind.END, "")

@@ -15,7 +15,8 @@ class Constant:
     kind: str = "string"
     """The constant's kind: `string`, `number` or `boolean`.
 
-    NULL and other untyped constants have the kind `string`.
+    NULL also has the kind `string`, because PostgreSQL treats both NULL and a quoted string as
+    untyped.
     """
     offset: int = field(default=-1, compare=False)
     """The offset of the constant in the SQL text, or -1 if the parser generated the constant."""
@@ -216,7 +217,7 @@ class CopyOptions:
     quote: str
     escape: str
     force_quote: tuple[str, ...] | None
-    """The columns whose values are always quoted, or None for all columns."""
+    """The columns whose values are always quoted. None means that every column is always quoted."""
 
 
 @dataclass(frozen=True, slots=True)

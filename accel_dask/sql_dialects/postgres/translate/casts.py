@@ -197,7 +197,11 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
 
 
 def _rounded_moment(value: Value, places: int) -> Value:
-    """Round to seconds or milliseconds. PostgreSQL rounds ties away from the year 2000."""
+    """Round a time or a timestamp to seconds or milliseconds.
+
+    PostgreSQL stores a timestamp as an offset from 2000-01-01, and rounds half away from zero. A
+    tie is therefore rounded down before that date, and up after it.
+    """
     unit, half = ("millisecond", 500) if places else ("second", 500_000)
     if value.type == types.TIME:
         moment = f"DATE '2000-01-01' + {{0}} + to_microseconds({half})"

@@ -1,4 +1,4 @@
-"""The SQL that reads a system relation, as one session and statement see it."""
+"""Generates the SQL that reads a system relation. Its rows can vary by session and statement."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ _TIME_ZONES: Final = (
 
 
 def asks_for_public(text: str, context: Context) -> bool:
-    """Return whether a statement's strings mention `public` before any mention of the tenant.
+    """Return whether a statement refers to the tenant's schema as `public`.
+
+    The statement's string literals and parameters are searched for `public` and for the tenant's
+    name. The name that occurs first decides.
 
     `public` is an alias of the tenant's schema. If the catalog listed both names, tools would show
     every table twice. A statement therefore sees the schema under the name that it asks for.

@@ -72,8 +72,9 @@ class WithClause:
     def _rows(self, name: str, query: QueryTree) -> Relation:
         """Translate the query of a CTE.
 
-        A recursive term can add decimal places to a column. The query is then translated again with
-        the wider column, and must not add any more places.
+        In a recursive CTE, the recursive term can give a column more decimal places than the first
+        term does. The query is then translated again with the wider column. If the column gains
+        places again, it would grow in every iteration, so the query is rejected.
         """
         for _ in range(2):
             rows = self._subquery(query, self._scopes[name])
@@ -89,7 +90,7 @@ class WithClause:
     def _self_reference(self, cte: Table, query: QueryTree) -> Relation:
         """Return the relation that a recursive CTE reads when it refers to itself.
 
-        The column types are at first those of the CTE's non-recursive term.
+        The column types are taken from the CTE's non-recursive term. `_rows` can widen them later.
         """
         name, body = cte.alias, query.body
         if self._unfinished[-1] != name:

@@ -82,7 +82,7 @@ _SPAN_CODES: Final = {
     "MS": ("(millisecond({0}) % 1000)", 3),
     "US": ("(microsecond({0}) % 1000000)", 6),
 }
-"""The template and the width of each field of a time or an interval."""
+"""Maps each `to_char` code for a time or an interval to a SQL template and a number of digits."""
 _COMPUTED_CODES: Final = {
     "Q": "quarter({0})",
     "D": "(dayofweek({0}) + 1)",

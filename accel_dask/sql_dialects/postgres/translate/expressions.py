@@ -87,7 +87,10 @@ _DEPENDENT: Final = (
     )
     + " = 1 THEN min({0}) END"
 )
-"""SQL for the only value that an ungrouped column has in a group."""
+"""SQL that selects a column that is not in GROUP BY.
+
+The query fails if the column has more than one value in a group.
+"""
 
 
 def sort_key(sql: str, key: SortKey) -> str:
@@ -115,7 +118,7 @@ def _cannot_fail(node: Expression) -> bool:
 
 
 def _is_padded_text(call: Call, node: Expression) -> bool:
-    """Return whether `node` is a cast to `char(n)` whose padding the function `call` removes."""
+    """Return whether `node` is a cast to `char(n)`, and `call` ignores its trailing spaces."""
     match node:
         case Cast(_, TypeName("bpchar" | "character", (_,), False)):
             return call.name in SIGNATURES and call.name not in (*OVER_ROWS, "octet_length")
@@ -142,7 +145,8 @@ class Expressions:
             context: The state of the statement's translation.
             scope: The visible names.
             subquery: Translates a subquery.
-            is_grouped: Whether the expressions must match the keys of a GROUP BY literally.
+            is_grouped: Whether the SELECT has GROUP BY. If so, expressions avoid rewrites after
+                which their SQL would no longer match the GROUP BY keys.
             is_opaque: Whether to drop optimization hints from every value. See `Value.opaque`.
             dependent: The SQL of the ungrouped columns that must have one value in each group.
         """
@@ -172,8 +176,9 @@ class Expressions:
     def selected(self, node: Expression) -> Value:
         """Translate an expression of the select list.
 
-        Reject the expression if its translation would omit a set-returning function such as
-        `unnest`. Omitting the function would change the number of rows.
+        The translation can omit an operand that does not affect the value. If that operand calls a
+        set-returning function such as `unnest`, omitting it would change the number of rows, so the
+        expression is rejected.
         """
         self._unnested.clear()
         value = self.value(node)
@@ -341,7 +346,10 @@ class Expressions:
     def _compare_rows(
         self, operator: str, left: Sequence[Expression], right: Sequence[Expression]
     ) -> Value:
-        """Compare two rows. The first pair of fields that are not equal decides."""
+        """Compare two rows, as in `(a, b) < (c, d)`.
+
+        The fields are compared from left to right, and the first difference determines the result.
+        """
         pairs = zip(self._values(left), self._values(right), strict=True)
         *leading, last = (comparable(self._context, pair) for pair in pairs)
         result = composed(f"({{0}} {operator} {{1}})", types.BOOL, *last)

@@ -38,7 +38,7 @@ class _Format(NamedTuple):
 
     @property
     def zeros(self) -> int:
-        """The smallest number of digits before the decimal point."""
+        """The number of digits to which the integer part is padded with zeros."""
         return len(self.digits.lstrip("9"))
 
 
@@ -147,7 +147,7 @@ def _to_number(_: Context, text: Value, pattern: Value) -> Value:
     """Translate `to_number`.
 
     PostgreSQL skips the characters that do not fit the format, and so can lose digits. The
-    translation fails for such a string.
+    translated query instead fails if a string does not fit the format.
     """
     known = pattern.known("a format string")
     if not known:

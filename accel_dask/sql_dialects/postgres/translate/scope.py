@@ -60,12 +60,12 @@ class NumberedRows(NamedTuple):
 
 @dataclass(slots=True)
 class Presence:
-    """Distinguishes a FROM item's own rows from the NULL rows that an outer join adds."""
+    """Distinguishes the real rows of a FROM item from the all-NULL rows that an outer join adds."""
 
     marker: str = "true"
     """SQL that is true for a row of the item, and NULL for a row that an outer join added."""
     is_optional: bool = False
-    """Whether an outer join can add rows without the item."""
+    """Whether the FROM item is on the nullable side of an outer join."""
     is_used: bool = False
     """Whether the query uses whole rows of the item, as in `count(t.*)`."""
 

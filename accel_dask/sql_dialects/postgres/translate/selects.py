@@ -110,9 +110,10 @@ class SelectWriter:
         )
 
     def dependent_columns(self) -> frozenset[str]:
-        """Return the SQL of the ungrouped columns that a primary key in GROUP BY could determine.
+        """Return the SQL of the columns that can be selected although they are not in GROUP BY.
 
-        Datasets have no primary keys, so any grouped column of the same table counts. Call this
+        PostgreSQL allows such a column if GROUP BY contains its table's primary key. Datasets have
+        no primary keys, so any column of the same table in GROUP BY is treated as one. Call this
         method after `relation`.
         """
         if not self._keys or has_grouping_sets(self._node):

@@ -1,7 +1,8 @@
 """Translates `generate_series`.
 
-The planner accepts only series whose length does not depend on the data. Any other series is
-computed from the numbers 0 to `MAX_VALUES`, and fails if it needs more of them.
+The planner accepts DuckDB's `generate_series` only if its length does not depend on the data. Any
+other series is computed by filtering a fixed range of `MAX_VALUES` numbers. The query fails if the
+series is longer than that range.
 """
 
 from __future__ import annotations
@@ -46,9 +47,10 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
 
 
 def _steps(context: Context, start: Value, stop: Value, last: str, fails: str = "false") -> str:
-    """Return a query of the start (`_1`), the stop (`_2`) and each step's number (`_3`).
+    """Return a query that has one row for each value of a series.
 
-    `last` computes the number of the last step from `_1` and `_2`.
+    Its columns are the start (`_1`), the stop (`_2`) and the step number (`_3`), counted from 0.
+    `last` is SQL that computes the number of the last step from `_1` and `_2`.
     """
     bounds, counted, numbers = (context.new_alias() for _ in range(3))
     checked = raising(f"{fails} OR {last} >= {MAX_VALUES}", _TOO_LONG, last)

@@ -65,7 +65,7 @@ class Signature:
         ]
 
     def write(self, context: Context, arguments: Sequence[Value], call: str = "") -> Value:
-        """Generate the SQL for a call. First pass the arguments through `converted`."""
+        """Generate the SQL for a call. `arguments` must be the result of `converted`."""
         if callable(self.writer):
             return self.writer(context, *arguments)
         value = composed(self.writer, self._result(arguments), *arguments, call=call)
@@ -107,8 +107,9 @@ def declare(
 def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value]) -> Signature:
     """Return the best overload for `arguments`.
 
-    The candidate with the most exact type matches wins. Ties go to the candidate with the most
-    preferred types, and then to the earliest one.
+    The candidate with the most exact type matches wins. PostgreSQL marks some types, such as text,
+    as *preferred*. In a tie, the candidate that converts more arguments to such types wins, and
+    then the earliest candidate.
 
     Raises:
         InvalidQuery: If no candidate accepts the arguments.

@@ -127,7 +127,11 @@ def _without_empty_match(text: Value, regex: str) -> Value:
 
 
 def _flagged(pattern: Value, flags: Value | None, allowed: str) -> tuple[str, str] | None:
-    """Return a constant pattern that includes the flag `i`, and all flags. Return None for NULL."""
+    """Return the text of a constant pattern and the text of its flags.
+
+    If the flags include `i`, the pattern gets the prefix `(?i)`. Return None if the pattern or the
+    flags are NULL.
+    """
     known, letters = pattern.known("a regular expression"), flags.known("a flag") if flags else ""
     if known is None or letters is None:
         return None

@@ -128,14 +128,21 @@ def names_of_types(oids: Value) -> Value:
 
 
 def character_of_name(_: Context, name: Value, index: Value) -> Value:
-    """Translate `typname[0]`, with which pg_dump recognizes array types."""
+    """Translate `typname[0]`, the first character of a name.
+
+    pg_dump uses this expression to recognize array types.
+    """
     if name.type != types.NAME or index.text != "0":
         raise State.DATATYPE_MISMATCH.error(f"A value of type {name.type} cannot be subscripted.")
     return composed("left({0}, 1)", types.CHAR, name)
 
 
 def expands_nothing(node: Expression) -> bool:
-    """Return whether `node` expands a catalog's privileges or options. These lists are NULL."""
+    """Return whether `node` is a call, such as `aclexplode(relacl)`, that never returns rows.
+
+    Such a call expands a catalog column that lists privileges or options. These columns are always
+    NULL.
+    """
 
     def is_from_catalog(argument: Expression) -> bool:
         match argument:

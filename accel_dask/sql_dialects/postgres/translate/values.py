@@ -84,13 +84,17 @@ class Value:
     the slow rounding to 15 digits. Its relative error is below 1e-12.
     """
     day: Value | None = None
-    """The original value, if this timestamptz was converted from a local date or midnight."""
+    """The local date, or local timestamp at midnight, from which this timestamptz was converted.
+
+    It is None for all other values.
+    """
 
     @property
     def opaque(self) -> Value:
         """A copy of the value without optimization hints such as `group_key` and `estimate`.
 
-        Any expression that is built from the copy contains `sql` unchanged.
+        Without the hints, an enclosing expression cannot substitute cheaper SQL, so it always
+        contains `sql` unchanged.
         """
         if not (self.group_key or self.estimate or self.magnitude < math.inf):
             return self
