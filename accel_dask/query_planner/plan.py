@@ -46,7 +46,7 @@ class PlanContext:
     only: ShardRef | None = None
     """The shard to read, if the client requested a single shard of a dataset.
 
-    If it is None, the query reads all shards that it needs.
+    None means that the client did not request a particular shard.
     """
 
 
@@ -117,13 +117,16 @@ class UsedDataset:
     content: tuple[ShardId, ...] = ()
     """The dataset's shards that remain after pruning.
 
-    The list includes shards for which the query reads a rollup instead of the rows.
+    A shard is listed even if the query reads the shard's rollup instead of its rows.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """A query that one executor runs on its shards. The result is sent to the coordinator."""
+    """The part of a distributed query that one executor runs on its own shards.
+
+    The result is sent to the coordinator, which is the executor that computes the final result.
+    """
 
     kind: FragmentKind
     sql: str
@@ -142,7 +145,9 @@ class PartInput:
     name: str
     parts: tuple[Part, ...]
     max_rows: int
-    """The maximum number of rows that the coordinator is allowed to receive from all inputs.
+    """The maximum total number of rows that the coordinating executor is allowed to receive.
+
+    The total counts the rows of all the fragment's inputs, not only this input.
 
     `max_bytes` is the corresponding limit in bytes.
     """
@@ -195,7 +200,10 @@ class QueryPlan:
     reasons: tuple[str, ...]
     """The planner's decisions and their reasons, for EXPLAIN."""
     routes: tuple[DatasetRoute, ...]
-    """The routes on which the plan is based. The plan is valid while they are unchanged."""
+    """The routing table's entries for the datasets that the plan reads.
+
+    The plan is valid as long as these entries are unchanged.
+    """
     parameters: tuple[str, ...] = ()
     """The type of the column that each parameter is compared with, or '' where it is unknown."""
     rollups: tuple[str, ...] = ()
@@ -272,7 +280,10 @@ class FormFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParsedQuery:
-    """A statement that passed the gate. `text` is the user's SQL text without comments."""
+    """A parsed statement that the SQL gate has checked and accepted.
+
+    `text` is the user's SQL text without comments.
+    """
 
     text: str
     tables: tuple[TableReference, ...]
@@ -282,7 +293,7 @@ class ParsedQuery:
     tree: exp.Expr
     """The syntax tree, which passes must not modify."""
     nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
-    """The nodes of `tree` in breadth-first order, so that passes need not traverse the tree.
+    """The nodes of `tree` in breadth-first order, saved to avoid repeated traversals.
 
     The list is not updated when the elements of an IN list are replaced with new literals.
     """
@@ -322,14 +333,16 @@ class Limit(NamedTuple):
 
     node: exp.Expr
     is_after: bool
-    """Whether the constant itself compares like the times before it.
+    """Whether the comparison changes its result just after the constant, rather than at it.
 
-    For example, this is True for `t <= c` and False for `t < c`.
+    For a column `t` and a constant `c`, this is True for `t <= c` and `t > c`. It is False for `t <
+    c` and `t >= c`.
     """
     is_lower: bool | None
-    """True if the limit is the start of the query's period, and False if it is the end.
+    """True if the constant is the start of the query's time range, and False if it is the end.
 
-    It is None if the comparison does not limit the rows that the query reads.
+    It is None unless the comparison is the WHERE clause or one of its AND terms. Elsewhere, such as
+    under OR, the comparison does not restrict the rows that the query reads.
     """
     partner: exp.Expr | None = None
     """The other end of a BETWEEN. Its type affects how the values are compared."""
@@ -343,7 +356,7 @@ class Period:
     column: int
     """The index of the time column in `route.columns`."""
     shards: tuple[int, ...]
-    """The shards that the SELECT reads, as indexes."""
+    """The indexes of the shards that the SELECT reads."""
     grain: str
     limits: tuple[Limit, ...]
 
@@ -366,10 +379,11 @@ class EdgeBucket:
     shards: tuple[int, ...]
     """The indexes of the shards that might have rows in the bucket."""
     is_lower: bool | None
-    """Which end of the bucket the query's WHERE clause is known to exclude.
+    """Whether the time range in the query's WHERE clause starts or ends inside this bucket.
 
-    True means that the start of the bucket is excluded. False means that all times after the bucket
-    are excluded. None means that neither is known.
+    True means that the range starts here, so the WHERE clause excludes the bucket's start time.
+    False means that the range ends here, so the clause excludes all later buckets. None means that
+    neither is known.
     """
     number: int
     """The index of this bucket among all edge buckets of `QueryDraft.periods`."""
@@ -383,7 +397,10 @@ class Edges:
     """
 
     route: DatasetRoute
-    """The route of the base dataset. A base shard and its rollup file have the same index."""
+    """The route of the dataset itself, as opposed to the route of its rollup.
+
+    Both routes list the shards in the same order.
+    """
     buckets: tuple[EdgeBucket, ...]
     measures: Mapping[str, str]
     """Maps each measure column of the rollup to SQL that computes the measure for a single row."""
@@ -431,14 +448,17 @@ class Series:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """A group of shards that the coordinator lacks, and the executors that have these shards."""
+    """A group of shards in a distributed query, and the executors that can read the group.
+
+    These shards are not on the coordinator, which is the executor that computes the final result.
+    """
 
     shards: frozenset[Attachment]
     executors: tuple[ExecutorRoute, ...]
     """The executors that can read the shards, in order of preference.
 
-    Only one executor is used. Each listed executor also has the datasets in
-    `SpreadRoute.everywhere`.
+    Only one of them reads the shards, and the others are fallbacks. Each listed executor also has
+    the datasets in `SpreadRoute.everywhere`.
     """
 
 
@@ -450,7 +470,10 @@ class SpreadRoute:
     shares: tuple[Share, ...]
     """The shards that the coordinator lacks, in groups. Each shard is in exactly one group."""
     everywhere: frozenset[DatasetId]
-    """The datasets for which every participating executor has all required shards."""
+    """The datasets that every executor of the query can read without help from the others.
+
+    Each executor has all the shards that the query needs from these datasets.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,7 +28,10 @@ _WORD: Final = re.compile(r"\w+")
 _SUSPECTS: Final = frozenset(
     {*FUNCTIONS, *SIZED} - {*REPEATABLE} | {*CLOCK_WORDS, "make_time", "timezone"}
 )
-"""Words that can make a statement unrepeatable. Statements without them are not tokenized."""
+"""The words that can make a statement's result differ from one run to the next.
+
+A statement that contains none of these words need not be tokenized for a closer check.
+"""
 _TODAYS_OFFSET: Final = "it might convert a time of day to a time zone, which uses today's offset"
 
 
@@ -36,9 +39,10 @@ class _Findings:
     """The results of analyzing one statement form."""
 
     reason: str | None = None
-    """The reason why this statement form is not repeatable, regardless of its tables.
+    """The reason why the SQL text alone makes a statement unrepeatable, or '' if it does not.
 
-    It is None if the form has not been analyzed yet.
+    The reason is shared by all statements that differ only in their literals. It is None until one
+    of them has been analyzed.
     """
     converts_zones = False
 
@@ -68,7 +72,7 @@ def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
 
 
 def _words(sql: str) -> list[str]:
-    """Return the lowercase tokens of `sql`. Names lose their quotes, and literals become ''."""
+    """Return the lowercase tokens of `sql`. Names are unquoted, and literals become ''."""
     return [
         "" if kind == "value" else folded(text.strip('"') if text[1:-1].isidentifier() else text)
         for kind, text in tokens(sql)

@@ -20,7 +20,10 @@ _MAX_KNOWN: Final = 4
 
 
 class _CachedRewrites(list[ParsedQuery]):
-    """A cache of the most recently parsed rewrites of one statement form."""
+    """A cache of the parse results for the most recent rewritten versions of a statement.
+
+    Statements that differ only in their literals share one cache.
+    """
 
 
 def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) -> QueryDraft:

@@ -26,10 +26,10 @@ _NONE: Final[_Shards] = frozenset()
 def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Choose the executors that run the query.
 
-    An executor that has all required shards in memory is preferred. If there is none, one executor
-    coordinates the query, and other executors supply the remaining shards. If a shard is not in
-    memory and its dataset allows cold reads, the shard is read from the source files. A cold read
-    is also the last resort when executors fail.
+    The first choice is a single executor that has all required shards in memory. If there is none,
+    one executor coordinates the query, and other executors supply the remaining shards. If a shard
+    is not in memory and its dataset allows cold reads, the shard is read from the source files.
+    Such a cold read is also the last resort when executors fail.
 
     Raises:
         NotResident: If no executor has a shard, and a cold read is not currently possible.
@@ -179,7 +179,10 @@ def _unreachable(executors: Iterable[ExecutorRoute]) -> frozenset[str]:
 
 
 def _without(placement: _Placement, avoid: frozenset[str]) -> _Placement:
-    """Return `placement` without the executors in `avoid`, unless the query needs them."""
+    """Return `placement` without the executors in `avoid`.
+
+    If the remaining executors could not run the query, return `placement` unchanged.
+    """
     others = replace(
         placement,
         hot=[executor for executor in placement.hot if executor.address not in avoid],
@@ -203,8 +206,8 @@ def executors_of(context: PlanContext) -> tuple[ExecutorRoute, ...]:
 def in_order(executors: Iterable[ExecutorRoute], seed: str) -> list[ExecutorRoute]:
     """Sort executors by rendezvous hashing. The same seed always puts the same host first.
 
-    Among the executors of one host, the newest generation comes first. Unreachable executors come
-    last.
+    Among the executors of one host, the most recently started one (the highest generation) comes
+    first. Unreachable executors come last.
     """
 
     def rank(executor: ExecutorRoute) -> bytes:
@@ -377,9 +380,9 @@ def _all_shares(
 ) -> tuple[Share, ...]:
     """Group the shards that the coordinator lacks, and assign each group to other executors.
 
-    A shard in memory is assigned to the executors that have it, with a cold read as the last
-    resort. The shards in `missing` are not in memory, so they are assigned to executors that read
-    source files. Every chosen executor must also have the shards in `whole`.
+    A shard in memory is assigned to the executors that have it. If they all fail, it can be read
+    from the source files. The shards in `missing` are not in memory, so they are assigned to
+    executors that read source files. Every chosen executor must also have the shards in `whole`.
     """
     attached = placement.attached
     hot_capable = [
@@ -412,8 +415,8 @@ def _shares(
 ) -> tuple[Share, ...]:
     """Assign the `missing` shards to the executors in `peers`, with one `Share` per group.
 
-    Shards on one peer form a group if their replicas are on the same `capable` executors. If the
-    peer fails, any of those executors can read the whole group.
+    The shards of each peer are grouped by which of the `capable` executors also have them. If the
+    peer fails, any of those executors can then read the whole group in its place.
     """
     shares: list[Share] = []
     for peer in peers:

@@ -35,7 +35,7 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
 
     Raises:
         TextLimit: If a series that is used as a list is too long.
-        UnsupportedQuery: If a series is built for each row and its bounds are not constant.
+        UnsupportedQuery: If a call is evaluated once per table row and its bounds are not constant.
     """
     counts = [_count(call) for call in calls]
     share = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)

@@ -1,12 +1,13 @@
 """Adds explicit conversions to a DuckDB statement, so that it follows the session's time zone.
 
 Executors always run in UTC. A statement from a session in another zone therefore gets explicit
-conversions before it is authorized and planned. Cache keys, rollups, partial queries and fallback
-engines then need no knowledge of sessions, and the zone cannot change what a row policy means.
+conversions before it is authorized and planned. The result cache, rollups, distributed queries and
+fallback engines therefore need not know the session's zone. The zone also cannot change the meaning
+of a row policy.
 
 The zone matters only for *instants*, which are values of the type TIMESTAMPTZ. This module finds
-all instants in a statement. Each use of an instant is either known to be independent of the zone,
-or is rewritten, or is rejected.
+all instants in a statement. A use of an instant is left unchanged if it is known to be independent
+of the zone. Any other use is rewritten, or rejected if it cannot be rewritten.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class TimeKind(Enum):
     TIMESTAMP = auto()
     DATE = auto()
     UNKNOWN = auto()
-    """NULL, or a parameter of a statement that is only described."""
+    """NULL, or a parameter that has no value because the client asked only for the schema."""
     OTHER = auto()
     UNSUPPORTED = auto()
     """A type that has a time zone but is no instant, such as TIMETZ or a list of instants."""
@@ -132,9 +133,10 @@ def in_zone(
 
 
 class _Rewrite:
-    """Infers the kind of each node from its operands, and collects the conversions.
+    """Infers the `TimeKind` of each syntax node, and collects the time zone conversions to add.
 
-    Names are not resolved by scope. A name must instead have the same kind wherever it is defined.
+    This class does not track which table or subquery a column name refers to. All columns and
+    aliases with the same name must therefore have the same `TimeKind`.
     """
 
     def __init__(
@@ -229,7 +231,7 @@ class _Rewrite:
         return self._kind(self._aliases[name][0])
 
     def _query(self, node: exp.Expr) -> TimeKind | None:
-        """Return the kind of a query's value, or None if `node` is not a query."""
+        """Return the `TimeKind` of a subquery's result, or None if `node` is not a query."""
         if not isinstance(node, exp.Query):
             return None
         if isinstance(node, exp.Subquery):
@@ -395,7 +397,10 @@ class _Rewrite:
 
 
 def _is_opaque(node: exp.Expr) -> bool:
-    """Return whether `node` can rename or use columns without naming them."""
+    """Return whether `node` can use or rename a column whose name does not appear in the SQL.
+
+    An example is a NATURAL JOIN.
+    """
     if isinstance(node, exp.Star):
         owner = node.parent.parent if isinstance(node.parent, exp.Column) else node.parent
         changes = any(part for key, part in node.args.items() if key != "except_")
@@ -427,7 +432,10 @@ def _is_relation(query: exp.Expr) -> bool:
 
 
 def _hides_a_zone(call: exp.Expr, name: str) -> bool:
-    """Return whether a call can create an instant, or print a zone, because of its arguments."""
+    """Return whether a function call may depend on the time zone without a TIMESTAMPTZ argument.
+
+    An example is `strptime` with a format that contains `%z`.
+    """
     if name in {"strftime", "strptime", "try_strptime"}:
         pattern = call.args.get("format") or (call.expressions or [call])[-1]
         return not pattern.is_string or "z" in folded(pattern.name)

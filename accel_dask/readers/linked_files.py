@@ -1,7 +1,7 @@
 """A file system that lets a cold executor read from object stores with signed URLs.
 
-An executor has no credentials. Its host signs a short-lived URL for each file of the executor's
-shards, and renews the URLs on request. No other files are accessible through this file system.
+An executor has no credentials. Instead, its host gives it a short-lived signed URL for each file of
+its shards, and renews the URLs on request. No other files are accessible through this file system.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ This module guards against several pitfalls for which DuckDB reports no error:
 
 - Reading by field ID from a file without field IDs returns NULLs.
 - A column that was dropped and added again under the same name returns the old column's values.
-- Directory names become columns.
+- A directory name such as `year=2025` is read as a column.
 - A lossy cast rounds values.
 """
 
@@ -50,9 +50,9 @@ PathOf = Callable[[str], str]
 
 NOT_RESPONDING = "is not responding at"
 REPLACED = "was replaced or removed after the snapshot was planned"
-"""Phrases that identify an object store error on a cold executor.
+"""A phrase by which a cold executor recognizes an object store error, like `NOT_RESPONDING`.
 
-DuckDB reports only the error's message, so the exception type cannot be used.
+When an exception passes through DuckDB, its type is lost and only its message remains.
 """
 
 DELETED_ROWS = "temp.main.gone_rows"
@@ -292,7 +292,7 @@ class Reading:
     ignores_statistics: bool = False
 
     def reads(self, stored: FileColumn) -> bool:
-        """Return whether the values are read from the file column `stored`."""
+        """Return whether `stored` is the column of the Parquet file that supplies the values."""
         matches = (
             stored.field_id == self.field_id if self.name is None else stored.name == self.name
         )
@@ -411,7 +411,7 @@ def _values(columns: Sequence[Column], readings: Sequence[Reading]) -> Mapping[i
 
 
 def _value(index: int, column: Column, reading: Reading) -> str:
-    """Return the SQL expression that reads `column` inside the scan from `select_group`."""
+    """Return the SQL expression for `column` in the SELECT that `select_group` builds."""
     if column.is_padded:
         return f"rtrim({_value(index, replace(column, is_padded=False), reading)}, ' ')"
     if reading.conversion is not None:
@@ -467,7 +467,10 @@ def select_group(
 
 
 def _is_missing(column: Column, constant: Reading) -> bool:
-    """Return whether a column's constant value is NULL or NaN. Both are loaded as NULL."""
+    """Return whether `constant`, a column's value in every row of a file, is NULL or NaN.
+
+    Both are loaded as NULL.
+    """
     text = constant.constant
     return text is None or (column.type in FLOATS and math.isnan(float(text)))
 

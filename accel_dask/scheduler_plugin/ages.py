@@ -17,7 +17,7 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.tree import differences
 
 BUSY_HOSTS: Final = ("busy hosts",)
-"""The cache key for the set of busy hosts.
+"""The cache key for the set of busy hosts, on which other Dask tasks are blocking shard loads.
 
 The master caches its decisions. When the set of busy hosts changes, pass this key to
 `Incremental.touch`. That invalidates every decision that has read `Ages.busy_hosts`.
@@ -44,8 +44,8 @@ class Ages:
     def on(self, view: ClusterView) -> Ages:
         """Return a copy of this object that notifies `view` whenever the clock is read.
 
-        The master caches its decisions. The notification lets a time-dependent decision expire at
-        the right moment.
+        The master caches its decisions. The notification tells the cache that a decision depends on
+        the time, and when that decision must be recomputed.
         """
         return Ages(view, self._now, self._first_observed, self._since, self._busy_hosts)
 

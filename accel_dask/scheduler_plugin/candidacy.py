@@ -2,8 +2,8 @@
 
 In a cluster with several masters, every host regularly sends a small request, called a greeting, to
 each master's scheduler. Each master records whether it receives greetings. A master is not eligible
-if the hosts can reach another master but not this one. An ineligible master resigns if it is the
-leader.
+if the hosts can reach another master but not this one. If the leader becomes ineligible, it
+resigns.
 
 If the hosts can reach no master at all, every master is eligible. This keeps leadership from
 passing back and forth.

@@ -76,7 +76,10 @@ _BLOBS: Final = "blobs"
 
 
 class Loads(Protocol):
-    """Runs loads. The control loop calls these methods from its own thread."""
+    """The interface through which the control loop starts and cancels shard loads.
+
+    The control loop calls these methods from its own thread.
+    """
 
     def want(self, loads: tuple[Load, ...]) -> None:
         """Run exactly these loads: start any new ones and cancel all others."""
@@ -85,7 +88,7 @@ class Loads(Protocol):
         """Return the hosts on which other Dask tasks have blocked loads for some time."""
 
     def connected_hosts(self) -> Container[WorkerId]:
-        """Return the hosts that can receive loads through `want`."""
+        """Return the hosts to which the `want` method can currently send shard loads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +191,7 @@ class Controller:
         return tuple(self._events)
 
     def start(self, timeout_seconds: float = 30.0) -> None:
-        """Start the mirror, the leader election and the control loop.
+        """Start the metastore's local copy (the mirror), the leader election and the control loop.
 
         Raises:
             StoreUnavailable: If the records could not be listed in time.
@@ -200,7 +203,7 @@ class Controller:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the control loop, resign from leadership and close the mirror."""
+        """Stop the control loop, resign from leadership and stop mirroring the metastore."""
         self._closing.set()
         self._wake.set()
         if self._thread.is_alive():
@@ -212,9 +215,9 @@ class Controller:
     def hang_seconds(self) -> float:
         """Return the time without progress after which this master gives up its lease.
 
-        The limit is shorter if a standby master is available, unless this master has recently had a
-        slow round. The exception keeps overloaded masters from replacing each other again and
-        again.
+        The limit is shorter if a standby master could take over. However, the longer limit still
+        applies if this master's control loop has recently been slow. Otherwise, overloaded masters
+        would replace each other again and again.
         """
         # Look for other masters instead of counting all records, because this master's own record
         # expires when the master is stuck.

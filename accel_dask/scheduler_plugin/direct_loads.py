@@ -20,7 +20,10 @@ from accel_dask.scheduler_plugin.placement.wanted import WantedLoad
 from accel_dask.scheduler_plugin.round import Round
 
 GRACE_SECONDS: Final = 5.0
-"""How long to wait for a host's Dask worker to connect before using direct loads."""
+"""How long to wait for a host's Dask worker to connect.
+
+After this time, the host's shard loads are sent through the metastore instead of through Dask.
+"""
 _MAX_LOADS: Final = 64
 """The maximum number of loads in one record. More are added as earlier loads finish."""
 
@@ -41,6 +44,8 @@ class Disconnections:
 
     def observe(self, round_: Round, connected: Container[WorkerId]) -> frozenset[WorkerId]:
         """Note which hosts are `connected`, and return the hosts that need direct loads.
+
+        A direct load is a shard load that is sent through the metastore instead of through Dask.
 
         If the previous leader already sent direct loads to a host, `GRACE_SECONDS` does not apply
         to that host.

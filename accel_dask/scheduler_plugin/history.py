@@ -18,8 +18,8 @@ CHECK_SECONDS: Final = 300.0
 MAX_HOURS: Final = 3
 """The master warns if etcd still has revisions that are this many hours old.
 
-The value must be greater than 2, because etcd keeps up to twice its usual retention period of one
-hour.
+The value must be greater than 2. With the usual retention period of one hour, an etcd that compacts
+correctly can still have revisions that are two hours old.
 """
 
 

@@ -1,7 +1,7 @@
 """Runs each load as a Dask task on the load's host. This module runs in the scheduler's process.
 
-Dask only delivers the loads. Each load's outcome is stored in its `Replica` record, so a lost task
-merely delays the next attempt.
+A load is the work of loading one shard on one host. Dask only delivers the loads to the hosts. Each
+load's outcome is stored in its `Replica` record, so a lost task merely delays the next attempt.
 """
 
 from __future__ import annotations
@@ -335,4 +335,8 @@ class LoadDispatcher:
 
 
 def _anchor() -> None:
-    """Do nothing. This placeholder task keeps the loads' task group alive in Dask."""
+    """Do nothing. This placeholder task keeps all shard loads in one Dask task group.
+
+    Dask starts a new group whenever the previous one becomes empty, and keeps the statistics of
+    every group. This task is never released, so the group never becomes empty.
+    """

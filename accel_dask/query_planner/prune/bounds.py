@@ -186,7 +186,8 @@ _INSTANTS: Final[dict[str, _Parse]] = {
 def _stepped(bounds: Bounds, step: Step) -> Bounds:
     """Return the minimum and maximum that a function such as `year(x)` can have in each shard.
 
-    `step` is the function. `bounds` has the minimum and maximum of its argument in each shard.
+    `step` describes the function. `bounds` contains the minimum and maximum of its argument in each
+    shard.
     """
     pairs = [
         (lower, upper)

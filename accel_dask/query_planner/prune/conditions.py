@@ -72,7 +72,7 @@ def predicate_of(node: exp.Expr, resolve: Resolve) -> Predicate:
 
 
 def _lowercase_match(node: exp.Expr, resolve: Resolve) -> Predicate:
-    """Convert `lower(column) = 'text'`, or the same with IN or LIKE."""
+    """Convert a comparison of `lower(column)` with strings (=, IN or LIKE) to a `Predicate`."""
     others = node.expressions if isinstance(node, exp.In) else [node.expression]
     is_plain = has_only(node, "this", "expression", "expressions") and has_only(node.this, "this")
     operand = operand_of(node.this.this, resolve) if is_plain else None
@@ -149,8 +149,8 @@ def _constants_compared(operator: str, left: Constant, right: Constant) -> Predi
 def _compared(operand: Operand | None, operator: str, constants: list[Constant]) -> Predicate:
     """Return the predicate `operand <operator> constants[0]`.
 
-    Further constants, such as the other end of a BETWEEN, affect only the type in which the values
-    are compared.
+    The other elements of `constants`, such as the other end of a BETWEEN, are not compared with
+    `operand`. They only help to determine the type to which DuckDB converts both sides.
     """
     if operand is None:
         return UNKNOWN

@@ -296,7 +296,10 @@ def _shifted(at: int, sign: int, interval: exp.Interval) -> Constant | None:
 
 
 def least_length(interval: exp.Interval) -> int | None:
-    """Return the minimum length of `interval` in microseconds, or None if it is not recognized."""
+    """Return the minimum length of `interval` in microseconds, or None if it is not recognized.
+
+    The length can vary, because months have different numbers of days.
+    """
     amount, name = interval.this, interval.text("unit").upper().removesuffix("S")
     if not isinstance(amount, exp.Literal) or not _INTEGER.fullmatch(amount.name):
         return None

@@ -1,4 +1,7 @@
-"""Finds the pinned shards, which stay in memory because they might match `pin_where`."""
+"""Finds the shards that a dataset's `pin_where` condition keeps in memory (pinned shards).
+
+A shard is pinned if any of its rows might satisfy the condition.
+"""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ class Bounds(NamedTuple):
     lowers: tuple[Bound, ...]
     uppers: tuple[Bound, ...]
     nulls: tuple[int, ...]
-    """For each shard, `NULL` if it may contain a null value, and 0 otherwise."""
+    """One number per shard: the flag `NULL` if the shard may contain a null value, or else 0."""
 
 
 class Shards(Protocol):
@@ -211,11 +211,17 @@ class LowercasePrefix:
 
 
 _OTHER_CAPITALS: Final = {"i": "\u0130", "k": "\u212a"}
-"""The only characters outside ASCII that DuckDB's `lower` maps to ASCII."""
+"""Maps an ASCII letter to a non-ASCII capital that DuckDB's `lower` converts to that letter.
+
+No other non-ASCII character has an ASCII lowercase form.
+"""
 
 
 def _has_spelling(prefix: str, lower: str, upper: str) -> bool:
-    """Return whether a string from `lower` to `upper` might start with `prefix`, in any case."""
+    """Return whether a string between the bounds `lower` and `upper` might start with `prefix`.
+
+    The prefix is matched case-insensitively.
+    """
     starts = [""]  # the spellings so far that are a prefix of a bound
     for size, letter in enumerate(prefix, 1):
         first, last = lower[:size], upper[:size]

@@ -151,8 +151,8 @@ def _variance(count: str, mean: str, variance: str, *, suffix: str, is_sample: b
     sum of squared deviations between the groups is `sum(n * (m - M)^2) = k * (covar_pop(n * m, m) -
     M * covar_pop(n, m))`.
 
-    This formula is as accurate as DuckDB's own variance. The textbook formula with sums of squares
-    would lose all digits if the mean were 10^8 times the deviation.
+    This formula is as accurate as DuckDB's own variance. The textbook formula, which uses sums of
+    squares, would lose all significant digits if the mean were 10^8 times the standard deviation.
     """
     rows = f"CAST(sum({count}){suffix} AS DOUBLE)"
     total = f"{count} * {mean}"

@@ -5,10 +5,11 @@ is constant within a bucket gives the same result on the rollup, so it needs no 
 is `year(ts)` with monthly buckets.
 
 The proof evaluates the expression for an arbitrary bucket. Each subexpression is classified as
-constant, advancing or unknown. An advancing value increases with the row's time in a known way, and
-becomes constant when it is rounded down to a multiple of the bucket's length. These rules cover any
-combination of shifts, time zones and arithmetic on Unix times. An infinite time has its own bucket,
-so only finite times matter.
+constant, advancing or unknown. An advancing value, such as `ts` itself, increases with the row's
+time in a known way. Rounding it down to a multiple of the bucket's length gives a value that is
+constant within the bucket. These rules cover any combination of shifts, time zones and arithmetic
+on Unix times. The timestamps `infinity` and `-infinity` have buckets of their own, so the proof
+considers only finite times.
 
 Executors run in UTC, so a cast between TIMESTAMP and TIMESTAMP WITH TIME ZONE changes nothing.
 """
@@ -99,10 +100,17 @@ class _Constant:
 
 @dataclass(frozen=True, slots=True)
 class _Advancing:
-    """A value that equals the row's time shifted by a constant, whole number of buckets."""
+    """A value that equals the row's time plus a constant offset.
+
+    The offset is a whole number of buckets, such as three days if each bucket is one day long.
+    """
 
     form: Literal["time", "integer", "double", "interval"]
-    """The type of the value. For an interval, the shift need not be a whole number of buckets."""
+    """The type of the value.
+
+    If the type is `interval`, the value's offset from the row's time can be any constant. It need
+    not be a whole number of buckets.
+    """
     range: TimeRange | None
     """The bounds of the value in all buckets, or None if they are unknown."""
     unit: int = 1
@@ -288,10 +296,10 @@ class BucketProof:
     # Arithmetic
 
     def _folded(self, node: exp.Expr) -> _Constant:
-        """Evaluate a node with constant operands.
+        """Evaluate a node whose operands are all constant within a bucket.
 
-        The exact value is computed only for the kinds of node that occur in divisors and CASE
-        conditions.
+        The result is then constant too. Its exact value is computed only for the kinds of node that
+        occur in divisors and CASE conditions.
         """
         # Ignore the values of literals in conditions, because a cached plan is reused when they
         # change.
@@ -399,7 +407,10 @@ class BucketProof:
     # Checks that are added when SQL is translated from other dialects
 
     def _range_test(self, node: exp.Between | exp.LT) -> _Value:
-        """Evaluate a numeric comparison if the statistics prove that its result is constant."""
+        """Evaluate `x < 0` or `x BETWEEN a AND b`, where `x` is a number derived from the time.
+
+        Return None unless the shard statistics prove that the result is the same for all rows.
+        """
         value = self._of(node.this)
         if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
             return None
@@ -432,7 +443,11 @@ class BucketProof:
         return values[0] if len(values) == 1 and getattr(values[0], "form", "") == "time" else None
 
     def _coalesce(self, node: exp.Coalesce) -> _Value:
-        """Evaluate `coalesce(epoch, CASE WHEN isinf(time) THEN CAST(...) END)`."""
+        """Evaluate `coalesce(epoch, CASE WHEN isinf(time) THEN CAST(...) END)`.
+
+        `epoch` stands for the time converted to a number. The CASE applies only to infinite times,
+        so it affects only the result's type here.
+        """
         value, (guard, *others) = self._of(node.this), node.expressions or [None]
         if others or not isinstance(guard, exp.Case) or not has_only(guard, "ifs"):
             return None

@@ -1,6 +1,7 @@
-"""Caches the rollups that match a SELECT, for reuse by statements of the same form.
+"""Caches which rollups can answer a SELECT, for reuse by statements of the same form.
 
-Once a statement's form is known, matching rollups is the most expensive part of planning. A match
+Statements have the same form if they differ only in their literals. For a form that has been seen
+before, the search for matching rollups would be the most expensive part of planning. A match
 depends on the tables' columns, but not on the literals in conditions. It stays valid when new data
 is published. When a rollup is added, only that rollup has to be matched.
 """
@@ -23,7 +24,8 @@ from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 _MAX_MATCHES: Final = 3
 """The maximum number of cached matches for one table.
 
-Each match is valid for a range of years; see `TimeUses.adopt`.
+A table can need several matches, because each is valid only for shards whose times span a certain
+range of years; see `TimeUses.adopt`.
 """
 
 

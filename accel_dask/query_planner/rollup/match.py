@@ -6,8 +6,9 @@ computable from the rollup's measures. Second, every column outside an aggregate
 dimension. The dimensions keep their names in the rollup, so only the aggregates are rewritten. The
 rest of the SQL text is preserved.
 
-The columns of joined tables are treated as additional columns of the rollup's rows. The join keys
-must be dimensions, and every joined row must derive from a row of the rollup.
+If the SELECT joins other tables, their columns are treated as additional columns of the rollup's
+rows. The join keys must be dimensions, and every row of the join's result must come from a row of
+the rollup.
 """
 
 from __future__ import annotations
@@ -226,7 +227,7 @@ class RollupMatch:
 
     @cached_property
     def _grouped_columns(self) -> list[exp.Column]:
-        """The column references outside aggregates. The list does not depend on the rollup."""
+        """The column references outside aggregates. The list is the same for every rollup."""
         columns = []
         pending = self._parts()[::-1]
         while pending:
@@ -313,7 +314,10 @@ class RollupMatch:
         return sql
 
     def _record(self, rewrite: AggregateRewrite) -> None:
-        """Do nothing. A subclass can record the measures and dimensions that `rewrite` reads."""
+        """Let a subclass record the measures and dimensions that `rewrite` reads.
+
+        The default implementation does nothing.
+        """
 
     def _typed_call(self, call: exp.Expr, text: str, fact: Fact) -> tuple[str, Expression | None]:
         """Parse the aggregate `call` from its SQL `text`, and resolve its columns.

@@ -54,7 +54,10 @@ _CONSTANT_WORD: Final = re.compile(
       | to_timestamp|epoch_ms|make_date|make_timestamp|make_timestamptz|strptime|last_day""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""Matches the words allowed in a period's start or end. No such word reads data or the clock."""
+"""Matches the words that are allowed in the SQL for the start or end of a time range.
+
+None of these words reads table data or the current time, so such an expression is constant.
+"""
 
 
 class Edge(NamedTuple):
@@ -83,8 +86,8 @@ class Cut(NamedTuple):
     share: float
     """The estimated fraction of the scanned shards' rows that are inside the period.
 
-    Each distinct value needs its own plan template. The fraction is therefore rounded to 0, 1, or
-    one of 1/2, 1/8, 1/32 and so on.
+    Queries can share a cached plan only if this value is equal. The fraction is therefore rounded
+    to one of a few values: 0, 1, 1/2, 1/8, 1/32 and so on.
     """
 
 
@@ -109,14 +112,18 @@ class TimeUses:
         """Maps each column index to the time range that `BucketProof` assumed for the column."""
 
     def adopt(self, scan: Scan) -> bool:
-        """Switch to the shards of `scan`, and return whether the analysis is still valid."""
+        """Reuse this analysis for the shards of `scan` if possible, and return True on success.
+
+        This is possible if each analyzed time column has the same rounded range in those shards as
+        before; see `_era`.
+        """
         if any(_era(scan, column) != known for column, known in self._ranges.items()):
             return False
         self._scan = scan
         return True
 
     def allows(self, column: exp.Column, grain: str) -> bool:
-        """Return whether this use of `column` keeps its result when truncated to `grain`."""
+        """Return whether `column` can be truncated to `grain` here without changing the result."""
         return bool(self._limits_of(column)) or self._needs_no_edge(column, grain)
 
     def is_compared(self, column: exp.Column) -> bool:
@@ -222,7 +229,8 @@ def _share(period: Period, starts: list[int], ends: list[int]) -> float:
 def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:
     """Return the earliest time at which the comparison with `limit` changes its result.
 
-    The time is a value that the column's type can represent.
+    For example, on a DATE column, this is March 1 for `d < '2025-03-01'`, and March 2 for `d <=
+    '2025-03-01'`. The time is always a value that the column's type can represent.
 
     Raises:
         ValueError: If the limit is not recognized.
@@ -246,7 +254,10 @@ def _overlapping(period: Period, start: int, end: int) -> tuple[int, ...]:
 
 
 def _computed(period: Period, limit: Limit, spell: Spell) -> Edge:
-    """Return the bucket that contains `limit`, as SQL expressions to evaluate at run time."""
+    """Return the time bucket that contains `limit`, the start or end of the query's time range.
+
+    The bucket's bounds are SQL expressions that DuckDB evaluates at run time.
+    """
     value, *partner = (spell(node) for node in (limit.node, limit.partner) if node is not None)
     kind = period.route.columns[period.column].type
     if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
@@ -256,7 +267,10 @@ def _computed(period: Period, limit: Limit, spell: Spell) -> Edge:
 
 
 def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | None:
-    """Return the constants that `column` is compared with, or None if it is used in another way."""
+    """Return the constants that `column` is compared with.
+
+    Return None if `column` is not the operand of a range comparison with constants.
+    """
     node: exp.Expr = column
     while isinstance(node.parent, exp.Paren):
         node = node.parent
@@ -303,7 +317,7 @@ def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
 
 
 def limit_sql(text: SplicedText, node: exp.Expr) -> str:
-    """Return the SQL of the limit `node`, with the edits of `text` applied."""
+    """Return the SQL of `node`, the start or end of a time range, with the edits in `text`."""
     span = text.operand_span(node)
     assert span is not None
     return text.cut(*span)

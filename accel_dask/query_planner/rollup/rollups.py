@@ -106,7 +106,8 @@ class _Periods:
         inside the query's time range.
 
         Raises:
-            NoMatch: If reading the edges would not be cheaper than reading the period's rows.
+            NoMatch: If reading the edges would not be cheaper than reading all dataset rows in the
+                time range.
         """
         buckets, rows = [], 0
         for dimension, column in table.dimensions:
@@ -154,8 +155,8 @@ class _Periods:
     def _cut(self, match: KnownMatch, scan: Scan, name: str, grain: str) -> tuple[Period, Cut, int]:
         """Return (period, cut, number) for the time column `name` of `scan`.
 
-        The cut lists the partly selected buckets. The number is the `EdgeBucket.number` of the
-        first such bucket.
+        `period` describes the query's time range. `cut` lists the buckets that are only partly
+        inside that range. `number` is the `EdgeBucket.number` of the first such bucket.
         """
         key = id(scan), name, grain
         if key not in self._known:

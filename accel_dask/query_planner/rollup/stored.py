@@ -33,7 +33,9 @@ def _is_attached(route: DatasetRoute, indexes: tuple[int, ...], avoid: frozenset
 
 
 def rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """Return a route that presents the files of a rollup as shards, in the dataset's shard order.
+    """Return a `DatasetRoute` through which a rollup can be read as if it were a dataset.
+
+    Each file of the rollup appears as a shard, in the same order as the dataset's shards.
 
     `number` is the rollup's position in `scan.route.rollups`. Return None if a required file is not
     on any executor, or if the rollup is not smaller than the table.

@@ -98,9 +98,10 @@ class _Uses:
 class _AnyRollup(Fact):
     """A hypothetical rollup that has the best measures and dimensions for a SELECT.
 
-    Measures are preferred to dimensions, because they add no rows to a rollup. The exception is a
-    time column that is compared with a constant. Such constants change from query to query, so the
-    column becomes a dimension.
+    If an aggregate can be computed from either a measure or a dimension, the measure is chosen,
+    because a measure adds no rows to a rollup. The exception is an aggregate that compares a time
+    column with a constant. Such constants change from query to query, so a stored measure would
+    rarely be reused. The time column becomes a dimension instead.
     """
 
     __slots__ = ()

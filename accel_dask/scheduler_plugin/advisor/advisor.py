@@ -1,7 +1,8 @@
 """The part of the master that maintains automatic rollups, based on what queries need.
 
-A decision is first stored in the dataset's ledger, and then copied to `Dataset.automatic_rollups`.
-A new leader continues from the stored ledgers. Only the control loop may use this module.
+Each dataset has a ledger, a metastore record of its query counts and chosen rollups. A decision is
+first stored in the ledger, and then copied to `Dataset.automatic_rollups`. A new leader continues
+from the stored ledgers. Only the control loop may use this module.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _MAX_REPORTS: Final = 64
 
 @dataclass(slots=True)
 class _Tracked:
-    """A dataset's ledger, with the times at which it was last evaluated and stored."""
+    """A dataset's `RollupLedger`, with the times of its last evaluation and its last write."""
 
     ledger: RollupLedger
     stored: RollupLedger | None = None
@@ -181,7 +182,10 @@ class Advisor:
 
 
 def _outcome(ledger: RollupLedger | None) -> object:
-    """Return the ledger fields whose changes must be written to the metastore immediately."""
+    """Return the fields of `ledger` that record decisions, as opposed to query counts.
+
+    If one of these fields changes, the ledger must be written to the metastore immediately.
+    """
     if ledger is None:
         return None
     chosen = [(one.rollup, one.is_built, one.is_read) for one in ledger.chosen]

@@ -1,6 +1,7 @@
-"""Totals the needs that gateways report, and forecasts how many queries will have each need.
+"""Counts the queries that each possible rollup could answer, and forecasts future counts.
 
-A need describes the dimensions and measures that a rollup must have to answer a query.
+A *need* is the set of dimensions and measures that a rollup must have to answer a query. Gateways
+report how many queries had each need. A *demand* is a need together with its query count.
 
 The functions in this module have no side effects.
 """
@@ -16,13 +17,16 @@ from accel_dask.model.rollup_needs import Demand, NeedCount, RollupLedger
 HALF_LIFE_NS: Final = 3600 * 1_000_000_000
 MAX_DEMANDS: Final = 512
 _RECENT_DEMANDS: Final = 128
-"""A full ledger always keeps this many of its most recent needs, regardless of their cost."""
+"""The number of most recent demands that are kept when a ledger exceeds `MAX_DEMANDS`.
+
+Of the older demands, only those with the most expensive queries are kept.
+"""
 _MIN_DEMAND: Final = 0.05
-"""A need is forgotten when its decaying query count falls below this value."""
+"""A demand is removed from the ledger when its query count has decayed below this value."""
 _MAX_FORECAST: Final = 20
-"""A need's forecast query count is at most this many times its count so far."""
+"""The maximum ratio of a demand's predicted query count to its query count so far."""
 _MAX_TILES: Final = 20
-"""One dashboard is assumed to have at most this many tiles with the same need.
+"""The assumed maximum number of a dashboard's tiles that need the same rollup contents.
 
 Each tile sends a different statement when the dashboard is opened.
 """
@@ -78,7 +82,8 @@ def _trimmed(demands: list[Demand], rows: int) -> tuple[Demand, ...]:
 def priced(demands: Sequence[Demand], rows: int) -> list[Demand]:
     """Return `demands` with each unknown scan cost replaced by an average.
 
-    The cost is unknown if all queries with that need have read a rollup.
+    A demand's scan cost is unknown if all of its queries have read a rollup instead of scanning the
+    dataset's rows.
     """
     known = [demand.scan_ms for demand in demands if demand.scan_ms]
     usual = sum(known) / len(known) if known else rows * _SCAN_MS_PER_ROW
@@ -86,15 +91,19 @@ def priced(demands: Sequence[Demand], rows: int) -> list[Demand]:
 
 
 def first_queries(demand: Demand) -> float:
-    """Estimate how many of the demand's queries a single dashboard visit could explain."""
+    """Estimate how many of the demand's queries could come from opening one dashboard once.
+
+    These queries are no evidence that more such queries will follow.
+    """
     return min(_MAX_TILES, max(1.0, demand.firsts))
 
 
 def expected(demand: Demand, now_ns: int, ignored: float) -> Demand:
-    """Return `demand` with its query count replaced by a forecast for the next half-life.
+    """Return `demand` with its query count replaced by a forecast for the next `HALF_LIFE_NS`.
 
-    The forecast excludes `ignored` past queries, which might never be repeated. If the need first
-    appeared less than a half-life ago, its count is extrapolated.
+    `ignored` is the number of past queries to leave out, because they might never be repeated. If
+    the demand was first reported less than `HALF_LIFE_NS` ago, its count is extrapolated to that
+    length of time.
     """
     factor = min(_MAX_FORECAST, max(1.0, HALF_LIFE_NS / max(1, now_ns - demand.since_ns)))
     repeats = max(0.0, demand.queries + demand.assumed - ignored)

@@ -21,14 +21,14 @@ from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
 CONSTANT_MS: Final = 1.0
 """The fixed part of a query's cost, which no rollup can save.
 
-A query that costs less than twice this amount gets no rollup.
+No rollup is built for a query that costs less than twice this amount.
 """
 _MIN_SAVED_MS: Final = 0.3
 """A new rollup counts as useful for a query only if it saves at least this much time."""
 _EDGE_MS_PER_ROW: Final = 1e-5
 """The assumed cost of reading one row of an edge (a partly covered time bucket)."""
 _MIN_SPEEDUP: Final = 2
-"""The minimum factor by which a new rollup must reduce a query's row-dependent cost."""
+"""A new rollup must make a query at least this many times cheaper, ignoring `CONSTANT_MS`."""
 _SEEDS: Final = 6
 _MAX_GROUPS: Final = 128
 
@@ -67,7 +67,7 @@ class Proposal:
     bytes: int
     saved_ms: float
     helped: tuple[Demand, ...]
-    """The needs whose queries would read the rollup."""
+    """The groups of queries that would read the rollup."""
 
     @property
     def queries(self) -> float:
@@ -104,7 +104,10 @@ class _Open(NamedTuple):
 
 
 def covers(content: Need, need: Need) -> bool:
-    """Return whether a rollup that contains `content` meets `need`."""
+    """Return whether a rollup can answer the queries that have the requirements in `need`.
+
+    `content` lists the rollup's dimensions and measures.
+    """
     return need.measures <= content.measures and serves_all(content.dimensions, need.dimensions)
 
 
@@ -211,9 +214,9 @@ def _dimension_sets(
 ) -> Iterator[frozenset[Dimension]]:
     """Yield the dimensions of the candidate rollups.
 
-    A candidate starts with the dimensions of an expensive need. More dimensions let it serve more
-    queries, but also make it larger and slower. Dimensions are added as long as the total time
-    saved increases.
+    A candidate starts with the dimensions that a group of expensive queries requires. More
+    dimensions let it serve more queries, but also make it larger and slower. Dimensions are added
+    as long as the total time saved increases.
 
     The same rule decides whether to use smaller time buckets than any query requires. Smaller
     buckets make the edges cheaper to read.

@@ -1,12 +1,13 @@
 """Decides which automatic rollups a dataset has, and explains each decision.
 
-A rollup is created if it is expected to repay its build cost within an hour, in saved CPU time. If
-the dataset's other rollups save more than they cost, their surplus counts toward the new build.
-Without this rule, fast queries would get no rollup: a small rollup may halve their latency and
-still save little CPU time.
+A rollup is created if the CPU time that it is expected to save within an hour covers the CPU time
+needed to build it. If the dataset's other rollups save more than they cost, their surplus can pay
+for part of the new build. Without that surplus, queries that are already fast would never get a
+rollup: a rollup may halve their latency and still save too little CPU time to pay for itself.
 
-A rollup is dropped only when its savings fall far below its cost, so that a steady load causes no
-changes. The number of builds is limited regardless of the load.
+A rollup is dropped only when its savings fall far below its cost, so that a steady workload does
+not cause rollups to be dropped and rebuilt. The number of builds is limited regardless of the
+workload.
 
 The functions in this module have no side effects.
 """
@@ -62,9 +63,12 @@ _MIN_BUILD_MS: Final = 1000.0
 _MIN_GAIN_MS: Final = 100.0
 """The minimum time that a rollup must save, even if other rollups cover the cost of its build."""
 _MIN_MEASURE_QUERIES: Final = 2.5
-"""A measure of an expression is stored only if its query count exceeds this value.
+"""A measure such as `sum(price * 1.2)` is stored only if more than this many queries use it.
 
-This excludes expressions whose constants differ from query to query.
+The limit applies to aggregates of expressions, not of plain columns. Query counts decay over time,
+so they can be fractional.
+
+The limit excludes expressions whose constants differ from query to query.
 """
 _KEEP_RATIO: Final = 1 / 8
 """A rollup is dropped when its recent savings fall below this fraction of its build cost."""
@@ -154,7 +158,7 @@ def decide(ledger: RollupLedger, facts: Facts) -> RollupLedger:
 
 
 class _Choice:
-    """The steps of one decision. Each step replaces `ledger`."""
+    """Decides which rollups to drop and create. Each step stores its result in `self.ledger`."""
 
     def __init__(self, ledger: RollupLedger, facts: Facts) -> None:
         self._facts = facts
@@ -185,7 +189,11 @@ class _Choice:
         """Maps each rollup's name to its recent or expected savings, whichever is greater."""
 
     def drop_unusable(self) -> None:
-        """Drop the rollups that are not allowed, are invalid or have been unsuccessful."""
+        """Drop the rollups that are not allowed, are invalid, or turned out to be unusable.
+
+        For example, a rollup is unusable if its build failed, it is too large, or no query reads
+        it.
+        """
         facts = self._facts
         declared = {rollup.name.lower() for rollup in facts.dataset.rollups}
         for one in self.ledger.chosen:
@@ -361,7 +369,7 @@ class _Choice:
         )
 
     def _forget_invalid(self, proposal: Proposal) -> None:
-        """Forget the needs that refer to outdated columns and have made `proposal` invalid."""
+        """Forget the demands that made `proposal` invalid by referring to outdated columns."""
         invalid = {
             demand.need
             for demand in self._demands
@@ -425,9 +433,10 @@ class _Choice:
     def _suspects(self, rollup: Rollup) -> frozenset[str]:
         """Return the measures to leave out after the build of `rollup` has failed.
 
-        An expression can make a build fail, for example by overflowing. An expression is suspect
-        unless it is already in a built rollup. Return the less frequently used half of the
-        suspects. Repeating this step excludes the failing expression after a few attempts.
+        An expression can make a build fail, for example by overflowing. Any expression that is not
+        already part of a built rollup could be the cause. Return the half of these expressions that
+        queries use least. If the next build fails too, the rest is halved again, so the failing
+        expression is excluded after a few attempts.
         """
         proven = {measure for other in self._built for measure in other.measures}
         unproven = [one for one in rollup.measures if one not in proven and not self._is_plain(one)]

@@ -48,9 +48,9 @@ class ShardProfile:
 class Sizes:
     """Estimates the size of any rollup of one dataset.
 
-    Dimensions are assumed to be independent and uniformly distributed. This assumption gives too
-    large a size. Once a rollup is built, its measured size is used to correct the estimates for
-    similar rollups.
+    Dimensions are assumed to be independent and uniformly distributed. This assumption tends to
+    overestimate the size. Once a rollup is built, its measured size is used to correct the
+    estimates for similar rollups.
     """
 
     def __init__(
@@ -67,7 +67,8 @@ class Sizes:
 
         Args:
             profiles: The statistics of a sample of the dataset's shards.
-            measured: The dimensions of built rollups, each with its actual `fraction`.
+            measured: For each built rollup, its dimensions and its actual row count as a fraction
+                of the dataset's row count.
             spans: For each time column, the seconds between its earliest and its latest value in
                 the whole dataset.
         """

@@ -26,8 +26,8 @@ Free memory is the memory that the tenant's shards do not occupy.
 _EVICTABLE_SHARE: Final = 0.05
 """The minimum memory budget for automatic rollups, as a fraction of the tenant's quota.
 
-It applies only if shards can be evicted. Such shards fill all free memory and would otherwise leave
-none for rollups.
+It applies only if shards can be evicted. The master then fills all free memory with shards, so a
+budget based on free memory alone would leave nothing for rollups.
 """
 _MEMORY_ATTEMPTS: Final = 4
 """A rollup is considered too large for memory after this many attempts to build it.

@@ -52,8 +52,10 @@ A tenant is idle if it has no reads or changes.
 _CHECK_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 5
 _BYTES_PER_SECOND: Final = 64 * 1024
-"""The rate limits for writing shard statistics to etcd. They are needed because etcd keeps every
-version of a key until the next compaction.
+"""The maximum rate at which shard statistics are written to etcd.
+
+This limit and `_WRITES_PER_SECOND` keep etcd's database from filling up. etcd stores every version
+of a key until the next compaction.
 """
 
 
@@ -92,7 +94,8 @@ class Balancer:
     def commits(self, round_: Round) -> Iterator[Commit]:
         """Yield commits that load or evict shards.
 
-        The caller should apply at most one of them, because applying one makes the others outdated.
+        The caller should apply at most one of them. All are based on the same cluster state, so
+        applying one makes the others outdated.
         """
         if round_.settings.residency_seconds <= 0:
             return

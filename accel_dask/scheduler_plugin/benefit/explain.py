@@ -36,7 +36,10 @@ def format_number(value: float) -> str:
 
 
 def reasons_of(move: Move, published: DatasetId | None) -> Iterator[tuple[Shard, str]]:
-    """Yield each shard that `move` loads or evicts, with an explanation for operators."""
+    """Yield each shard that `move` loads or evicts, with an explanation for operators.
+
+    `published` is the dataset whose publish needs the memory, if that is the reason for `move`.
+    """
     new = move.admitted
     if new is None:
         why = (
@@ -143,8 +146,8 @@ def _with_guarantee(ledger: DatasetLedger) -> Iterator[tuple[LedgerEntry, Worth,
     """Yield a tuple `(entry, worth, is_guaranteed)` for each shard in the ledger.
 
     Pinned shards come first, and the other shards follow in descending order of benefit.
-    `is_guaranteed` is True until the hot shards yielded so far add up to the dataset's
-    `guaranteed_bytes`.
+    `is_guaranteed` says whether the shard is covered by the dataset's `guaranteed_bytes`. It is
+    True as long as the total size of the preceding hot shards is below that setting.
     """
     hot_total = 0
     shards = zip(ledger.entries, worths(ledger), strict=True)

@@ -1,8 +1,9 @@
 """Predicts how often a shard will be read, from the counts of its past reads.
 
 Read counts decay over time, and no single decay rate works well. Fast decay overreacts to noise and
-one-off scans. Slow decay lags behind real changes. Each shard therefore has several counts with
-different rates. The slowest count is used unless a faster one differs from it significantly.
+one-off scans. Slow decay lags behind real changes. Each shard therefore has several counts that
+decay at different rates. The prediction uses the count that decays most slowly, unless a
+faster-decaying count shows a significantly different read rate.
 
 The functions in this module have no side effects.
 """

@@ -30,7 +30,8 @@ _UNDERESTIMATED: Final = 1.5
 class Served(NamedTuple):
     """A dataset with its serving epoch and that epoch's placement.
 
-    This class is used only if the master loads and evicts the dataset's shards automatically.
+    The placement lists the hosts of each shard. This class is used only if the master loads and
+    evicts the dataset's shards automatically.
     """
 
     dataset: Dataset

@@ -58,9 +58,9 @@ def predecessors(
 
     1. The old shards whose bounds equal the new shard's bounds.
     2. The old shards that overlap the new shard.
-    3. The preceding old shard, such as the previous day's.
+    3. The old shard that precedes the new shard, such as yesterday's shard for today's.
 
-    A shard without bounds is matched by its position.
+    A shard without bounds is matched by its position in the list.
     """
     spans = [_span(column, bounds) for bounds in old]
     ordered = sorted((*span, index) for index, span in enumerate(spans) if span)

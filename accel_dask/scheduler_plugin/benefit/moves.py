@@ -94,7 +94,7 @@ def end_warming(round_: Round, epoch: Epoch, placement: Versioned[Placement]) ->
     """Yield a commit that records whether cold shards were successfully loaded into memory.
 
     Yield nothing while the shards are still loading. Loading has succeeded when executors have
-    attached the shards. A shard that cannot be loaded becomes cold again.
+    opened the shards for queries. A shard that cannot be loaded becomes cold again.
     """
     view, record = round_.view, placement.record
     warming = frozenset(record.warming)

@@ -31,9 +31,9 @@ PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
 """A shard with fewer reads per hour than this is treated as never read."""
 _MAX_SEARCHES: Final = 50
-"""The maximum number of failed searches for shards to evict, per decision.
+"""How many times one decision can search for shards to evict without finding any.
 
-The limit is needed because each search may scan all shards.
+The limit is needed because each search may examine all of the tenant's shards.
 """
 
 
@@ -45,14 +45,16 @@ class Shard(NamedTuple):
     worth: Worth
     is_hot: bool
     hosts: tuple[WorkerId, ...]
-    """The hosts that store a hot shard, or that could load a cold shard.
+    """If the shard is hot, the hosts that store it. If it is cold, the hosts that could load it.
 
     The tuple is empty if the shard must not be loaded or evicted at present.
     """
     replicas: int = 1
     reserved_bytes: int = 0
-    """The free memory that a host must have to start loading the shard. This value is ignored if it
-    is less than the shard's size.
+    """The memory that a host reserves while it loads the shard.
+
+    To start the load, a host must have room for this value or the shard's size, whichever is
+    larger.
     """
     is_pinned: bool = False
 
@@ -107,8 +109,9 @@ def decide(
 
     Return the decisions and the updated state of the eviction rate limit.
 
-    `per_hour` is the eviction rate limit. For example, 0.5 allows half of the bytes in memory to be
-    replaced per hour. A single call never replaces more than one hour's allowance.
+    `turnover` is the current state of that limit, and `per_hour` is the permitted rate. For
+    example, 0.5 allows half of the bytes in memory to be replaced per hour. A single call never
+    replaces more than one hour's allowance.
     """
     memory = _Memory(shards, room, guarantees)
     allowed = per_hour * _bytes_of(shard for shard in shards if shard.is_hot)
@@ -194,8 +197,8 @@ class _Memory:
         """Choose the shards to evict so that the given cold shard fits in memory.
 
         The shards with the lowest benefit are chosen. Return an empty list if the cold shard
-        already fits, or None if it should not be loaded. If `cause` is BENEFIT, at most `max_bytes`
-        are evicted.
+        already fits, or None if it should not be loaded. If `cause` is BENEFIT, also return None if
+        more than `max_bytes` would have to be evicted.
         """
         if self._fits(cold):
             return []

@@ -80,7 +80,7 @@ def room_of(view: ClusterView, tenant: TenantId, *, keeps_rollups: bool = True) 
 
 
 def _rollup_share(view: ClusterView, tenant: TenantId) -> float:
-    """Return the fraction of the tenant's quota to reserve for rollups that lacked memory.
+    """Return the fraction of the tenant's quota to reserve for rollups that have not fit so far.
 
     Without a reserve, evictable shards would fill the whole quota. Rollups save far more time per
     byte, so they should have priority. The fraction grows with each failed attempt to build a
@@ -155,7 +155,7 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """Yield lists of the shards that a publish must load. Each list has different size estimates.
+    """Yield the list of shards that a publish must load, with successively smaller size estimates.
 
     The size of a shard file is unknown until the file is built. The sizes in the first list include
     a safety margin. The last list has the smallest sizes with which the publish can start.

@@ -1,4 +1,4 @@
-"""Turns publish requests into open epochs, which `reconcile` advances.
+"""Creates a new epoch for each publish request. `reconcile` then loads and serves the epoch.
 
 Start reading at `requests`.
 """

@@ -29,11 +29,11 @@ _SHARE_OF_STALENESS: Final = 0.1
 
 
 def waits_for_batch(round_: Round, epoch: Epoch) -> bool:
-    """Return whether the loaded `epoch` should wait for its tenant's other publishes.
+    """Return whether `epoch`, which has finished loading, should wait for other publishes.
 
-    Waiting lets one new executor serve several new epochs. If N other datasets are being published,
-    the tenant's executor is replaced at most once every N seconds. The wait never exceeds the
-    dataset's `max_staleness`.
+    Waiting lets one new executor serve several new epochs of the same tenant. If N other datasets
+    are being published, the tenant's executor is replaced at most once every N seconds. The wait
+    never exceeds the dataset's `max_staleness`.
     """
     view, tenant = round_.view, epoch.tenant
     dataset = view.dataset(epoch.dataset_id)

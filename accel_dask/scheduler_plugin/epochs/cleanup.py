@@ -33,7 +33,7 @@ _NEEDS_SOURCE: Final = frozenset(
 
 
 class Pin(NamedTuple):
-    """A label that stops the source from expiring a snapshot."""
+    """A label that is set on a snapshot at its source, so that the source does not delete it."""
 
     dataset: DatasetId
     label: str

@@ -1,4 +1,6 @@
-"""Removes a hold whose snapshot could not be loaded.
+"""Removes a dataset's hold if the held snapshot could not be loaded.
+
+A hold is an operator's instruction to keep a dataset at one snapshot.
 
 The functions in this module have no side effects.
 """

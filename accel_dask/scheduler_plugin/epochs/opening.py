@@ -1,12 +1,12 @@
-"""Handles a publish request by opening an epoch, or by recording a FAILED epoch with the reason.
+"""Handles a publish request by creating an epoch, which is FAILED if the request is rejected.
 
 The commit that resolves a request also removes it (`complete_request`). To wait for a request, wait
 until it is gone and then look for the epoch whose `publish_nonce` is the request's nonce. If there
 is no such epoch, the dataset already serves that snapshot or a later request replaced this one.
 
-An epoch's number is one more than the highest number in any record of its dataset. Numbers are
-never reused. The highest epoch's record is kept as long as the dataset exists. After the dataset is
-deleted, `LastEpoch` preserves the number.
+An epoch's number is one more than the highest number in any record of its dataset. To ensure that
+no number is reused, the record of the highest-numbered epoch is kept as long as the dataset exists.
+After the dataset is deleted, `LastEpoch` preserves the number.
 
 The functions in this module have no side effects.
 """
@@ -84,14 +84,15 @@ _HASHED_FIELDS: Final = (
 _Declaration: Final = make_dataclass(
     "_Declaration", (*_HASHED_FIELDS, "poll_seconds", "fallback", "hold")
 )
-"""The dataset settings that are hashed to detect changes. The list of fields is frozen, so that
-adding a field to `Dataset` does not change existing hashes.
+"""The dataset settings that are hashed to detect changes.
+
+The list of fields is fixed, so that adding a field to `Dataset` does not change existing hashes.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveRequest:
-    """A publish request, and the state that its dataset had at the start of planning."""
+    """A publish request, with the state of its dataset when the master began to plan it."""
 
     request: PublishRequest
     dataset: Dataset
@@ -305,7 +306,9 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
 
 
 def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -> Commit | None:
-    """Return a commit that frees memory for the planned publish by dropping a retained epoch.
+    """Return a commit that frees memory for the planned publish by retiring an old epoch.
+
+    The candidates are RETAINED epochs, which stay in memory for `AS OF` queries and rollbacks.
 
     Return None if the publish would still not fit, even after evicting other shards.
     """
@@ -418,9 +421,9 @@ def _inherited(
 ) -> tuple[Contradiction, ...]:
     """Return the known errors in the source's statistics, so that a new epoch can inherit them.
 
-    These errors were found while earlier epochs of the table were loaded. The rows that revealed
-    the errors may now be in cold shards, which are not loaded. The new epoch would then miss the
-    errors.
+    These errors were found while earlier epochs of the table were loaded. The new epoch might not
+    find them again by itself, because the rows that revealed them may now be in cold shards, which
+    are not loaded.
     """
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(
@@ -498,8 +501,8 @@ def _is_same(serving: Epoch, epoch: Epoch) -> bool:
 def _can_stay(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
     """Return whether the serving epoch can be kept when its snapshot is published again.
 
-    A new epoch is needed if more shards would fit in memory now, or if the dataset's watermark has
-    not been measured yet.
+    A new epoch is needed if more shards would fit in memory now, or if the maximum of the dataset's
+    `watermark` column has not been measured yet.
     """
     return not _would_load_more(view, serving, dataset) and not lacks_watermark(
         view, dataset, serving
@@ -521,8 +524,8 @@ def _would_load_more(view: ClusterView, serving: Epoch, dataset: Dataset) -> boo
 def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Commit:
     """Return the commit that completes a publish request without creating a new epoch.
 
-    The commit also stores any changes to the serving epoch, and marks the dataset's last failed
-    publish as resolved.
+    If `serving` differs from the stored record of the serving epoch, the commit also writes it. The
+    commit marks the dataset's last failed publish as resolved.
     """
     failed = round_.view.last_failure(request.dataset_id)
     changed = [] if failed is None else [replace(failed, is_made_good=True)]

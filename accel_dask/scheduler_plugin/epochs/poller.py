@@ -29,14 +29,16 @@ priority. The size is limited because every process in the cluster decodes the r
 """
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""The minimum interval between status reports if the reason for a delayed publish has changed.
+"""A shorter interval between status reports, which sometimes replaces `_REPORT_SECONDS`.
 
-It is shorter than `_REPORT_SECONDS`, so that operators see the new reason soon.
+It applies when the reason why a publish is waiting has changed, so that operators see the new
+reason soon.
 """
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
-"""The maximum delay before a failed publish is retried. For a dataset that is polled rarely, the
-maximum is ten poll intervals instead.
+"""The maximum delay before a failed publish is retried.
+
+If ten of the dataset's poll intervals are longer than this, they are the maximum instead.
 """
 
 

@@ -24,7 +24,8 @@ from accel_dask.scheduler_plugin.epochs.trim import trim
 
 _TINY_BYTES: Final = MIB // 2
 _TINY_FILES: Final = 16
-"""A shard is considered tiny if both its size and its number of files are below these limits.
+"""A shard is tiny if it has fewer files than this and is smaller than `_TINY_BYTES`.
+
 Reloading a tiny shard takes less time than starting a loader process.
 """
 MAX_SMALL_SHARDS: Final = 32
@@ -40,8 +41,9 @@ def cut_refresh(
 
     `served` is the load plan of the serving epoch. Every file belongs to exactly one task.
 
-    `merged` is the shard that a finished merge has produced, if any. The merged shard replaces its
-    input shards if all of them are reusable. It is ignored if the snapshot has no changed files.
+    `merged` is the shard that a finished merge has produced, if any. It replaces the shards from
+    which it was merged, provided that none of them has changed. If the snapshot has the same files
+    as `served`, the existing tasks are returned and `merged` is ignored.
 
     Raises:
         SchemaUnsupported: In the same cases as `cut_shards`.
@@ -107,9 +109,10 @@ def _apart_from_new_files(
 ) -> list[LoadTask]:
     """Return the shards whose partitions have no new files. These shards can be reused.
 
-    The remaining shards are rebuilt together with the new files. Each partition then stays in one
-    shard on one host, which makes distributed queries cheaper. New files in a large partition do
-    not cause a rebuild, because a large partition spans several shards anyway.
+    The other shards are rebuilt, so that they include the new files of their partitions. Each
+    partition then stays in one shard on one host, which makes distributed queries cheaper. New
+    files in a large partition do not cause a rebuild, because a large partition spans several
+    shards anyway.
     """
     sizes: Counter[str] = Counter()
     for file in snapshot.files:

@@ -103,7 +103,11 @@ class Publishing:
         makes_room: Callable[[Round, PlannedPublish], bool],
         could_evict: CouldEvict,
     ) -> None:
-        """Create the publisher. `makes_room` tells whether a publish should wait for evictions."""
+        """Create the publisher.
+
+        The callback `makes_room` returns whether a publish should wait while shards are evicted to
+        free memory for it.
+        """
         self._makes_room = makes_room
         self._could_evict = could_evict
         self._store = store
@@ -330,7 +334,10 @@ class Publishing:
     def _open(
         self, round_: Round, request: PublishRequest, outcome: PlannedPublish, job: Job
     ) -> Commit | None:
-        """Return the commit that opens or refuses the epoch, or None if the request must wait."""
+        """Return the commit that creates the epoch or rejects the publish request.
+
+        Return None if the request must wait.
+        """
         try:
             if (
                 placed_before(round_.view, outcome.dataset)

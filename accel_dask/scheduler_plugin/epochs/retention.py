@@ -84,8 +84,9 @@ def retire_for_memory(
     The function `place` tests whether new shards fit. It tries to assign them to hosts in a given
     cluster view, and raises `QuotaExceeded` if memory is short.
 
-    Return None if the new shards will fit anyway once the RETIRING epochs are gone. Also return
-    None if they would not fit even after retiring all RETAINED epochs.
+    Return None if retiring an epoch is unnecessary, because the new shards will fit once the epochs
+    that are already RETIRING are gone. Also return None if it is useless, because the shards would
+    not fit even without any RETAINED epochs.
     """
     view = round_.view
     retained = retained_of(view, tenant)
@@ -110,9 +111,10 @@ def retire_for_memory(
 def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
     """Return a commit that retires a RETAINED epoch if an executor plan would get too large.
 
-    An executor plan is a metastore record that lists all of a tenant's shards on one host. If the
-    plan exceeded the metastore's size limit, none of the tenant's datasets could switch epochs
-    again. The oldest RETAINED epoch on an affected host is retired first.
+    An executor plan is a metastore record that lists all of a tenant's shards on one host,
+    including those of RETAINED epochs. If the plan exceeded the metastore's size limit, none of the
+    tenant's datasets could switch epochs again. The oldest RETAINED epoch on an affected host is
+    retired first.
     """
     view = round_.view
     retained = retained_of(view, tenant)

@@ -30,9 +30,10 @@ logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
 _MAX_SHARDS: Final = 256
-"""The shard count at which the automatic reduction of a dataset's shard size stops.
+"""The approximate maximum number of shards that result from reducing the shard size.
 
-The count is limited because every shard adds overhead to a query.
+`with_shards_that_fit` makes shards smaller so that several fit in memory. It stops at this count,
+because every shard adds overhead to a query.
 """
 
 

@@ -85,8 +85,8 @@ def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
     """Return the datasets that must finish loading before `dataset` is given memory.
 
     The list is empty unless `dataset` allows cold reads. Such a dataset takes all free memory, and
-    none of its shards can be evicted until its publish ends. Within an epoch set, it therefore
-    waits for the datasets that must fit in memory entirely.
+    none of its shards can be evicted until its publish ends. If it is published together with other
+    datasets (in an epoch set), it therefore waits for those that must fit in memory entirely.
     """
     switch = switch_of(view, dataset.dataset_id)
     if switch is None or dataset.cold is ColdPolicy.REFUSE:
@@ -118,7 +118,7 @@ def columns_after_switch(
 def record_in_set(
     view: ClusterView, dataset: DatasetId, made: Epoch | None, commit: Commit
 ) -> Commit:
-    """Extend `commit` to record that a dataset in an epoch set has completed its request.
+    """Extend `commit` to record that the publish request of one dataset in a set is complete.
 
     The progress is stored in the set's `SetSwitch` record. `made` is the epoch that the request
     created, if any. If the dataset's epoch set is not being published, return `commit` unchanged.

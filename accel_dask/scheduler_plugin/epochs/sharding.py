@@ -4,8 +4,8 @@ The sorted list of partitions is split recursively until every piece is small en
 made just before the partition whose name has the lowest hash. The split points thus depend on
 names, not on sizes.
 
-A changed partition therefore affects only its own shard. All other shards are shared with earlier
-epochs. For datasets that merge their shards, see `refresh.py`.
+As a result, a changed partition affects only its own shard, and the new epoch can reuse all other
+shards of earlier epochs. For datasets that merge their shards, see `refresh.py`.
 
 The functions in this module have no side effects.
 """
@@ -43,9 +43,9 @@ class _Unit:
 
     @property
     def cut_rank(self) -> bytes:
-        """The hash of the label, which determines where a list of units is split.
+        """The hash of this file group's label, which determines where shard boundaries fall.
 
-        A list is split just before the unit with the lowest hash.
+        A sorted list of groups is split just before the group with the lowest hash.
         """
         return hashlib.sha256(self.label.encode()).digest()
 
@@ -54,8 +54,8 @@ class _Unit:
 class _LoadedColumn:
     """The column properties that affect loading and are therefore hashed into shard IDs.
 
-    The fields and their order are frozen, so that adding a field to `Column` does not change
-    existing shard IDs.
+    Do not change the fields or their order. This class is separate from `Column`, so that adding a
+    field to `Column` does not change existing shard IDs.
     """
 
     name: str
@@ -70,8 +70,8 @@ class _LoadedColumn:
 class _PositionDeletes:
     """The properties of a position delete file that are hashed into shard IDs.
 
-    The fields are frozen, so that adding a field to `DeleteFile` does not change existing shard
-    IDs.
+    Do not change the fields. This class is separate from `DeleteFile`, so that adding a field to
+    `DeleteFile` does not change existing shard IDs.
     """
 
     path: str
@@ -288,9 +288,9 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
     size. The split points depend only on the groups' labels. Sizes determine only when the
     splitting stops.
 
-    A piece smaller than a quarter of the target size is then joined to the neighbor from which it
-    was last split. This choice does not depend on the rest of the list. A group larger than twice
-    the target size is never joined to another piece.
+    A piece smaller than a quarter of the target size is then joined to its neighbor on the other
+    side of the split that created it. This choice does not depend on the rest of the list. A group
+    larger than twice the target size is never joined to another piece.
     """
     if not units:
         return []

@@ -34,9 +34,10 @@ from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
-"""The maximum size and number of preconditions for a commit that switches epochs.
+"""The maximum number of preconditions in a commit that switches epochs.
 
-Both values are slightly below the metastore's limits for one transaction.
+`_MAX_BYTES` is the maximum size of such a commit. Both values are slightly below the metastore's
+limits for one transaction.
 """
 
 

@@ -44,8 +44,8 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
     """Return a task that copies `shard` and deletes the rows of its removed or changed files.
 
     `unchanged` contains the paths of the files that have not changed. Rows are deleted by their
-    values in one column. If an unchanged file overlaps a removed file in that column, the rows of
-    both files are deleted.
+    values in one column. If an unchanged file overlaps a removed file in that column, their rows
+    cannot be told apart, so the rows of both files are deleted.
 
     Return None if the files' values overlap in every column, or if too little data would remain.
     Also return None if the shard's row count is unknown, because the copy could not be verified.

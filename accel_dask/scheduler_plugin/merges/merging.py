@@ -49,8 +49,9 @@ class _Stored:
 class _Attempt:
     """The latest attempt at a merge step, and the earliest time for the next attempt.
 
-    A step is repeated if it failed or lacked memory. An immediate retry would probably end the same
-    way, so the next attempt is delayed.
+    A step either starts a merge or publishes its result. It is repeated if it failed or if there
+    was not enough memory. An immediate retry would probably end the same way, so the next attempt
+    is delayed.
     """
 
     step: Step
@@ -61,8 +62,8 @@ class _Attempt:
 class Merging:
     """The part of the master that starts shard merges.
 
-    A merged shard is normally served by the next refresh. If no refresh comes, this class creates
-    an epoch for the shard.
+    A merged shard normally becomes part of the epoch that the next refresh creates. If no refresh
+    comes, this class creates an epoch just to start serving the shard.
     """
 
     def __init__(self, store: StateStore, jobs: Jobs) -> None:
@@ -74,7 +75,10 @@ class Merging:
 
     @property
     def is_storing(self) -> bool:
-        """Whether a background job is storing a merge's load plan. No record refers to it yet."""
+        """Whether a background job is storing the load plan for a merge.
+
+        No metastore record refers to that plan yet, so the plan appears to be unused.
+        """
         return self._jobs.get(_JOB) is not None
 
     def commits(self, round_: Round) -> Iterator[Commit]:

@@ -2,8 +2,8 @@
 
 Only shards that are adjacent in sort order are merged, so that pruning stays effective. A large
 shard is rewritten only if the merge makes it at least a quarter larger. The number of times that a
-row is merged therefore grows only logarithmically. The shards with the newest data are the
-smallest.
+row is rewritten therefore grows only logarithmically with the size of the data. The shards with the
+newest data are the smallest.
 
 The functions in this module have no side effects.
 """
@@ -28,21 +28,22 @@ _CHEAP_BYTES: Final = 8 * MIB
 shards. Such a merge is allowed if the combined size of the shards is within this limit.
 """
 _SHARDS_PER_LIMIT: Final = 8
-"""A merged shard is at least this many times smaller than the tenant's limits.
+"""The tenant's memory and scan limits must each allow for this many merged shards.
 
 A shard must be much smaller than the memory limit, because a refresh needs a second copy of each
-changed shard. A shard must also be much smaller than the scan limits, because a query is charged
-for whole shards.
+changed shard. A shard must also be much smaller than the scan limits, because every shard that a
+query reads counts toward them in full.
 """
 _SHARDS_PER_HOST: Final = 4
 """If a dataset is spread over several hosts, merging stops at about this many shards per host. With
 fewer shards, the data could not be distributed evenly.
 """
 _RELOADED_BYTES: Final = 32 * MIB
-"""The maximum size of a merged shard that cannot be trimmed.
+"""The maximum size of a merged shard if a refresh would have to reload it in full.
 
-Trimming deletes the rows of a changed source file from a shard. Without trimming, a refresh must
-reload the whole shard. This limit is therefore lower than for other merged shards.
+When a source file changes, a refresh can often just delete that file's rows from the shard, which
+is called trimming. A shard that cannot be trimmed must be reloaded, so it has this lower size
+limit.
 """
 
 

@@ -46,7 +46,7 @@ The surplus leaves room for other loads that exceed their size estimates.
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """The step that starts a merge. `parts` contains the IDs of the served shards to merge."""
+    """The step that starts a merge. `parts` contains the IDs of the shards to be merged."""
 
     dataset: Dataset
     served_digest: str

@@ -1,6 +1,7 @@
 """Makes Dask's scaling methods take replicas and queries into account.
 
-Dask does not know about either, because they are not Dask tasks.
+Replicas and queries are not Dask tasks, so Dask would otherwise ignore them when it adds or removes
+workers.
 
 Dask has no plugin hook for `retire_workers` or `adaptive_target`, so this module wraps both methods
 on the scheduler object. The scheduler's RPC handlers, HTTP API and metrics then all use the
@@ -37,8 +38,9 @@ def removable_hosts(view: ClusterView, names: Collection[str], needed: int) -> s
     """Return the workers in `names` that Dask can safely remove to scale down to `needed` hosts.
 
     Return all workers that have no replicas. If every worker has replicas and the cluster is too
-    large, return one worker whose replicas fit on the other hosts. The fit must be checked here,
-    because Dask's adaptive scaling closes a worker even if its replicas could not be moved.
+    large, return one worker whose replicas fit on the other hosts. This function must check that
+    they fit, because Dask's adaptive scaling closes a worker even if its replicas could not be
+    moved.
     """
     hosts = [WorkerId(name) for name in names]
     if empty := {str(worker) for worker in hosts if not tenants_on(view, worker)}:

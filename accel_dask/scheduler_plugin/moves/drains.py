@@ -38,7 +38,10 @@ from accel_dask.scheduler_plugin.round import Round, cold_plans_of, is_up
 RETRY_SECONDS: Final = 30.0
 """The delay before retrying a failed move from a draining host."""
 MAX_SHARDS: Final = 2000
-"""The maximum number of individually placed shards in one move. A move must fit in one record."""
+"""The maximum number of shards of `spread=spread` datasets in one move.
+
+The move lists each of these shards with its target host, and must fit in one metastore record.
+"""
 _MAX_LISTED_HOSTS: Final = 3
 _TRANSIENT: Final = OPEN_STATES | {EpochState.RETIRING}
 
@@ -179,10 +182,11 @@ def _describe_obstacle(
 
 
 def _cold_obstacle(view: ClusterView, ledger: Ledger, source: WorkerId) -> str:
-    """Return the reason why the tenant's cold data keeps it on `source`, or '' if there is none.
+    """Return why the tenant's cold executor or rollup files cannot leave the host `source`.
 
-    The obstacle is either the cold executor or the rollup files of cold shards. Neither needs a
-    `Move` record, because their normal placement already avoids draining hosts.
+    Return '' if nothing prevents them from leaving. The rollup files in question are those of cold
+    shards. These files and the cold executor need no `Move` record, because the master places them
+    on other hosts anyway when their host is draining.
     """
     if source in cold_hosts(view, ledger.tenant):
         size = mib(ledger.quota.cold_memory_bytes)

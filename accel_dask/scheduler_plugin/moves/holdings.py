@@ -48,7 +48,7 @@ class Holdings:
     """A tenant's replicas on one host. Epochs that are being deleted are excluded."""
 
     group: Unit = field(default_factory=Unit)
-    """The datasets with `spread=together`. They move as a unit to keep their joins local."""
+    """The datasets with `spread=together`. They move together, so that one host can join them."""
     spread: dict[tuple[str, ShardId], Unit] = field(default_factory=dict)
     """The shards of the datasets with `spread=spread`, by dataset name and shard."""
     everywhere: list[Placement] = field(default_factory=list)
@@ -75,7 +75,8 @@ def receiving_hosts(view: ClusterView, source: WorkerId | None = None) -> list[W
     """Return the hosts that are eligible to receive replicas.
 
     A host is eligible if it is not draining and every gateway can reach it. Gateways that cannot
-    reach `source` are ignored, because the move cannot make things worse for them.
+    reach `source`, the replicas' current host, are ignored. They cannot use the replicas now, so
+    they lose nothing by the move.
     """
     ignored = set(view.names(_UNREACHABLE, source) if source else ())
     excluded = draining_hosts(view).union(

@@ -28,8 +28,9 @@ _PAUSE_SECONDS: Final = 3600.0
 class Mover:
     """Advances the active moves, and begins new moves to drain hosts.
 
-    Use this class only in rounds of the control loop that have no other commits. It returns one
-    commit at a time, so that two decisions cannot allocate the same memory.
+    Two decisions in the same round of the control loop could allocate the same memory. This class
+    therefore returns one commit at a time, and must be used only in rounds that have no other
+    commits.
     """
 
     def __init__(self) -> None:
@@ -51,7 +52,10 @@ def _first(
     round_: Round,
     decide: Callable[[Round, Any, Any], Commit | None],
 ) -> tuple[Commit, ...]:
-    """Evaluate `decisions` until one produces a commit, and postpone the rest."""
+    """Call `decide` for the entries of `decisions` until a call returns a commit.
+
+    The remaining entries are postponed to a later round of the control loop.
+    """
     found: list[Commit] = []
 
     def decide_one(view: ClusterView, first: str, second: str) -> None:

@@ -36,7 +36,11 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round, lost_hosts, missing_pairs
 
 _GAIN: Final = 0.8
-"""After a move, the target host must use at most this fraction of what the source used before."""
+"""A move is worthwhile only if the target host ends up clearly less full than the source was.
+
+The target's fraction of used memory after the move must not exceed this factor times the source's
+fraction before the move.
+"""
 _UNEVEN: Final = 0.75
 """A host gets more of a dataset's shards if it holds less than this fraction of the average.
 

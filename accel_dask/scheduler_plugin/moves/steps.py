@@ -1,9 +1,10 @@
 """Carries out a move: adds the new replicas, waits until queries use them, and drops the old ones.
 
-A move changes only placements, and the rest of the control loop reacts to them. During a move, a
-placement names both the source host and a target host. The loop then loads the shards on the
-target, builds their rollups and starts an executor. After the source has been removed from the
-placement, the loop stops the source's executor and deletes its files.
+A move changes only placements, which are the records that list the hosts of each shard. The rest of
+the control loop reacts to these changes. During a move, a placement names both the source host and
+a target host. The loop then loads the shards on the target, builds their rollups and starts an
+executor. After the source has been removed from the placement, the loop stops the source's executor
+and deletes its files.
 
 The functions in this module have no side effects.
 """
@@ -43,7 +44,10 @@ from accel_dask.scheduler_plugin.round import (
 
 _MAX_PLACEMENTS: Final = 50
 _MAX_BYTES: Final = 900_000
-"""Limits on the number and total size of placements, so that a commit fits in one transaction."""
+"""The maximum total size of the placement records in one commit.
+
+Together with `_MAX_PLACEMENTS`, this limit ensures that a commit fits in one transaction.
+"""
 _REASON_CHARACTERS: Final = 600
 _PURPOSES: Final = {
     MoveCause.DRAIN: "to drain it",
@@ -168,10 +172,11 @@ def _extend(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit:
 
 
 def _successors(view: ClusterView, move: Move, part: _Part) -> Iterator[tuple[ExecutorPlan, ...]]:
-    """Yield groups of the executors that will serve the epoch once the source host is gone.
+    """Yield the executors that will take over the epoch's queries from the source host, in groups.
 
-    Queries need one executor from each group. A group is empty until one of its executors is
-    running. Nothing is yielded for an epoch that is still being published.
+    The executors in a group are alternatives, and queries need one from each group. A group
+    contains only executors that are already running, so it is empty at first. Nothing is yielded
+    for an epoch that is still being published.
     """
     placement = part.placement
 
@@ -194,7 +199,11 @@ def _successors(view: ClusterView, move: Move, part: _Part) -> Iterator[tuple[Ex
 def _hand_over(
     round_: Round, move: Move, parts: Sequence[_Part], successors: Iterable[Sequence[ExecutorPlan]]
 ) -> Commit | None:
-    """Return a move's next commit after its target hosts have started to serve the shards."""
+    """Return the next commit of a move whose target hosts are already serving the shards.
+
+    The remaining steps verify the new replicas, wait until every gateway routes queries to them,
+    and drop the old replicas. Return None while the move has to wait.
+    """
     view = round_.view
     if move.state is MoveState.COPYING:
         if failure := next(_differences(view, move, parts), ""):

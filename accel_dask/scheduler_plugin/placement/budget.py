@@ -1,6 +1,7 @@
 """The master's accounting of each host's used and free memory.
 
-Placement, admission and the size limits of individual loads all use this ledger.
+The master uses these numbers to assign shards to hosts, to decide whether more shards fit in
+memory, and to limit the size of each shard load.
 
 The functions in this module have no side effects.
 """
@@ -224,8 +225,8 @@ class Ledger:
     def shortage(self, host: WorkerId, shards: Iterable[ShardId]) -> str:
         """Return the reason that `shards` do not fit on `host`, or an empty string if they fit.
 
-        Shards that are already on the host always count as fitting. Lowering a quota therefore
-        never moves shards to another host.
+        Shards that are already on the host always count as fitting, even if they exceed the quota.
+        Lowering a quota therefore never causes shards to move to another host.
         """
         wanted = set(shards)
         added = wanted - self.of_tenant.get(host, set())

@@ -1,7 +1,8 @@
 """Decides which cold executors a tenant should have.
 
-Cold executors run on a few hosts. If an epoch allows cold reads, they attach all of its shards.
-They can therefore serve any shard that is not in memory.
+A cold executor reads source files instead of shards in memory. Each tenant's cold executors run on
+only a few hosts. If an epoch allows cold reads, each of them has access to all of its shards. They
+can therefore serve any shard that is not in memory.
 
 The functions in this module have no side effects.
 """
