@@ -42,7 +42,7 @@ th, td { padding: 5px 10px; border-bottom: 1px solid #edf0f3; vertical-align: to
 td.n, th.n { text-align: right; font-variant-numeric: tabular-nums; white-space: nowrap; }
 td.why { min-width: 120px; max-width: 520px; color: #4a5361; overflow-wrap: anywhere; }
 td.code { font: 12px/1.55 ui-monospace, monospace; min-width: 180px; overflow-wrap: anywhere; }
-td.s { white-space: nowrap; }
+td.s { white-space: pre; }
 tr:last-child td { border-bottom: none; }
 .chip { display: inline-block; border-radius: 9px; padding: 0 8px; font-size: 11px;
   font-weight: 600; line-height: 18px; color: #fff; background: #78818d; }
