@@ -380,9 +380,10 @@ def _all_shares(
 ) -> tuple[Share, ...]:
     """Group the shards that the coordinator lacks, and assign each group to other executors.
 
-    A shard in memory is assigned to the executors that have it. If they all fail, it can be read
-    from the source files. The shards in `missing` are not in memory, so they are assigned to
-    executors that read source files. Every chosen executor must also have the shards in `whole`.
+    A shard in memory is assigned to the executors that have it. If they all fail and cold reads
+    are possible, it is read from the source files. The shards in `missing` are not in memory, so
+    they are assigned to executors that read source files. Every chosen executor must also have the
+    shards in `whole`.
     """
     attached = placement.attached
     hot_capable = [

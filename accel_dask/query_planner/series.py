@@ -35,7 +35,8 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
 
     Raises:
         TextLimit: If a series that is used as a list is too long.
-        UnsupportedQuery: If a call is evaluated once per table row and its bounds are not constant.
+        UnsupportedQuery: If a series is used as a list outside `unnest`, and its bounds are not
+            constant.
     """
     counts = [_count(call) for call in calls]
     share = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)

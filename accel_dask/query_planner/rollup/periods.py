@@ -86,7 +86,7 @@ class Cut(NamedTuple):
     share: float
     """The estimated fraction of the scanned shards' rows that are inside the period.
 
-    Queries can share a cached plan only if this value is equal. The fraction is therefore rounded
+    Queries can share a plan template only if this value is equal. The fraction is therefore rounded
     to one of a few values: 0, 1, 1/2, 1/8, 1/32 and so on.
     """
 

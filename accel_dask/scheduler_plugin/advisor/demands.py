@@ -19,7 +19,7 @@ MAX_DEMANDS: Final = 512
 _RECENT_DEMANDS: Final = 128
 """The number of most recent demands that are kept when a ledger exceeds `MAX_DEMANDS`.
 
-Of the older demands, only those with the most expensive queries are kept.
+Of the older demands, only those whose queries cost the most in total are kept.
 """
 _MIN_DEMAND: Final = 0.05
 """A demand is removed from the ledger when its query count has decayed below this value."""

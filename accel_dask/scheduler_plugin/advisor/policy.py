@@ -2,7 +2,7 @@
 
 A rollup is created if the CPU time that it is expected to save within an hour covers the CPU time
 needed to build it. If the dataset's other rollups save more than they cost, their surplus can pay
-for part of the new build. Without that surplus, queries that are already fast would never get a
+for part of the new build. Without that surplus, queries that are already fast would rarely get a
 rollup: a rollup may halve their latency and still save too little CPU time to pay for itself.
 
 A rollup is dropped only when its savings fall far below its cost, so that a steady workload does

@@ -31,7 +31,9 @@ PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
 """A shard with fewer reads per hour than this is treated as never read."""
 _MAX_SEARCHES: Final = 50
-"""How many times one decision can search for shards to evict without finding any.
+"""The maximum number of failed searches for shards to evict, per `Cause` in one decision.
+
+A search fails if it finds no such shards, or if evicting them is not worthwhile or not allowed.
 
 The limit is needed because each search may examine all of the tenant's shards.
 """

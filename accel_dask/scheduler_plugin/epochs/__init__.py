@@ -1,4 +1,4 @@
-"""Creates a new epoch for each publish request. `reconcile` then loads and serves the epoch.
+"""Creates new epochs from publish requests. `reconcile` then gets them loaded and served.
 
 Start reading at `requests`.
 """
