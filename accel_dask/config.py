@@ -178,7 +178,10 @@ class MasterSettings:
             )
         for peer in self.etcd_peers:
             if not peer.rpartition(":")[2].isdecimal():
-                raise ConfigError(f"master.etcd_peers must list HOST:PORT, but contains {peer!r}.")
+                raise ConfigError(
+                    "master.etcd_peers must list addresses of the form HOST:PORT, but contains "
+                    f"{peer!r}."
+                )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -78,11 +78,14 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
         if depth < 0:
             raise InvalidQuery("The parentheses are not balanced. Write a single expression.")
         if lexeme.text in {"?", "$"}:
-            raise InvalidQuery("Parameters are not allowed. Use claim('name') instead.")
+            raise InvalidQuery(
+                "Parameters are not allowed in a row policy or mask. For a value that depends on "
+                "the user, write claim('name')."
+            )
         if lexeme.word in RANDOM_FUNCTIONS and call and call[0].text == "(":
             raise InvalidQuery(
-                f"{lexeme.word}() is not allowed in a row policy or mask, because its result is "
-                "not repeatable."
+                f"{lexeme.word}() is not allowed in a row policy or mask, because it returns a "
+                "different value on each call."
             )
         if lexeme.word != "claim" or not call or call[0].text != "(":
             continue
@@ -169,8 +172,9 @@ class _Expression:
         has_star = any(isinstance(node, exp.Star) for node in own_nodes(self._root))
         if not bindings.is_complete or has_star or self._root.find(exp.Columns, exp.Lambda):
             raise InvalidQuery(
-                "Cannot determine which columns the expression reads. Do not use *, "
-                "COLUMNS, lambda functions, or a column as the unit of a date function."
+                "Cannot determine which columns the expression reads. Do not use *, COLUMNS, "
+                "lambda functions, or a column as the unit of a date function, as in "
+                "date_trunc(unit_column, ts)."
             )
 
     def _column_edits(self) -> Iterator[Edit]:

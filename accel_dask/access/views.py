@@ -102,8 +102,8 @@ def _check_outer_columns(names: Names) -> None:
         is_own = column.table or not scope.members or scope.key_of(column) is not None
         if not is_own and (key := scope.find(column)) is not None:
             raise InvalidQuery(
-                f"The tables of a subquery have no column {column.name!r}. To refer to the outer "
-                f"query's column, write {key[0].name}.{column.name}."
+                f"No table in the subquery has a column {column.name!r}. If you meant the column "
+                f"of the outer query, write {key[0].name}.{column.name}."
             )
 
 

@@ -375,6 +375,7 @@ def _check_grant(role: Role, checked: Grant) -> None:
     for mask in checked.masks:
         if masks[folded(mask.column)] > 1 or not mask.expression.strip():
             raise ConfigError(
-                f"{subject} must have exactly one expression to mask column {mask.column}. To "
-                "hide the values entirely, use the expression `null`."
+                f"{subject} must have exactly one expression to mask column {mask.column}, but it "
+                "has several or an empty one. To hide the values entirely, use the expression "
+                "`null`."
             )

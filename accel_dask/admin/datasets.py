@@ -156,9 +156,9 @@ def _check_positive(dataset: Dataset, field: str) -> None:
 def _check_hot_shards(dataset: Dataset) -> None:
     if dataset.hot_shards is not None and dataset.cold is ColdPolicy.REFUSE:
         raise ConfigError(
-            f"Dataset {dataset.dataset_id}: hot_shards requires cold reads. It keeps only some "
-            "shards in memory, so queries must be allowed to read the others from the source. Set "
-            "cold=allow or remove hot_shards."
+            f"Dataset {dataset.dataset_id}: hot_shards requires cold reads (reading from the "
+            "source), because it keeps only some shards in memory. Set cold=allow or remove "
+            "hot_shards."
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
@@ -219,9 +219,10 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
         return
     if dataset.cold is ColdPolicy.REFUSE or dataset.hot_shards is not None:
         raise ConfigError(
-            f"Dataset {dataset.dataset_id}: pin_where and guaranteed_bytes require cold=allow "
-            "and cannot be used with hot_shards. Either set cold=allow and remove hot_shards, or "
-            "clear pin_where and guaranteed_bytes by setting `pin_where= guaranteed_bytes=0`."
+            f"Dataset {dataset.dataset_id}: pin_where and guaranteed_bytes require cold=allow and "
+            "cannot be used with hot_shards. Either set cold=allow and remove hot_shards, or "
+            "clear both settings with `pin_where= guaranteed_bytes=0` (an empty value clears "
+            "pin_where)."
         )
     if dataset.guaranteed_bytes < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: guaranteed_bytes must be 0 or more.")
@@ -245,8 +246,8 @@ def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
         if promised > limit:
             raise ConfigError(
                 f"Dataset {dataset.dataset_id}: the guaranteed_bytes settings of tenant "
-                f"{dataset.tenant} would total {promised:,} bytes. The tenant's {field} quota "
-                f"allows only {limit:,} bytes of shards. Lower guaranteed_bytes or raise {field}."
+                f"{dataset.tenant} would total {promised:,} bytes, but the tenant's {field} quota "
+                f"leaves only {limit:,} bytes for data. Lower guaranteed_bytes or raise {field}."
             )
 
 
@@ -267,9 +268,9 @@ def _check_fallback(dataset: Dataset) -> None:
     if ref not in {None, "main"} and not is_pinned and not spec.option("table"):
         raise ConfigError(
             f"Dataset {dataset.dataset_id} reads the branch or tag {ref!r}, but its fallback "
-            "engine would read the main branch. Set the fallback option `time_travel=iceberg`. "
-            "Alternatively, set the `table` option to the name under which the engine reads that "
-            "branch or tag."
+            "engine would read the main branch. Set the fallback option `time_travel=iceberg`, so "
+            "that the engine reads the same snapshot as the dataset. Alternatively, set the "
+            "`table` option to the name under which the engine reads that branch or tag."
         )
 
 

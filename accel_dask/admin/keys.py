@@ -112,7 +112,7 @@ def _change(
 ) -> Revision:
     def decide(view: ClusterView) -> Decided:
         if view.meta is None:
-            raise ConfigError("The cluster has no key yet. Start a master first.")
+            raise ConfigError("The cluster has no key yet. Start a master, which creates the key.")
         return edit(view.meta), (unchanged(view, META_PATH),)
 
     return change(store, because, decide)

@@ -90,8 +90,9 @@ def _check_issuer(provider: IdentityProvider) -> None:
         raise ConfigError("The issuer must not be empty. Use the value of the tokens' iss claim.")
     if not provider.public_keys and not is_secure_url(provider.issuer):
         raise ConfigError(
-            f"The issuer {provider.issuer!r} is not an https:// URL, so its keys cannot be fetched "
-            "securely. For an application that signs its own tokens, specify its public key."
+            f"The issuer {provider.issuer!r} is not an https:// URL, so its keys cannot be "
+            "fetched securely. Use an https:// URL. If the issuer is an application that signs "
+            "its own tokens, specify its public key instead (--public-key)."
         )
 
 

@@ -200,8 +200,9 @@ def _until_ms(expires_in_seconds: float | None) -> int:
         return 0
     if not 0 < expires_in_seconds <= _MAX_TOKEN_DAYS * 86400:
         raise ConfigError(
-            f"A token cannot expire in {expires_in_seconds:,.0f} s. Choose a positive time of up "
-            f"to {_MAX_TOKEN_DAYS:,} days, or omit the time for a token that does not expire."
+            f"A token cannot expire in {expires_in_seconds:,.0f} s. Its lifetime must be positive "
+            f"and at most {_MAX_TOKEN_DAYS:,} days. To create a token that never expires, omit "
+            "the lifetime."
         )
     return int((time.time() + expires_in_seconds) * 1000)
 
@@ -212,11 +213,14 @@ def check_user(view: ClusterView, user: User) -> None:
     existing = view.find(User, user.path)
     if existing is None and (user.name == JWT_USER or SEPARATOR in user.name):
         raise ConfigError(
-            f"The name {user.name!r} is reserved for the users of identity providers. Choose a "
-            f"name that is not {JWT_USER} and does not contain {SEPARATOR!r}."
+            f"The name {user.name!r} is reserved for users who log in through an identity "
+            f"provider. Choose a name that is not {JWT_USER} and does not contain {SEPARATOR!r}."
         )
     if existing is not None and existing.tenant != user.tenant:
-        raise ConfigError(f"User {user.name} belongs to another tenant. Choose another name.")
+        raise ConfigError(
+            f"User {user.name} belongs to another tenant, and user names must be unique across "
+            "all tenants. Choose another name."
+        )
 
 
 def check_roles(view: ClusterView, user: User) -> None:

@@ -226,7 +226,8 @@ def _run_query(
             raise
         raise InvalidQuery(
             f"{str(error).rstrip('.')}. If you meant a string, write it in single quotes, as "
-            f"'{unknown[1]}', and put the whole query in double quotes."
+            f"'{unknown[1]}', because double quotes name a column in SQL. In the shell, put "
+            "double quotes around the whole query."
         ) from error
 
 

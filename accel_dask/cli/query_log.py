@@ -133,8 +133,9 @@ def _open_log(config: Path | None) -> Iterator[tuple[Sink, QueryLogSettings]]:
         )
     if not is_remote(settings.log_dir) and not Path(settings.log_dir).is_dir():
         raise ConfigError(
-            f"The log directory {settings.log_dir} does not exist. Run this command on a machine "
-            "with a gateway, after the gateway has written its first rows."
+            f"The log directory {settings.log_dir} does not exist. A gateway creates it when it "
+            "first writes to the log. Run this command on a gateway's machine, after some queries "
+            "have run."
         )
     try:
         yield open_sink(settings.log_dir), settings

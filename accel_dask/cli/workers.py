@@ -149,7 +149,7 @@ def _follow(mirror: Mirror, hosts: list[WorkerId], timeout_seconds: float) -> No
                 for host, one in left.items()
             )
             raise QuotaExceeded(
-                f"{' '.join(reasons)} The drain continues once you add a host or memory. "
+                f"{' '.join(reasons)} The drain will continue when you add a host or more memory. "
                 f"To cancel it, run: {_resume_command(list(left))}"
             )
         if time.monotonic() >= deadline:

@@ -45,8 +45,8 @@ class Cacheable:
         except (pickle.PicklingError, AttributeError, TypeError, RecursionError) as error:
             raise UnsupportedOperation(
                 f"The frame has no cache key, because one of its steps cannot be hashed: {error}. "
-                "If you pass the frame to a function whose results are cached, apply that step "
-                "inside the function instead."
+                "A cached function needs this key when the frame is one of its arguments. Pass "
+                "the frame without that step, and apply the step inside the function."
             ) from error
         return hashlib.sha256(file.getvalue()).hexdigest()
 
@@ -87,7 +87,7 @@ class _StepPickler(pickle.Pickler):
         if isinstance(obj, FunctionType | type) and obj.__module__ == "__main__":
             # Pickle stores only the name, but the code and its global variables can change.
             raise pickle.PicklingError(
-                f"{obj.__name__} is defined in the script, not in an imported module"
+                f"{obj.__name__} is defined in the script or notebook, not in an imported module"
             )
         return NotImplemented
 

@@ -482,9 +482,9 @@ class Session:
         for dataset, epoch in compiled.pins:
             if pins is not None and pins.get(dataset, epoch) != epoch:
                 raise EpochRetired(
-                    f"The frame's bins were computed from epoch {epoch} of dataset {dataset}, "
-                    f"but the open snapshot reads epoch {pins[dataset]}. Create the bins inside "
-                    "the `with session.snapshot():` block."
+                    f"The frame's bins were computed from epoch {epoch} of dataset {dataset}, but "
+                    f"the open snapshot reads epoch {pins[dataset]}. Create the bins with cut() "
+                    "or qcut() inside the `with session.snapshot():` block."
                 )
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 
@@ -592,8 +592,9 @@ class Session:
             yield
         except TextLimit as error:
             raise TextLimit(
-                f"{str(error).rstrip('.')}. Lists, dicts and local frames are sent as part of "
-                "the SQL. Load large ones as a dataset, and merge with that dataset instead."
+                f"{str(error).rstrip('.')}. Lists, dicts and local frames are sent as part of the "
+                "SQL. If you passed a large one, load it as a dataset, and merge with that "
+                "dataset instead."
             ) from error
         except InvalidQuery as error:
             for source in compiled.sources:

@@ -115,7 +115,10 @@ def log_in(
             interval += _POLL_SECONDS
         elif response.get("error") != "authorization_pending":
             return _with_tokens(login, response)
-    raise Unauthenticated("The code expired before it was confirmed. Run `accel-dask login` again.")
+    raise Unauthenticated(
+        "The login code expired before you confirmed it in the browser. Run `accel-dask login` "
+        "again."
+    )
 
 
 def _refreshed(login: ProviderLogin) -> ProviderLogin:

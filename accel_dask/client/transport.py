@@ -291,9 +291,9 @@ class FlightTransport:
             token = source if isinstance(source, str) else source()
         if not is_jwt(token):  # `name_of` would give all such users the same name.
             raise ConfigError(
-                "The function passed as `token` did not return a JSON Web Token. To log in with "
-                "the token of an accel-dask user instead, pass that token as a string, and also "
-                "pass `user`."
+                "The function passed as `token` did not return a JSON Web Token. If your token "
+                "was issued by accel-dask, pass it as a string instead: connect(user=..., "
+                "token='...')."
             )
         bearer = f"Bearer {token}"
         headers = [(b"authorization", bearer.encode())]

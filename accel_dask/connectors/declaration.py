@@ -83,7 +83,7 @@ def check_source(dataset: Dataset) -> None:
         if name.endswith(ENV_SUFFIX) and not value.startswith(VARIABLE_PREFIX):
             raise ConfigError(
                 f"{dataset.dataset_id}: The {name!r} option must name an environment variable "
-                f"that begins with {VARIABLE_PREFIX}."
+                f"whose name begins with {VARIABLE_PREFIX}."
             )
     connector.check_declaration(dataset)
     for name in plain_secrets(dataset):

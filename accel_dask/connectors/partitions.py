@@ -119,7 +119,8 @@ def partition_keys(
     if len({folded(key) for key in keys}) < len(keys):
         raise SchemaUnsupported(
             f"{where}: The partition keys {'/'.join(keys)} contain a duplicate. Rename the "
-            "directories, or set hive=false to ignore directory names."
+            "directories so that each key occurs only once in a path, or set hive=false to ignore "
+            "directory names."
         )
     types = {}
     for index, key in enumerate(keys):

@@ -114,8 +114,8 @@ def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
     for requirement in commit.requirements:
         if not holds(view, requirement):
             raise CommitConflict(
-                f"The commit was rejected because requirement {requirement} does not hold. "
-                f"Reason for the commit: {commit.because}."
+                f"The commit was rejected because requirement {requirement} does not hold. The "
+                f"commit's purpose was: {commit.because}."
             )
     revision = Revision(view.revision + 1)
     entries: dict[Path, Versioned[Record] | None] = {}

@@ -44,7 +44,7 @@ def check_compatible(view: ClusterView) -> None:
     for other in process_versions(view):
         if not are_compatible(PROTOCOL, other.protocol):
             raise VersionMismatch(
-                f"This process uses protocol {PROTOCOL}, but {other.process} runs {other.release}. "
-                "Protocol versions in one cluster can differ by at most 1. Upgrade the whole "
-                "cluster one protocol version at a time."
+                f"This process uses protocol {PROTOCOL} to communicate within the cluster, but "
+                f"{other.process} runs {other.release}. Protocol versions in one cluster can "
+                "differ by at most 1. Upgrade the whole cluster one protocol version at a time."
             )

@@ -155,8 +155,9 @@ class Objects:
                 self._on_progress(self._read_bytes, "")
             if response.meta["size"] < end:
                 raise SnapshotGone(
-                    f"{location} was replaced: it has {response.meta['size']} bytes, but at least "
-                    f"{end} were expected. Publish the latest snapshot."
+                    f"{location} was replaced: it has {response.meta['size']} bytes, but the "
+                    f"snapshot's version of the file had at least {end}. Publish the latest "
+                    "snapshot."
                 )
             return content, response.meta["e_tag"] or ""
 
@@ -326,8 +327,8 @@ def _translated_errors(location: str) -> Iterator[None]:
         if type(error).__name__ != "PanicException":
             raise
         raise ConfigError(
-            f"{location}: Cannot build a request to the object store. Check the endpoint, the "
-            "region and the credentials for spaces and line breaks."
+            f"{location}: Cannot build a request to the object store. Make sure that the "
+            "endpoint, the region and the credentials contain no spaces or line breaks."
         ) from error
 
 

@@ -1010,4 +1010,4 @@ def test_publish_fails_if_hold_was_removed(
     )
     result = run("publish", "acme.orders", "--snapshot", "5", "--no-check")
     assert result.exit_code
-    assert "is not held at snapshot 5" in f"{result.output} {result.exception}"
+    assert "could not be held at snapshot 5" in f"{result.output} {result.exception}"

@@ -353,7 +353,8 @@ def _read_token_hashes(file: Path) -> tuple[User, ...]:
         return decode(read_file_bytes(str(file), "the token hashes"), tuple[User, ...])
     except InvariantViolated as error:
         raise ConfigError(
-            f"{file} was not written by `accel-dask export --token-hashes`."
+            f"{file} is not a valid file of token hashes. Use a file written by `accel-dask "
+            "export --token-hashes`."
         ) from error
 
 

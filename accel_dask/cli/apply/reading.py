@@ -337,7 +337,10 @@ def _read_token(kind: str, reference: Value) -> str:
     if kind == "token_file":
         token = read_file_text(str(_beside(reference.place.file, name)), "the token")
     elif not _VARIABLE.fullmatch(name):
-        raise ConfigError("Expected the upper-case name of an environment variable.")
+        raise ConfigError(
+            "token_env must be the upper-case name of an environment variable that holds the "
+            "token, not the token itself."
+        )
     elif not (token := os.environ.get(name, "").strip()):
         raise ConfigError(f"The environment variable {name} is not set.")
     if not _TOKEN.fullmatch(token):

@@ -47,7 +47,7 @@ def fallback(
     if off == bool(engine or policy or options):
         raise ConfigError(
             "To set a fallback engine, pass --engine, --policy or --option. To remove the "
-            "fallback engine, pass only --off."
+            "fallback engine, pass --off without any of those options."
         )
 
     def decide(dataset: Dataset) -> Dataset:

@@ -154,9 +154,9 @@ def publish_held(
         # An earlier publish request may have failed to load the snapshot. That failure removes the
         # hold before this command's own request runs.
         raise LoadError(
-            f"{dataset} is not held at snapshot {snapshot}, although this command requested the "
-            "hold. Either the snapshot failed to load, or another command changed the hold in the "
-            "meantime. Run `accel-dask status --all` for details."
+            f"{dataset} could not be held at snapshot {snapshot}. Either the snapshot failed to "
+            "load, or another command changed the hold in the meantime. Run `accel-dask status "
+            "--all` for details."
         )
     console.print(f"The dataset is held until you run: accel-dask dataset release {dataset}")
 

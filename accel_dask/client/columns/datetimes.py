@@ -346,8 +346,9 @@ class DateTimes(ReadOnlyAttributes):
         if str(tz) != "UTC":
             raise refuse(
                 f"tz_localize({tz!r})",
-                "Outside UTC, a local time can be ambiguous or nonexistent. Call "
-                "dt.tz_localize('UTC') and then dt.tz_convert.",
+                "In zones other than UTC, a clock change can make a local time ambiguous or "
+                "nonexistent. If the timestamps are in UTC, call dt.tz_localize('UTC') and then "
+                "dt.tz_convert. Otherwise, call .compute() and localize them in pandas.",
             )
         dtype = self._zoned(str(tz))
         return self._with(call("timezone", dtype, self._as_timestamp(), options=(str(tz),)))
@@ -439,7 +440,7 @@ class DateTimes(ReadOnlyAttributes):
         if self._expr.dtype.kind is not Kind.DURATION:
             raise refuse(
                 f"Using .dt.{what} on a date or timestamp column",
-                "Subtract two timestamps to get a duration.",
+                "It requires a duration. Subtract two timestamps to get one.",
             )
 
 

@@ -162,7 +162,7 @@ def _default_value(mapping: Any) -> Literal:
     if hasattr(mapping, "__missing__") and not isinstance(mapping, defaultdict):
         raise refuse(
             "Calling map() with a dict that defines __missing__",
-            "Pass a plain dict that contains every key: map(dict(...)).",
+            "Pass a plain dict with an entry for each value that you want to map: map(dict(...)).",
         )
     return Literal(dtypes.NULL, None)
 

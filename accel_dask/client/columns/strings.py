@@ -427,7 +427,7 @@ class Strings(ReadOnlyAttributes):
         if expand or pat == "":
             raise refuse(
                 "Calling str.split() with expand=True or an empty separator",
-                "Use .str.split(text).str.get(i).",
+                "Pass a nonempty separator, and select each part with .str.split(text).str.get(i).",
             )
         is_regex = len(pat or "") > 1 if regex is None else regex
         if is_regex and _REGEX_SYNTAX.intersection(pat or ""):
@@ -485,7 +485,8 @@ class Strings(ReadOnlyAttributes):
             raise refuse(
                 "Calling str.extract() without a capture group, or with several groups and "
                 "expand=False,",
-                "Use at least one capture group, and omit expand if there are several.",
+                "Put at least one capture group in the pattern. If it has several groups, omit "
+                "the `expand` argument.",
             )
         names = {number: name for name, number in compiled.groupindex.items()}
         items = [
@@ -560,7 +561,7 @@ class Strings(ReadOnlyAttributes):
         if others is None or isinstance(others, list):
             raise refuse(
                 "Calling str.cat() with a list of columns, or without a second column,",
-                "Pass exactly one other column in each call.",
+                "Pass exactly one other column in each call, as in a.str.cat(b).str.cat(c).",
             )
         mine, other = self._series, others
         if na_rep is not None:

@@ -147,8 +147,9 @@ def _check_pin(pins: Mapping[str, int], listing: Mapping[str, Any]) -> None:
     pinned = pins.get(listing["dataset"])
     if pinned not in {None, published_epoch(listing)}:
         raise EpochRetired(
-            f"The frame or the open snapshot is pinned to epoch {pinned}, but dataset "
-            f"{listing['dataset']} now serves epoch {listing['epoch']}. Create the frame again."
+            f"The frame or the open snapshot is pinned to epoch {pinned} (one version of the "
+            f"data), but dataset {listing['dataset']} now serves epoch {listing['epoch']}. Create "
+            "the frame again."
         )
 
 

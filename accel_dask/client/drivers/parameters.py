@@ -27,7 +27,9 @@ def bind(sql: str, values: Sequence[object]) -> str:
         InvalidQuery: If the number of values is wrong or a value has an unsupported type.
     """
     if isinstance(values, str | bytes | Mapping):
-        raise InvalidQuery("Parameters must be a list or tuple with one value for each ?.")
+        raise InvalidQuery(
+            "Parameters must be a list or tuple with one value for each `?` placeholder."
+        )
     pieces = [text for _, text in tokens(sql)]
     if pieces.count("?") != len(values):
         raise InvalidQuery(
@@ -51,7 +53,10 @@ def bind_any_style(sql: str, values: object) -> str:
     elif isinstance(values, Sequence) and not isinstance(values, str | bytes):
         given = dict(enumerate(values, start=1))
     else:
-        raise InvalidQuery("Parameters must be a list or tuple for ? and $1, or a dict for $name.")
+        raise InvalidQuery(
+            "Parameters must be a list or tuple if the statement uses `?` or `$1` placeholders, "
+            "or a dict if it uses `$name` placeholders."
+        )
     if len(given) < len(values):
         raise InvalidQuery("Two parameter names differ only in case. Rename one of them.")
     wanted = dict.fromkeys(one.key for one in placeholders(sql))

@@ -52,7 +52,8 @@ class ColumnWise(Operators, WindowMethods, Lazy):
                 raise refuse(
                     f"Applying {what!r} to a frame and a Series whose labels differ from the "
                     "frame's columns",
-                    "Pass exactly one value per column.",
+                    "Pass a Series that has one value for each column, with the column names as "
+                    "its index.",
                 )
             return other[label]
         if not isinstance(other, ColumnWise):

@@ -80,7 +80,8 @@ def _converted(expr: Expr, name: str, dtype: Any) -> Expr:
             return times_of(expr)
     raise refuse(
         f"Calling astype({dtype!r}) on a column of type {kind}",
-        "Use int, float, str, bool or datetime64.",
+        "Use int, float, str or bool. Only strings, dates and timestamps without a time zone can "
+        "be converted to datetime64.",
     )
 
 
@@ -159,7 +160,7 @@ def _to_string(expr: Expr) -> Expr:
         case kind if kind in dtypes.WITHOUT_ORDER:
             raise refuse(
                 f"Calling astype(str) on a column of type {kind}",
-                "Convert its fields or elements instead.",
+                "Select a single field or element of the column, and convert that instead.",
             )
         case kind:
             raise refuse(

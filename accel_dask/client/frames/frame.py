@@ -122,7 +122,8 @@ class DataFrame(Aggregates, ColumnWise):
         given, old = list(labels), self._view.columns
         if len(given) != len(old):
             raise ValueError(
-                f"Cannot assign {len(given)} labels to a frame with {len(old)} columns."
+                f"Cannot assign {len(given)} labels to a frame with {len(old)} columns. Pass one "
+                "label for each column."
             )
         view = self._sql_view("assignment to .columns")
         self._view = view.with_columns(
@@ -901,8 +902,8 @@ class DataFrame(Aggregates, ColumnWise):
         if not observed and any(item.expr.dtype.kind is Kind.CATEGORY for item in keys.items):
             raise refuse(
                 "Calling groupby(observed=False) with a categorical key",
-                "Omit the `observed` argument. To include empty categories, use "
-                ".compute().reindex(labels).",
+                "Omit the `observed` argument. To include categories that have no rows, call "
+                ".compute().reindex(labels) on the aggregated result.",
             )
         return DataFrameGroupBy(self._session, view, keys)
 

@@ -137,7 +137,8 @@ def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = F
     if any(not is_label(one) and not is_whole_slice(one) for one in key):
         raise refuse(
             "Indexing .loc with a tuple that contains a list or slice of labels",
-            "Look up one level at a time: .loc[:, label].loc[[...]].",
+            "Look up one index level at a time. For example, instead of s.loc[['a', 'b'], 'x'], "
+            "write s.loc[:, 'x'].loc[['a', 'b']].",
         )
     given_levels = {place for place, one in enumerate(key) if is_label(one)}
     if not given_levels:
@@ -348,7 +349,7 @@ def index_items(view: View, level: Any) -> tuple[Item, ...]:
     places = _level_positions(view, level)
     if len(view.index) in places:
         raise refuse(
-            "Selecting the row-number level of the index",
+            "Selecting the index level that holds the row numbers",
             "Unlike in pandas, the rows of a lazy frame are not numbered. Select another level.",
         )
     return tuple(view.index[place] for place in places)

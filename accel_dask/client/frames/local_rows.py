@@ -94,7 +94,7 @@ def _field(column: Any, name: str) -> tuple[Field, pa.Array]:
     if dtype.kind in dtypes.WITHOUT_ORDER:
         raise refuse(
             f"Sending the local column {name!r} of dtype {column.dtype} as part of a query",
-            "Drop the column first.",
+            "Drop the column from the local frame first.",
         )
     if dtype.kind is Kind.NULL:
         dtype = dtypes.INT

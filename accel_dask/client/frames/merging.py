@@ -82,7 +82,8 @@ def merge(
         common = [label for label in one.labels if label in other.labels]
         if not common:
             raise UnsupportedOperation(
-                "Cannot merge frames that have no column in common. Pass left_on and right_on."
+                "Cannot merge frames that have no column in common. Name the key columns with "
+                "left_on and right_on."
             )
         left_keys, right_keys = [one.get(k) for k in common], [other.get(k) for k in common]
     if len(left_keys) != len(right_keys) or not left_keys:
@@ -473,7 +474,8 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
     if not frames or not all(isinstance(frame, Lazy) for frame in frames):
         raise refuse(
             "Calling concat(axis=1) with local values",
-            "Use merge, or load the values as a dataset.",
+            "Put the values in a pandas DataFrame or a dataset, and use merge to join them on a "
+            "key.",
         )
     for one in frames:
         one._sql_view("concat(axis=1)")

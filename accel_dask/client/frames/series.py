@@ -150,7 +150,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         if error is not None:
             raise error
         raise UnsupportedAttribute(
-            f"A lazy Series has no attribute {name!r}. To look up a label, use [{name!r}]."
+            f"A lazy Series has no attribute {name!r}. If you meant a label of its index, write "
+            f"series[{name!r}]."
         )
 
     def __bool__(self) -> NoReturn:

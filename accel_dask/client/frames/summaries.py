@@ -202,7 +202,7 @@ def label_of_extreme(series: Series, what: str, *, ascending: bool) -> Any:
     if len(view.index) != 1:
         raise refuse(
             f"Calling {what}() on a series that does not have exactly one index level",
-            "Use sort_values(...).head(1).",
+            "Use sort_values(...).head(1) to get the row with the smallest or largest value.",
         )
     keys = [Key(series._expr, ascending), *order_of(view.rows), Key(view.index[0].expr)]
     found = view.filtered(call("notna", dtypes.BOOL, series._expr)).sorted(keys).limited(1)

@@ -205,7 +205,8 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         if self._keys.is_resampled and method in {"ffill", "bfill"}:
             raise refuse(
                 f"Upsampling with resample(...).{method}",
-                f"Aggregate first: resample(...).last().{method}().",
+                "Aggregate each time bin first, and then fill the empty bins: "
+                f"resample(...).last().{method}().",
             )
         return self._over_rows()
 

@@ -45,8 +45,8 @@ def pivot_table(
         )
     if margins is not None and not rows:
         raise refuse("Calling pivot_table() with margins=True but without the `index` argument",
-                     "Pass the column keys as index=... instead, and transpose the result with "
-".T.")  # fmt: skip
+                     "Pass the keys as index=... instead of columns=..., and transpose the result "
+                     "with .T.")  # fmt: skip
     keys = keys_of(frame, [*rows, *across], dropna=dropna)
     items = [view.get(one) for one in listed(values) or funcs] or [
         item for item in view.columns if item.label not in keys.columns

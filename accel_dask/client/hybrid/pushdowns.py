@@ -161,7 +161,10 @@ class LazyIndex(ReadOnlyAttributes):
 
         view = frame._sql_view("index")
         if len(view.index) != 1:
-            raise refuse("Reading .index without exactly one index level", "Use reset_index().")
+            raise refuse(
+                "Reading .index of a large frame that has no index or has several index levels",
+                "Use reset_index() to turn the index levels into columns.",
+            )
         self._labels = Series(frame._session, view.with_columns(view.index))
 
     def __repr__(self) -> str:
@@ -182,7 +185,8 @@ class LazyIndex(ReadOnlyAttributes):
         if self._labels._expr.dtype.is_time:
             return getattr(self._labels.dt, name)
         raise UnsupportedAttribute(
-            f"Index.{name} on a large frame is not supported. Use .index.to_series()."
+            f"Index.{name} on a large frame is not supported. Convert the index to a series with "
+            ".index.to_series(), and use its methods."
         )
 
 

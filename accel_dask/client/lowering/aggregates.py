@@ -48,8 +48,9 @@ def function_name(func: Any, *values: Expr) -> str:
     name = _ALIASES.get(own_name, own_name)
     if module == "numpy" and name in {"std", "var"}:
         raise UnsupportedOperation(
-            f"np.{name} is not supported as an aggregate. To get NumPy's result, call the method "
-            f"{name}(ddof=0). To use pandas' default of ddof=1, pass the string {name!r}."
+            f"np.{name} is not supported as an aggregate, because NumPy and pandas use different "
+            f"defaults for ddof. To get NumPy's result, call the method {name}(ddof=0). To use "
+            f"pandas' default of ddof=1, pass the string {name!r}."
         )
     if name not in FUNCTIONS or not (isinstance(func, str) or module in {"numpy", "builtins"}):
         what = repr(func) if isinstance(func, str) else "a Python function"

@@ -123,6 +123,6 @@ def _escape(letter: str, pat: str, *, in_brackets: bool) -> str:
     if in_brackets:
         raise refuse(
             f"Using \\{letter} inside brackets in the pattern {pat!r}",
-            "Use a negated class, [^...], instead.",
+            "Use a negated class instead. For example, write [^\\d] instead of [\\D].",
         )
     return f"[^{inside}]"

@@ -693,8 +693,8 @@ def _pinned(values: Values, expr: Call) -> exp.Expr:
         if values.pins.setdefault(dataset, epoch) != epoch:
             raise EpochRetired(
                 "The frame combines bins that were computed from different versions of dataset "
-                f"{dataset} (epochs {values.pins[dataset]} and {epoch}). Create the bins again, "
-                "preferably inside `with session.snapshot():`."
+                f"{dataset} (epochs {values.pins[dataset]} and {epoch}). Create the bins again "
+                "with cut() or qcut(), preferably inside `with session.snapshot():`."
             )
     return values.of(expr.operands[0])
 

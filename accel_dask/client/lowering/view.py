@@ -300,8 +300,8 @@ def key_expr(expr: Expr, what: str) -> Expr:
         if what == "sort":
             return expr
         raise UnsupportedOperation(
-            f"An interval column cannot be used as a key for {what}. Convert it to seconds "
-            "first, with epoch(c) in session.sql(...)."
+            f"An interval column cannot be used as a key for {what}. Convert it to seconds first: "
+            "in session.sql(...), select epoch(c), where c is the column."
         )
     if kind in WITHOUT_ORDER:
         as_text = "c::VARCHAR AS c_text in session.sql(...)"

@@ -136,7 +136,8 @@ def _check_is_free(margins: Any, table: Any) -> None:
     for index in (table.index, table.columns):
         if any(margins in index.get_level_values(level) for level in range(index.nlevels)):
             raise ValueError(
-                f"A row or column is already named {margins!r}. Pass a different margins_name."
+                f"The totals cannot be labeled {margins!r}, because a row or column already has "
+                "that name. Pass a different margins_name."
             )
 
 

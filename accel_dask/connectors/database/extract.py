@@ -181,7 +181,9 @@ def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
         if line and not (progress := decode(line, _Message)).is_last:
             monitor.report_rows(progress.rows)
             if not monitor.is_wanted():
-                raise SourceUnavailable(f"{where} is no longer needed, so reading it was canceled.")
+                raise SourceUnavailable(
+                    f"Reading {where} was canceled, because its rows are no longer needed."
+                )
 
     job = Job(_COMMAND)
     try:

@@ -85,9 +85,9 @@ class ExtractedSource(SnapshotSource):
             pin = self._retained().pinned(snapshot)
             if pin is None:
                 raise SnapshotGone(
-                    f"{self._where}: Snapshot {snapshot} is no longer retained, and the "
-                    "source cannot return earlier versions of a table. Publish the latest "
-                    "snapshot instead."
+                    f"{self._where}: Snapshot {snapshot} is no longer retained. It cannot be read "
+                    "again, because the source has only the table's current rows. Publish the "
+                    "latest snapshot instead."
                 )
             self._inferred = pin.inferred
             return self._planned(order, pin)

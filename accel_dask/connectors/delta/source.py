@@ -81,8 +81,8 @@ class DeltaSource(SnapshotSource):
         self._path = path.removeprefix("file://").rstrip("/") or "/"
         if scheme_of(self._path) == "uc":
             raise ConfigError(
-                f"{self._where}: Unity Catalog names are not supported as paths. For an "
-                "external table, specify its storage location. For a managed table: "
+                f"{self._where}: Unity Catalog names are not supported as paths. For an external "
+                "table, specify its storage location. A managed table cannot be read by path. "
                 f"{_THROUGH_CATALOG}"
             )
         self._copies = ExitStack()
@@ -225,9 +225,9 @@ class DeltaSource(SnapshotSource):
                 ) from error
             if "Failed to parse value" in message:  # e.g. Trino's 12.5 for a decimal(4, 2)
                 raise NotAcceleratable(
-                    f"{self._where}: deltalake cannot parse a value in the table's log: {message}. "
-                    "The value is probably a partition value, so rewrite the table with different "
-                    "partition columns."
+                    f"{self._where}: The deltalake library cannot parse a value in the table's "
+                    f"log: {message}. The value probably belongs to a partition column. If so, "
+                    "rewrite the table without partitioning by that column."
                 ) from error
             if is_remote(self._path):
                 with errors_prefixed(self._dataset):

@@ -55,9 +55,9 @@ def deletion_vector(file: LakeFile, snapshot: int, objects: Objects) -> Deletion
         return None
     if positions.min() < 0 or positions.max() >= min(file.rows, 2**32):
         raise ValidationFailed(
-            f"The DuckLake marks a row as deleted, but its position is outside of {file.path}, "
-            f"which has {file.rows:,} rows. Restore the catalog and its delete files from a "
-            "backup."
+            f"The DuckLake marks a row of {file.path} as deleted, but the row's position is "
+            f"outside of that file, which has {file.rows:,} rows. Restore the catalog and its "
+            "delete files from a backup."
         )
     mask = np.zeros(file.rows, np.bool_)
     mask[positions] = True

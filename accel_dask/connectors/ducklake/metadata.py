@@ -255,8 +255,9 @@ class TableMetadata:
             wanted = [field for field in fields if field.field_id in field_ids]
             if refusals(wanted) or self.catalog.column_count(name) != len(fields) + _SYSTEM_COLUMNS:
                 raise NotAcceleratable(
-                    f"The columns of the inlined rows in {name} cannot be read. Write the rows to "
-                    "files with ducklake_flush_inlined_data()."
+                    f"The catalog table {name} holds inlined rows (rows that are not in data "
+                    "files yet), and their columns cannot be read. Write the rows to files with "
+                    "ducklake_flush_inlined_data()."
                 )
             columns = [column_of(field) for field in wanted]
             values = ["t.row_id", *(self.catalog.inlined_value(c.name, c.type) for c in columns)]

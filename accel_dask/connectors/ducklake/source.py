@@ -172,7 +172,7 @@ class DuckLakeSource(SnapshotSource):
         objects = Objects(self._storage)
         for listed in stored:
             if not self._monitor.is_wanted():
-                raise LoadError("Planning was canceled because the plan is no longer needed.")
+                raise LoadError("Planning was canceled, because this load is no longer needed.")
             deletes = [(self._absolute(path), size) for path, size in listed.delete_files]
             file = replace(listed, path=self._absolute(listed.path), delete_files=deletes)
             yield _data_file(file, columns, deletion_vector(file, snapshot, objects))
@@ -284,8 +284,9 @@ def _path_value(path: str, key: str) -> str | None:
     # Whether the empty string and the word NULL stand for NULL depends on the version of DuckDB.
     if len(values) != 1 or any(one is not None and one.upper() in {"", "NULL"} for one in values):
         raise NotAcceleratable(
-            f"The path {path} has no unambiguous value for the partition column {key!r}. Write "
-            "the rows to the table with INSERT, instead of adding the file with "
+            f"The path {path} has no unambiguous value for the partition column {key!r}: the "
+            "value is missing, empty or the word NULL, or there are several values. Write the "
+            "rows to the table with INSERT, instead of adding the file with "
             "ducklake_add_data_files()."
         )
     return values.pop()

@@ -44,8 +44,8 @@ class CsvSource(TextSource):
         text = self._option(option)
         if text not in named and (len(text) != 1 or text in "\r\n"):
             raise ConfigError(
-                f"{self.dataset.dataset_id}: The {option!r} option must be one character or "
-                f"{list(named)[1]!r}, not {text!r}."
+                f"{self.dataset.dataset_id}: The {option!r} option must be one character or the "
+                f"word {list(named)[1]!r}, not {text!r}."
             )
         return named.get(text, text)
 

@@ -215,6 +215,6 @@ class _Table:
         )
         raise NotAcceleratable(
             f"Column {name!r} contains {rows.describe(name, index)}, which does not fit the type "
-            f"{kind} that was {origin}. Correct the value, or declare another type in "
+            f"{kind}. That type was {origin}. Correct the value, or declare another type in "
             f"option.schema, such as '{quoted(name)} VARCHAR'.{remedy}"
         )

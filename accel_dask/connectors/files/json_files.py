@@ -42,7 +42,8 @@ class JsonLinesSource(TextSource):
             if len(keys) > _MAX_KEYS:
                 raise lines.error(
                     f"The objects have more than {_MAX_KEYS:,} different keys, and each key would "
-                    "be a column. Move the varying keys into a nested object."
+                    "be a column. Put the keys that differ from line to line inside one nested "
+                    "object, which becomes a single column."
                 )
             batch.append(row)
             positions.append(lines.number)

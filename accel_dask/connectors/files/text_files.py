@@ -82,7 +82,8 @@ class Lines:
                     raise self.error(
                         "The line is not valid text in the file's encoding, which is UTF-8 by "
                         "default. Set the 'encoding' option, as in encoding=cp1252 or "
-                        "encoding=utf-16. If the file is an archive other than gzip, unpack it."
+                        "encoding=utf-16. If the file is compressed in a format other than gzip, "
+                        "unpack it first."
                     )
                 if len(line) == MAX_LINE_CHARACTERS:
                     raise self.error(
@@ -197,9 +198,9 @@ class TextSource(FileSource):
                     first = first or (file.path, set(rows.columns))
                     if not self.is_sparse and (different := first[1] ^ set(rows.columns)):
                         raise lines.error(
-                            f"The columns differ from those of {first[0]}. Only one of the files "
-                            f"has {', '.join(map(repr, sorted(different)))}. Use a glob pattern "
-                            "that matches only files with the same columns.",
+                            f"This file's columns differ from those of {first[0]}. Only one of "
+                            f"the two files has {', '.join(map(repr, sorted(different)))}. Use a "
+                            "glob pattern that matches only files with the same columns.",
                             1,
                         )
                     yield rows
@@ -217,8 +218,8 @@ class TextSource(FileSource):
         if name := self._option("row_number"):
             if folded(name) in map(folded, columns):
                 raise ConfigError(
-                    f"The column {name!r} exists already. Set the 'row_number' option to another "
-                    "column name."
+                    f"Cannot add the row numbers as {name!r}, because that column exists already. "
+                    "Set the 'row_number' option to another column name."
                 )
             numbers = pa.array(range(offset, offset + count), pa.int64())
             columns = {name: Values.fields(numbers.cast(pa.string())), **columns}

@@ -145,8 +145,8 @@ class Converter:
             except duckdb.Error as error:
                 self.close()
                 raise ConfigError(
-                    f"{text!r} is not a valid format. Use a format such as %d/%m/%Y. Cause: "
-                    f"{str(error).splitlines()[0]}"
+                    f"{text!r} is not a valid format for dates or timestamps. Use a format such "
+                    f"as %d/%m/%Y. Cause: {str(error).splitlines()[0]}"
                 ) from error
 
     def close(self) -> None:

@@ -126,9 +126,9 @@ def _key(planned: PlanInputs, field_id: int) -> NestedField:
     if found is None or engine_type(found.field_type) in {None, *FLOATS}:
         name = repr(found.name) if found else f"with the nested field ID {field_id}"
         raise NotAcceleratable(
-            f"{planned.where}: An equality delete uses the column {name}, whose values cannot "
-            "be compared reliably. Compact the table (rewrite its data files) and publish "
-            "again."
+            f"{planned.where}: An equality delete file identifies the deleted rows by the column "
+            f"{name}, whose values cannot be compared reliably. Compact the table (rewrite its "
+            "data files) and publish again."
         )
     return found
 

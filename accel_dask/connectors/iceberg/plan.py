@@ -333,9 +333,10 @@ def _names_in_file(
         )
     if not names:
         raise NotAcceleratable(
-            f"{planned.where}: Cannot match the columns of {location} to the table. The file "
-            f"has no field IDs, and none of its columns ({', '.join(schema.names)}) is in the "
-            "table's name mapping."
+            f"{planned.where}: Cannot match the columns of {location} to the table. The file has "
+            f"no field IDs, and none of its columns ({', '.join(schema.names)}) is in the table's "
+            "name mapping. Rewrite the file with field IDs, or add its column names to the table "
+            "property schema.name-mapping.default."
         )
     return names
 

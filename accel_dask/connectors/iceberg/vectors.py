@@ -56,7 +56,8 @@ def deletion_vector(file: DataFile) -> tuple[str, DeletionVector]:
     )
     if data_file is None or offset is None or size is None:
         raise ValueError(
-            f"{file.file_path} does not specify the data file or position of its deletion vector"
+            f"{file.file_path} has a deletion vector, but the manifest does not give the vector's "
+            "position or the data file that it applies to"
         )
     vector = DeletionVector(
         record_count=file.record_count, path=file.file_path, offset=offset, size_bytes=size - 8

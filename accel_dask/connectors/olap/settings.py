@@ -161,7 +161,7 @@ def engine_settings(spec: FallbackSpec, context: str) -> EngineSettings:
     variable = spec.option("password_env")
     if variable and not variable.startswith(PASSWORD_PREFIX):
         raise ConfigError(
-            f"{context}: The 'password_env' option must name an environment variable that "
+            f"{context}: The 'password_env' option must name an environment variable whose name "
             f"begins with {PASSWORD_PREFIX}."
         )
     size = spec.option("pool_size", "8")

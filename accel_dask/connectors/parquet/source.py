@@ -187,7 +187,7 @@ class ParquetSource(SnapshotSource):
             self._refuse_tables(t for t in tables.values() if t.format is not Format.SPARK_SINK)
             for path, reason in uncommitted_files(self._place, listing, tables):
                 raise NotAcceleratable(
-                    f"{self._where}: {path} {reason}, so its rows are not part of the data. If "
+                    f"{self._where}: {path} {reason}, so its rows do not belong to the table. If "
                     "the writer is still running, publish again when the writer has finished. "
                     "Otherwise remove the leftover files (on Databricks, with VACUUM). "
                     f"{_OVERRIDE}"
@@ -216,8 +216,8 @@ class ParquetSource(SnapshotSource):
             )
             raise SchemaUnsupported(
                 f"{self._where}: Column {found.column!r} is {in_file} in {found.path}, but "
-                f"{in_directory} in the directory name. To use the values in the files, set the "
-                "option hive_conflict=file. To use the directory names, set "
+                f"{in_directory} in the name of that file's directory. To use the values in the "
+                "files, set the option hive_conflict=file. To use the directory names, set "
                 "hive_conflict=directory. To ignore all directory names, set hive=false."
             )
 
@@ -494,10 +494,11 @@ def _data_file(
             value = None if text is None else value_text(kind, text)
             if value is None and text is not None:
                 raise SchemaUnsupported(
-                    f"{file.path}: The directory value {name}={text} is not a {kind}. It must "
-                    f"match the type of column {name!r} in the other files. To ignore directory "
-                    "names, set the option hive=false. To take the column from the directory "
-                    "names for all files, set hive_conflict=directory."
+                    f"{file.path}: The directory value {name}={text} is not a {kind}. This file "
+                    f"has no column {name!r}, so the directory value is used, and it must have "
+                    "the type that the column has in the other files. To ignore directory names, "
+                    "set the option hive=false. To take the column from the directory names for "
+                    "all files, set hive_conflict=directory."
                 )
             types[name] = kind
             constants += ((name, value),)

@@ -155,8 +155,8 @@ class CatalogDatabase:
         for function, table in _scans(json.loads(plans["logical_plan"])):
             if function == VIEW_SOURCE:
                 raise UnsupportedQuery(
-                    "A statement cannot read both table metadata and the rows of a view. Use "
-                    "two separate statements."
+                    "A statement cannot read both table metadata (such as information_schema) and "
+                    "the rows of a view. Use two separate statements."
                 )
             if not _TABLE_FUNCTIONS.fullmatch(function):
                 raise UnsupportedQuery(
@@ -165,8 +165,8 @@ class CatalogDatabase:
                 )
             if table.startswith(self._datasets_prefix):
                 raise UnsupportedQuery(
-                    f"A statement cannot read both table metadata and the rows of {table}. Use "
-                    "two separate statements."
+                    "A statement cannot read both table metadata (such as information_schema) and "
+                    f"the rows of {table}. Use two separate statements."
                 )
 
 

@@ -75,4 +75,7 @@ def _value(scalar: pa.Scalar, position: int) -> Any:
             return scalar.cast(pa.time64("us")).as_py()
         return scalar.as_py()
     except (pa.ArrowException, ValueError, OverflowError) as error:
-        raise InvalidQuery(f"Could not bind parameter {position} of type {kind}.") from error
+        raise InvalidQuery(
+            f"Could not bind parameter {position} of type {kind}, because its value is invalid or "
+            "out of range."
+        ) from error

@@ -40,8 +40,9 @@ class InputMemory:
         if self.used_bytes + size > self._max_bytes:
             raise MemoryLimit(
                 f"The running queries of tenant {self._tenant} together exceed the limit of "
-                f"{self._max_bytes // MIB} MiB for data gathered from other executors. Make the "
-                "queries more selective, or raise executor_memory_bytes."
+                f"{self._max_bytes // MIB} MiB for intermediate results gathered from other "
+                "executors. Add filters so that the queries read fewer rows, or raise "
+                "executor_memory_bytes."
             )
 
     def reserve(self, size: int) -> None:

@@ -440,14 +440,14 @@ class Fetch:
         if rows > source.max_rows:
             raise RowLimit(
                 f"The query exceeds tenant {tenant}'s limit of {source.max_rows} rows gathered "
-                "from other executors. Add a filter or an aggregation to reduce the number of "
-                "rows."
+                "from other executors. The limit applies to intermediate rows, even if the final "
+                "result is small. Add a filter or an aggregation to reduce the number of rows."
             )
         if size > source.max_bytes:
             raise MemoryLimit(
-                f"The query exceeds tenant {tenant}'s limit of {source.max_bytes} bytes "
-                "gathered from other executors. Select fewer columns, or add a filter or an "
-                "aggregation."
+                f"The query exceeds tenant {tenant}'s limit of {source.max_bytes} bytes gathered "
+                "from other executors. The limit applies to intermediate rows, even if the final "
+                "result is small. Select fewer columns, or add a filter or an aggregation."
             )
 
     # Methods that run on helper threads

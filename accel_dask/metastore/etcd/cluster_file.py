@@ -115,7 +115,8 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
         if lost:
             raise StoreMismatch(
                 f"The data of etcd member {', '.join(lost)} is missing from {data_dir}. Restore "
-                "it, or start with an empty directory and publish again."
+                "it from a backup. Otherwise, start a new cluster in an empty directory, and "
+                "create and publish the datasets again."
             )
     return cluster
 
@@ -131,8 +132,8 @@ def with_tls(cluster: ClusterFile, *, has_tls: bool) -> ClusterFile:
         raise StoreMismatch(
             f"The {len(cluster.members)} members of this etcd cluster were created "
             f"{'with' if cluster.has_tls else 'without'} certificates and cannot run "
-            f"{'without' if cluster.has_tls else 'with'} them. Start with an empty directory and "
-            "publish again."
+            f"{'without' if cluster.has_tls else 'with'} them. To change this, start a new "
+            "cluster in an empty directory, and create and publish the datasets again."
         )
     return replace(cluster, has_tls=has_tls)
 
@@ -157,8 +158,8 @@ def confirm_identity(cluster: ClusterFile, etcd_cluster_id: int, binary: EtcdBin
     if cluster.etcd_cluster_id not in ("", identity):
         raise StoreMismatch(
             f"The data directories contain etcd cluster {identity}, but {FILE_NAME} describes "
-            f"cluster {cluster.etcd_cluster_id}. Check whether they were moved or restored from "
-            "a backup."
+            f"cluster {cluster.etcd_cluster_id}. Check whether the directories were moved or "
+            "restored from a backup."
         )
     return replace(cluster, etcd_cluster_id=identity, etcd_version=binary.version_text)
 

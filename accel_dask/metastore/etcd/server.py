@@ -177,9 +177,10 @@ class EmbeddedEtcd:
                 self._stop_members(grace=0.0)
                 if not fresh or attempt == _START_ATTEMPTS:
                     raise ConfigError(
-                        f"Could not start etcd, because another program is using one of its ports "
+                        "Could not start etcd, because another program is using one of its ports "
                         f"({error}). Stop that program. Alternatively, remove {self._data_dir} so "
-                        "that etcd chooses new ports. This deletes all of etcd's data."
+                        "that etcd chooses new ports, but note that removing it deletes all of "
+                        "etcd's data."
                     ) from error
                 logger.info("Restarting etcd on other ports: %s", error)
                 self._delete_fresh_data(cluster)

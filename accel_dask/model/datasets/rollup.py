@@ -262,8 +262,9 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
     names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures])
     if max(names.values()) > 1:
         raise SchemaUnsupported(
-            f"{where}: A column has the same name as one of the measures. Rename the column at "
-            "the source, or remove it from the rollup."
+            f"{where}: A dimension column has the same name as one of the measures, so the rollup "
+            "would have two columns with that name. Rename the column at the source, or remove it "
+            "from the rollup."
         )
     return RollupTable(
         name=rollup.name,

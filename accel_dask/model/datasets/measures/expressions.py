@@ -92,7 +92,9 @@ def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expr
         return cast(node.operands[0], node.value)
     if not node.columns and not _is_never_null(node):
         # DuckDB gives an unpredictable type to a call with an argument that is always NULL.
-        raise UnsupportedExpression(f"{node.operator} of constants is not supported")
+        raise UnsupportedExpression(
+            f"{node.operator} is not supported when all of its arguments are constants"
+        )
     kind, keys = _RULES.get(node.operator, _by_signature)(node)
     if node.operator in _COMMUTATIVE:
         keys = sorted(keys)

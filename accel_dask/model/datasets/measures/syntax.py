@@ -236,7 +236,7 @@ class _Parser:
         if node.operator != "NUMBER":
             return Expression("NEGATE", (node,))
         if node.value.startswith("-"):
-            raise UnsupportedExpression("a number has two signs")
+            raise UnsupportedExpression("a number has two minus signs")
         return Expression("NUMBER", value=f"-{node.value}")
 
     def _operand(self) -> Expression:
