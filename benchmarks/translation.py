@@ -1,6 +1,7 @@
 """Measure the SQL that the PostgreSQL and MySQL translators produce against native DuckDB SQL.
 
     python benchmarks/translation.py [--rows 6000000] [--rounds 3] [--filter REGEX] [--above RATIO]
+        [--compress]
 
 Every function, operator, cast and aggregate of both dialects runs in process on one thread, as a
 GROUP BY key, an aggregate or a window function. The native form is what a DuckDB user would write.
@@ -24,6 +25,7 @@ import duckdb
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
+from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.mysql import scope as mysql_scope
 from accel_dask.sql_dialects.mysql.column_types import sql_type
@@ -178,6 +180,10 @@ FIND_IN_SET(t, 'x,item a1') => list_position(string_split('x,item a1', ','), t)
 STRCMP(t, 'item a5') => (t > 'item a5')::int - (t < 'item a5')::int
 TIMEDIFF(c, '00:00:00') => make_timestamp(epoch_us(c))::time
 PERIOD_DIFF(202000 + m, 201901) => 11 + m
+ADDTIME(ts, c) => ts + to_microseconds(epoch_us(c)); SHA2(t, 256) => sha256(t); CONCAT(r)
+SUBTIME(ts, c) => ts - to_microseconds(epoch_us(c))
+LOCATE('a', t, 2) => instr(substring(t, 2), 'a') + 1
+iso + INTERVAL 1 DAY => (iso::date + 1)::text
 SEC_TO_TIME(s) => TIME '00:00' + to_seconds(s)
 """,
 }
@@ -366,7 +372,8 @@ def translate(dialect: str, query: str, collation: str = COLLATION) -> str:
         )
         return PostgresTranslator().translate(query, context).sql
     outputs = tuple(
-        mysql_scope.Output(name, name, sql_type(kind)) for name, (kind, _) in COLUMNS.items()
+        mysql_scope.Output(name, quoted(name), sql_type(kind))
+        for name, (kind, _) in COLUMNS.items()
     )
     session = mysql_scope.Context(
         table=lambda *_: mysql_scope.Relation("data", outputs),
@@ -384,10 +391,12 @@ def queries_of(case: Case) -> tuple[str, str]:
     return case.query.format(case.native), translated
 
 
-def open_database(rows: int) -> duckdb.DuckDBPyConnection:
+def open_database(rows: int, *, is_compressed: bool = False) -> duckdb.DuckDBPyConnection:
     """Return a single-threaded database with the benchmark's table."""
     database = duckdb.connect(config={"threads": 1})
     database.execute("SET TimeZone = 'UTC'")
+    if is_compressed:
+        database.execute("ATTACH ':memory:' AS shard (COMPRESS); USE shard")
     columns = ", ".join(f"CAST({sql} AS {kind}) AS {name}" for name, (kind, sql) in COLUMNS.items())
     database.execute(
         f"CREATE TABLE keys AS SELECT k, {columns} "
@@ -397,6 +406,8 @@ def open_database(rows: int) -> duckdb.DuckDBPyConnection:
         "CREATE TABLE data AS SELECT r.id, keys.* EXCLUDE (k, id) "
         f"FROM range({rows}) r(id) JOIN keys ON keys.k = (hash(r.id) % 1000)::INTEGER"
     )
+    if is_compressed:
+        database.execute("CHECKPOINT")
     return database
 
 
@@ -419,11 +430,12 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="number of runs of each query")
     parser.add_argument("--filter", default="", help="regular expression that selects table rows")
     parser.add_argument("--above", type=float, default=0, help="omit rows with a lower ratio")
+    parser.add_argument("--compress", action="store_true", help="compress the table like a shard")
     options = parser.parse_args()
     ratios: dict[Case, float] = {}
     print("| dialect | expression | native, ns per row | translated | ratio | target |")
     print("|---|---|--:|--:|--:|---|")
-    with open_database(options.rows) as database:
+    with open_database(options.rows, is_compressed=options.compress) as database:
         for case in all_cases():
             label = f"{case.dialect} {case.expression}{' target' * case.has_target}"
             if not re.search(options.filter, label):

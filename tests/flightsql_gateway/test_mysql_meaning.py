@@ -53,15 +53,21 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("(WITH RECURSIVE r (n) AS (SELECT n FROM r) SELECT 1)", "UNION ALL"),
         ("d = '2020-02-30'", "'2020-02-30'"),
         ("d = s", "malformed"),
-        ("s + INTERVAL 1 DAY", "AS DATETIME"),
-        ("DATE_FORMAT(ts, '%Y-%m-%d %T.%f') + INTERVAL 1 DAY", "AS DATETIME"),
+        ("s + INTERVAL 1 DAY", "malformed"),
+        ("s + INTERVAL 1 MICROSECOND", "AS DATETIME"),
+        ("YEAR(k)", "YYYYMMDD"),
+        ("ts > d + 1", "AS DATETIME"),
+        ("CONCAT(IFNULL(f, 0))", "AS DECIMAL"),
+        ("ST_Distance_Sphere(POINT(x, x), POINT(0, 0))", "spatial functions"),
+        ("STR_TO_DATE('1.1.2020 3', '%d.%m.%Y %h')", "%H"),
+        ("(SELECT k AS a, id AS a FROM u ORDER BY a)", "ambiguous"),
         ("s IN (d, 'a')", "AS DATETIME"),
         ("FROM_DAYS(k)", "out of range"),
         ("ANY_VALUE(k)", "without GROUP BY"),
         ("CONCAT(x)", "AS DECIMAL"),
         ("s COLLATE utf8mb4_turkish_ci = 'a'", "utf8mb4_bin"),
         ("CONVERT(s USING latin1)", "CHARACTER_SET"),
-        (r"s REGEXP '\\w'", r"\w"),
+        (r"s REGEXP '\\b'", r"\b"),
         ("TRIM('aba' FROM s)", "REPLACE"),
         ("i = k < 2", "parentheses"),
         ("k BETWEEN 0 AND 3 IN (3)", "parentheses"),
@@ -80,7 +86,7 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("i & 1", "DIV and MOD"),
         ("@total", "user variable"),
         ("SLEEP(1)", "the function SLEEP"),
-        ("LOCATE('a', s, 2)", "number of arguments"),
+        ("REGEXP_LIKE(s, 'a', 'c')", "number of arguments"),
         ("SQRT(RAND() - 0.5)", "subquery"),
         ("(SELECT 1 FROM u FOR UPDATE)", "LOCKS"),
         ("(SELECT 1 FROM u FULL JOIN t ON 1)", "UNION"),
@@ -123,6 +129,9 @@ def test_unsupported_setting_rejects_the_whole_set_statement(client, setting):
         ("SELECT q * 100 FROM (SELECT id / (SELECT 7) q FROM t WHERE id = 1) s", "14.2900"),
         ("SELECT AVG(id) OVER () * 100 FROM t WHERE id IN (1, 2, 4) LIMIT 1", "233.3300"),
         ("SELECT COUNT(*) FROM (SELECT id / 7 q FROM t) s WHERE q = 0.1429", "0"),
+        ("SELECT IFNULL(f, 0) FROM t WHERE id = 0", "0.1"),
+        ("SELECT COUNT(*) FROM t a JOIN t b ON a.d = b.d + 1", "124"),
+        ("SELECT LEFT(ts, 10) + INTERVAL 1 MONTH FROM t WHERE id = 0", "2024-02-29"),
         ("SELECT COUNT(*) FROM (SELECT SUM(id) / 7 q FROM t GROUP BY id) s WHERE q < 0.1429", "2"),
         (
             "SELECT COUNT(*) FROM u a WHERE id = (SELECT ANY_VALUE(a.id) FROM t GROUP BY id > -1)",
@@ -133,6 +142,13 @@ def test_unsupported_setting_rejects_the_whole_set_statement(client, setting):
 def test_results_match_mysql_8_where_mariadb_differs(client, sql, expected):
     """The expected values come from MySQL 8.4.2."""
     assert [str(value) for (value,) in ask(client, sql)] == [expected]
+
+
+def test_zero_date_is_before_all_dates(client):
+    """MySQL 8 answers in this way only without the mode NO_ZERO_DATE."""
+    tests = "d = '0000-00-00'", "d = ''", "ts <> '0000-00-00 00:00:00'", "tz > '0000-00-00'"
+    counts = [ask(client, f"SELECT COUNT(*) FROM t WHERE {test}")[0][0] for test in tests]
+    assert counts == [0, 0, 103, 120]
 
 
 def test_cached_translation_follows_the_collation_of_the_session(client):

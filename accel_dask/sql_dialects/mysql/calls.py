@@ -163,14 +163,13 @@ _DERIVED_FROM_NOW: Final = {
 }
 _SHIFTS: Final = {"DATE_ADD": "+", "ADDDATE": "+", "DATE_SUB": "-", "SUBDATE": "-"}
 _ALTERNATIVES: Final = {
-    "ADDTIME": "use x + INTERVAL n SECOND",
     "DATE_PART": "use EXTRACT(YEAR FROM x)",
     "DATE_TRUNC": "use DATE(x) or DATE_FORMAT(x, '%Y-%m-01')",
     "JSON_ARRAYAGG": "use GROUP_CONCAT",
     "MAKETIME": "use SEC_TO_TIME(h * 3600 + m * 60 + s)",
     "PERIOD_ADD": "use x + INTERVAL n MONTH with a date",
-    "SUBTIME": "use x - INTERVAL n SECOND",
 }
+_GEOMETRIES: Final = frozenset(["POINT", "LINESTRING", "POLYGON", "MBRCONTAINS", "MBRWITHIN"])
 _signature: Final = cache(inspect.signature)
 
 
@@ -201,6 +200,12 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
     if name in {"TIMESTAMPADD", "TIMESTAMPDIFF"} and len(nodes) == 3:
         unit, a, b = times.unit_of(nodes[0].name), scope.value(nodes[1]), scope.value(nodes[2])
         return times.shifted(b, "+", a, unit) if "ADD" in name else times.difference(unit, a, b)
+    if name.startswith("ST_") or name in _GEOMETRIES:
+        raise refused(
+            f"spatial functions such as {name[:64]}",
+            "select the coordinates and compute the value in the client. For a distance on a "
+            "sphere, use SIN, COS and ACOS",
+        )
     if name not in SCALARS:
         hint = did_you_mean(name, [*SCALARS, *aggregates.FUNCTIONS])
         instead = "select its arguments and compute the value in the client"

@@ -7,6 +7,7 @@ warning.
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from sqlglot import exp
 
@@ -23,6 +24,7 @@ from accel_dask.sql_dialects.mysql.strings import CHARACTER_SETS
 from accel_dask.sql_dialects.mysql.times import date_of, duration, time_of
 from accel_dask.sql_dialects.mysql.values import (
     DOUBLE,
+    FLOAT,
     INTEGER,
     MAX_DIGITS,
     TEXT,
@@ -32,6 +34,9 @@ from accel_dask.sql_dialects.mysql.values import (
     datetime,
     decimal,
 )
+
+_EPOCH: Final = 719_528 * 86_400 * 10**6
+"""The microseconds from the year 0 to 1970. Adding them makes `//` round down, not toward 1970."""
 
 
 def cast(value: Value, to: exp.Expr) -> Value:
@@ -66,7 +71,7 @@ def _number_type(name: str, sizes: list[int]) -> Type:
     if name == "DOUBLE":
         return DOUBLE
     if name == "FLOAT" and not sizes:
-        return replace(DOUBLE, engine=name)
+        return FLOAT
     if name == "DECIMAL":
         digits, places, *_ = *(sizes or [10]), 0
         return replace(decimal(places), engine=f"DECIMAL({min(digits, MAX_DIGITS)},{places})")
@@ -81,7 +86,14 @@ def _to_number(value: Value, to: Type) -> Value:
         return leading_number(value, to)
     number = as_number(value)
     if number.kind is Kind.DOUBLE and to.kind is Kind.DECIMAL:
-        number = number.cast(TEXT)  # MySQL rounds the printed digits, so 1.005 becomes 1.01
+        # MySQL rounds the printed digits, so 1.005 becomes 1.01. This matters only near a tie.
+        printed, shifted = number.cast(TEXT).cast(to), f"{number} * 1e{to.places}"
+        if not number.is_repeatable or to.places > 9:
+            return printed
+        is_clear = (
+            f"abs({shifted} - floor({shifted}) - 0.5) > 1e-3 AND abs({number}) < 1e{11 - to.places}"
+        )
+        return Value(f"CASE WHEN {is_clear} THEN {number.cast(to)} ELSE {printed} END", to)
     return number.cast(to)
 
 
@@ -98,5 +110,5 @@ def _to_datetime(value: Value, places: int) -> Value:
     if moment.type.places <= places:
         return replace(moment, type=kind)
     step = 10 ** (6 - places)
-    late = f"({moment} + to_microseconds({step // 2}))"
-    return Value(f"({late} - to_microseconds(microsecond({late}) % {step}))", kind)
+    late = f"(epoch_us({moment}) + {_EPOCH + step // 2})"
+    return Value(f"make_timestamp({late} // {step} * {step} - {_EPOCH})", kind)

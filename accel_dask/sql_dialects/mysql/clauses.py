@@ -78,7 +78,8 @@ def _computed(item: exp.Expr, scope: Scope) -> Named:
     subqueries = Subqueries.NONE
     if Subqueries.IN_CONSTANT in inputs or item.find(exp.Select):
         subqueries = Subqueries.PER_ROW if Subqueries.NONE in inputs else Subqueries.IN_CONSTANT
-    return Named("", _name(item), value, subqueries, unrounded)
+    is_computed = not isinstance(item.unalias().unnest(), exp.Column)
+    return Named("", _name(item), value, subqueries, unrounded, is_computed)
 
 
 def _name(item: exp.Expr) -> str:
@@ -154,11 +155,25 @@ def _repeatable(value: Value, key: Value) -> Value:
 def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
     """Translate the GROUP BY expressions, and return them without duplicates.
 
-    A name that matches both a column and an alias refers to the column.
+    A name that matches both a column and an alias refers to the column, unless several tables have
+    such a column.
     """
     group = node.args.get("group") or exp.Group()
     only(group, "expressions", "rollup")
-    return list(dict.fromkeys(_key(key, scope) for key in group.expressions))
+    keys = []
+    for key in group.expressions:
+        scope.translator.spend(len(scope.visible))
+        is_ambiguous = sum(folded(column.name) == folded(key.name) for column in scope.visible) > 1
+        keys.append((is_ambiguous and _selected_by_name(key, scope)) or _key(key, scope))
+    return list(dict.fromkeys(keys))
+
+
+def _selected_by_name(key: exp.Expr, scope: Scope) -> Value | None:
+    """Return the item of the select list that `key` names, if `key` is an unqualified name."""
+    bare = key.unnest()
+    is_name = isinstance(bare, exp.Column) and not bare.table
+    alias = scope.find(scope.aliases, "", bare.name) if is_name else None
+    return alias.value if alias else None
 
 
 def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
@@ -213,10 +228,9 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
                 for key in keys
             )
     if having := node.args.get("having"):
-        grouped = {
-            folded(column.name) for column in scope.visible if as_shown(column.value) in keys
-        }
-        preferred = [
+        preferred = [column for column in scope.visible if as_shown(column.value) in keys]
+        grouped = {folded(column.name) for column in preferred}
+        preferred += [
             shown if shown.value in keys else alias
             for alias, shown in zip(exact, scope.aliases, strict=True)
             if folded(alias.name) not in grouped
@@ -241,12 +255,9 @@ def sort_keys(node: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
 
     A name that matches both an alias and a column refers to the alias.
     """
-    keys = []
+    keys, scope = [], replace(scope, groups=scope.groups and scope.groups.unchecked())
     for ordered in (node.args.get("order") or exp.Order()).expressions:
-        bare = ordered.this.unnest()
-        is_name = isinstance(bare, exp.Column) and not bare.table
-        alias = scope.find(scope.aliases, "", bare.name) if is_name else None
-        key = alias.value if alias else _key(ordered.this, scope)
+        key = _selected_by_name(ordered.this, scope) or _key(ordered.this, scope)
         comparable(key)
         if not key.is_constant:
             keys.append((key, direction(ordered)))

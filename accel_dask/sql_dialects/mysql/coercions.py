@@ -19,6 +19,7 @@ from accel_dask.sql_dialects.mysql.values import (
     BYTES,
     DATE,
     DOUBLE,
+    FLOAT,
     INTEGER,
     MOMENTS,
     NUMBERS,
@@ -40,11 +41,14 @@ _ANY_NUMBER: Final = r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?"
 _DATE_LITERALS: Final = (
     re.compile(
         r"(\d{4}|\d\d)[-/.](\d\d?)[-/.](\d\d?)"
-        r"(?:(?:T| +)(\d\d?)(?::(\d\d?)(?::(\d\d?)(?:\.(\d{1,6}))?)?)?)?",
+        r"(?:(?:T| +)(\d\d?)(?::(\d\d?)(?::(\d\d?)(?:\.(\d{1,6}))?Z?)?)?)?",
         re.ASCII,
     ),
     re.compile(r"(\d{4})(\d\d)(\d\d)(?:(\d\d)(\d\d)(\d\d)(?:\.(\d{1,6}))?)?", re.ASCII),
 )
+_COLUMN: Final = re.compile(r"\w+\.c\d+")
+_ZERO_DATE: Final = re.compile(r"(?:0000-00-00(?: 00:00:00)?)?")
+_BEFORE_ALL_DATES: Final = Value("CAST('-infinity' AS DATE)", DATE)
 
 
 def _mismatch(value: Value, expected: str, instead: str) -> UnsupportedQuery:
@@ -97,6 +101,8 @@ def leading_number(text: Value, to: Type) -> Value:
 
 def _digits_of(value: Value) -> Value:
     """Convert a date or a time to the number that its digits form, such as 20260131."""
+    if isinstance(value.constant, dt.date) and not value.type.places:
+        return literal(int(re.sub("[- :]", "", str(value.constant))))
     day = f"(year({value}) * 10000 + month({value}) * 100 + day({value}))"
     if value.kind is Kind.DATE:
         return Value(day, INTEGER)
@@ -179,26 +185,43 @@ def as_text(value: Value) -> Value:
     if value.kind is Kind.TEXT:
         return value
     if value.kind in {Kind.DATETIME, Kind.TIME}:
-        fraction = value.type.places + bool(value.type.places)
-        if value.kind is Kind.TIME:
-            written = f"strftime(DATE '2000-01-01' + {value}, '%H:%M:%S.%f')"
-            return Value(f"left({written}, {8 + fraction})", TEXT)
-        return Value(f"left(strftime({value}, '%Y-%m-%d %H:%M:%S.%f'), {19 + fraction})", TEXT)
+        return _moment_as_text(value)
     if value.kind is Kind.DOUBLE:
-        instead = "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
-        if value.type.engine == "FLOAT":
-            raise refused("a FLOAT where a string is expected", instead)
-        text = Value(f"regexp_replace(CAST({value} AS VARCHAR), '[.]0$', '')", TEXT)
-        has_exponent = f"abs({value}) NOT BETWEEN 1e-4 AND 999999999999999e0 AND {value} <> 0"
-        return guarded(
-            text, has_exponent, f"the number is too large or too small for a string; {instead}"
-        )
+        return _double_as_text(value)
     if value.kind in {Kind.BYTES, Kind.NESTED}:
         raise _mismatch(value, "a string", "select the value without converting it")
     if value.kind is Kind.DECIMAL:
         rounded = as_shown(value)
-        return (value.cast(decimal(value.type.places)) if rounded is value else rounded).cast(TEXT)
+        kind = decimal(value.type.places)
+        # A computed decimal can have another scale in DuckDB than its type says.
+        return (value.cast(kind) if rounded is value and value.type == kind else rounded).cast(TEXT)
     return (value if value.kind is Kind.DATE else as_number(value)).cast(TEXT)
+
+
+def _moment_as_text(value: Value) -> Value:
+    places, is_time = value.type.places, value.kind is Kind.TIME
+    form = ("" if is_time else "%Y-%m-%d ") + "%H:%M:%S" + (".%f" if places else "")
+    moment = f"DATE '2000-01-01' + {value}" if is_time else value
+    text = f"strftime({moment}, '{form}')"
+    return Value(
+        f"left({text}, {(9 if is_time else 20) + places})" if 0 < places < 6 else text, TEXT
+    )
+
+
+def _double_as_text(value: Value) -> Value:
+    """Print a floating-point number. The query fails if MySQL might print an exponent."""
+    instead = "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
+    number, largest = value.sql, "999999999999999e0"
+    if value.type.engine == FLOAT.engine:
+        # MySQL prints six significant digits, but some expressions, such as IFNULL, print more.
+        if not value.is_table_column and not value.sql.endswith("AS FLOAT)"):
+            raise refused("this FLOAT expression where a string is expected", instead)
+        number, largest = f"CAST(format('{{:.5e}}', {value.cast(DOUBLE)}) AS DOUBLE)", "1e11"
+    return guarded(
+        Value(f"regexp_replace(CAST({number} AS VARCHAR), '[.]0$', '')", TEXT),
+        f"abs({value}) NOT BETWEEN 1e-4 AND {largest} AND {value} <> 0",
+        f"the number is too large or too small for a string; {instead}",
+    )
 
 
 def as_bytes(value: Value) -> Value:
@@ -206,6 +229,12 @@ def as_bytes(value: Value) -> Value:
         return value
     text = as_text(value)
     return Value(f"encode({text})", BYTES, decoded=text)
+
+
+def has_date_format(value: Value) -> bool:
+    """Return whether `value` is a string that has the same date or datetime format in every row."""
+    is_whole = value.kind is Kind.TEXT and "." not in value.example
+    return is_whole and bool(re.fullmatch(MOMENT, value.example))
 
 
 def as_moment(value: Value) -> Value:
@@ -217,9 +246,7 @@ def as_moment(value: Value) -> Value:
     if isinstance(value.constant, str | int):
         if moment := _date_literal(str(value.constant).strip(" ")):
             return moment
-    elif (
-        value.kind is Kind.TEXT and "." not in value.example and re.fullmatch(MOMENT, value.example)
-    ):
+    elif has_date_format(value):
         return checked(value, MOMENT).cast(datetime(0) if ":" in value.example else DATE)
     raise _mismatch(value, "a date", "use '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
 
@@ -252,8 +279,16 @@ def read_moment(value: Value, *, is_strict: bool = False) -> Value:
     holds only a date. Use it only if the enclosing expression has the same type for a date as for a
     datetime.
 
-    A string without digits, such as 'n/a', gives NULL unless `is_strict` is set.
+    A string without digits, such as 'n/a', gives NULL unless `is_strict` is set. Without that
+    option, an integer such as 20260131 is accepted as well.
     """
+    if value.kind is Kind.INTEGER and not value.is_constant and not is_strict:
+        return guarded(
+            Value(f"CAST(try_strptime({value.cast(TEXT)}, '%Y%m%d') AS DATE)", DATE),
+            f"{value} NOT BETWEEN 10000101 AND 99991231 OR {value} % 100 = 0 "
+            f"OR {value} % 10000 < 100",
+            "an integer that is used as a date must have the form YYYYMMDD",
+        )
     if value.kind is Kind.TEXT and not value.is_constant:
         return checked(value, MOMENT, is_strict=is_strict).cast(datetime(6))
     return as_moment(value)
@@ -310,7 +345,14 @@ def comparable(*values: Value, is_ordered: bool = False) -> list[Value]:
                 "a mix of strings and dates, as in x IN ('2026-01-01', CURDATE())",
                 "use CAST(x AS DATETIME)",
             )
-        return [read_moment(value, is_strict=True) for value in values]
+        if _are_compared_as_digits(values):
+            return [as_number(value) for value in values]
+        return [
+            _BEFORE_ALL_DATES
+            if _ZERO_DATE.fullmatch(str(value.constant))
+            else read_moment(value, is_strict=True)
+            for value in values
+        ]
     if Kind.TIME in kinds:
         return [as_time(value) for value in values]
     if kinds == {Kind.BOOLEAN}:
@@ -332,6 +374,33 @@ def comparable(*values: Value, is_ordered: bool = False) -> list[Value]:
     return collated(values, is_ordered=is_ordered)
 
 
+def _are_compared_as_digits(values: Sequence[Value]) -> bool:
+    """Return whether dates are compared with integers that MySQL does not read as dates.
+
+    MySQL then uses the digits of the dates. Only integers that can have as many digits as the dates
+    are accepted, because a comparison such as `d > 2020` is almost certainly a mistake.
+    """
+    integers = [value for value in values if value.kind is Kind.INTEGER]
+    kinds = {value.kind for value in values} - {Kind.INTEGER}
+    lengths = {len(value.sql) for value in integers if value.is_constant}
+    if not integers or kinds not in ({Kind.DATE}, {Kind.DATETIME}) or lengths - {8, 14}:
+        return False
+    fits = lengths <= {8 if kinds == {Kind.DATE} else 14}
+    if not all(value.is_constant for value in integers):
+        return fits and kinds == {Kind.DATE}
+    if not all(_date_literal(value.sql) for value in integers):
+        return fits
+    # MySQL reads the constants as dates only for a column. This matters if the lengths differ.
+    return not fits and not any(_COLUMN.fullmatch(x.sql) or x.is_table_column for x in values)
+
+
+def _fits_float(value: Value) -> bool:
+    """Return whether combining `value` with a FLOAT gives a FLOAT in MySQL, without rounding."""
+    if isinstance(value.constant, int):
+        return abs(value.constant) <= 2**24
+    return value.kind is Kind.NULL or value.type.engine in {"FLOAT", "TINYINT", "SMALLINT"}
+
+
 def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
     """Convert the branches of a CASE or UNION to a common type. Return the values and the type."""
     types = {value.type for value in values if value.kind is not Kind.NULL}
@@ -344,6 +413,8 @@ def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
     elif kinds <= NUMBERS:
         carried = max(kind.carried for kind in types)
         common = DOUBLE if Kind.DOUBLE in kinds else decimal(places, carried)
+        if FLOAT in types and all(map(_fits_float, values)):
+            common = FLOAT
     elif kinds <= MOMENTS:
         common = datetime(places)
     elif kinds == {Kind.TIME}:

@@ -6,10 +6,12 @@ Two kinds of expression need an aggregate in DuckDB, although they have none in 
   value.
 - A column that is not in GROUP BY. MySQL allows it if a primary key or an equality determines its
   value. Datasets have no primary keys, so the query verifies that each group has only one value.
+  ORDER BY needs no such check. MySQL may sort by any value of the group, so the smallest is used.
 """
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -45,6 +47,7 @@ class Groups:
         be selected as they are, without being wrapped in an aggregate.
         """
         self._has_keys, self._is_rollup = bool(keys), is_rollup
+        self.is_checked = True
         self._tables = {name for column in columns for name in _TABLE.findall(column.sql)[:1]}
         self._keys = {sql: sql for sql in available}
         for key in (key for key in keys if not key.is_constant):
@@ -56,6 +59,12 @@ class Groups:
                 self._keys.setdefault(key.sql, shown)
         self._lengths = sorted(set(map(len, self._keys)), reverse=True)
 
+    def unchecked(self) -> Groups:
+        """Return the same groups, in which a column that is not a key has its smallest value."""
+        groups = copy.copy(self)
+        groups.is_checked = False
+        return groups
+
     def is_key(self, value: Value) -> bool:
         return as_shown(value).sql in self._keys
 
@@ -64,7 +73,9 @@ class Groups:
         if value.is_constant or (self.is_key(value) and as_shown(value) != value):
             return value
         sql, has_other_columns = self._substituted(value.sql)
-        if has_other_columns:
+        if has_other_columns and not self.is_checked:
+            sql = f"min({value})"
+        elif has_other_columns:
             if self._is_rollup:  # DuckDB rejects the column
                 return value
             single = _only_value(value).sql

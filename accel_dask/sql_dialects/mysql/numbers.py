@@ -19,6 +19,7 @@ from accel_dask.sql_dialects.mysql.values import (
     DOUBLE,
     INTEGER,
     MAX_DIGITS,
+    MOMENTS,
     TEXT,
     Kind,
     Value,
@@ -32,12 +33,15 @@ _WORD: Final = 9
 """MySQL computes decimals in groups of this many digits."""
 _ZERO: Final = literal(0)
 _BIGINT_DIGITS: Final = 18
-_MAX_REPEATED: Final = 400
 
 
 def arithmetic(operator: str, left: Value, right: Value) -> Value:
     """Apply `+`, `-`, `*` or `%` to two numbers."""
     a, b = as_number(left), as_number(right)
+    is_shift = left.kind in MOMENTS and operator in "+-"
+    if is_shift and isinstance(a.constant, int) and isinstance(b.constant, int):
+        # MySQL reads a constant such as `CURDATE() - 7` as a date again.
+        return literal(a.constant + (b.constant if operator == "+" else -b.constant))
     if Kind.DOUBLE in {a.kind, b.kind}:
         a, b, kind = as_double(a), as_double(b), DOUBLE
     elif a.kind is b.kind is Kind.INTEGER:
@@ -102,7 +106,7 @@ def divide(left: Value, right: Value) -> Value:
     if places < min(carried, _WORD) and upper <= places and _is_column_like(a, b):
         shown = _narrow_quotient(a, b, places, shown)
     ratio = None
-    if isinstance(b.constant, int | Decimal) and b.constant > 0 and _is_repeatable(a):
+    if isinstance(b.constant, int | Decimal) and b.constant > 0 and a.is_repeatable:
         divisor = Fraction(b.constant) * 10**upper
         # MySQL truncates the quotient to `carried` places. `ratio` gives the same rounded result
         # only if that truncation cannot turn a nonzero remainder into zero.
@@ -123,23 +127,17 @@ def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
         return otherwise
     halves = f"CAST({_unscaled(a)} AS BIGINT) * {factor} // nullif({_unscaled(b)}, 0)"
     digits = f"CAST({halves} - {halves} // 2 AS DECIMAL({_BIGINT_DIGITS},0))"
+    narrow = f"CAST({digits} * 0.{1:0{places}} AS {decimal(places).engine})"
+    if 10 ** (_whole_digits(a) + a.type.carried) <= limit:
+        return narrow
     return (
-        f"CASE WHEN {_unscaled(a)} BETWEEN -{limit} AND {limit} "
-        f"THEN CAST({digits} * 0.{1:0{places}} AS {decimal(places).engine}) ELSE {otherwise} END"
+        f"CASE WHEN {_unscaled(a)} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {otherwise} END"
     )
 
 
 def _is_column_like(*numbers: Value) -> bool:
     """Return whether `numbers` consist only of columns, constants and arithmetic operators."""
-    return all(_is_repeatable(one) and not re.search(r"[a-z]\(", one.sql) for one in numbers)
-
-
-def _is_repeatable(number: Value) -> bool:
-    """Return whether the SQL of `number` can safely be written several times in a query.
-
-    It must be short, and must not contain a subquery or `random()`.
-    """
-    return len(number.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", number.sql)
+    return all(one.is_repeatable and not re.search(r"[a-z]\(", one.sql) for one in numbers)
 
 
 def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
@@ -221,7 +219,7 @@ def _whole_digits(number: Value) -> int:
 def _is_narrow(number: Value) -> bool:
     """Return whether the decimal `number` can be scaled to an integer with 64-bit arithmetic."""
     fits = _precision(number) <= _BIGINT_DIGITS and number.type.carried < _WORD
-    return fits and _is_repeatable(number)
+    return fits and number.is_repeatable
 
 
 def _words(digits: int) -> int:
@@ -236,7 +234,7 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
         scale_operator, unscale_operator = "*/" if places >= 0 else "/*"
         shifted = f"{number} {scale_operator} 1e{abs(places)}"
         whole = f"round_even({shifted}, 0)" if name == "round" else f"trunc({shifted})"
-        if name == "round" and not places and _is_repeatable(number):
+        if name == "round" and not places and number.is_repeatable:
             # round() is much faster than round_even(), and differs only for ties.
             is_tie = f"{number} - floor({number}) = 0.5"
             return Value(f"CASE WHEN {is_tie} THEN {whole} ELSE round({number}) END", DOUBLE)
@@ -248,7 +246,10 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
         INTEGER if number.kind is Kind.INTEGER else decimal(min(max(places, 0), number.type.places))
     )
     ratio = number.ratio
-    if _is_narrow(number) and places < number.type.places:
+    if _is_narrow(number) and 0 <= places < number.type.places:
+        if name == "round":
+            key = f"CAST({number} AS DECIMAL({_BIGINT_DIGITS},{places}))"
+            return Value(f"CAST({key} AS {kind.engine})", kind, group_key=key)
         ratio = _unscaled(number), Fraction(10**number.type.carried)
     if ratio and 0 <= places <= number.type.places:
         whole = _rounded_ratio(name, ratio[0], ratio[1] / 10**places)
@@ -292,7 +293,7 @@ def _binary_function(name: str, x: Value, y: Value) -> Value:
 
 
 _DOMAINS: Final = {
-    **dict.fromkeys(["atan", "cos", "degrees", "exp", "radians", "sin", "tan"], ""),
+    **dict.fromkeys(["cos", "degrees", "exp", "radians", "sin", "tan"], ""),
     **dict.fromkeys(["ln", "log10", "log2"], "> 0"),
     **dict.fromkeys(["acos", "asin"], "BETWEEN -1 AND 1"),
     "sqrt": ">= 0",
@@ -300,6 +301,9 @@ _DOMAINS: Final = {
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **{name.upper(): partial(_unary_function, name, domain) for name, domain in _DOMAINS.items()},
     "ABS": _absolute,
+    "ATAN": lambda y, x=None: (
+        _unary_function("atan", "", y) if x is None else _binary_function("atan2", y, x)
+    ),
     "ATAN2": partial(_binary_function, "atan2"),
     "CEIL": partial(_to_integral, "ceil"),
     "CEILING": partial(_to_integral, "ceil"),

@@ -73,6 +73,14 @@ class _Parser(MySQLParser):
             raise refused("an interval unit inside quotes", "use INTERVAL 1 DAY")
         return super()._parse_interval_span(this, *args, **kwargs)
 
+    def _parse_group(self, *args: Any, **kwargs: Any) -> exp.Group | None:
+        group = super()._parse_group(*args, **kwargs)
+        match group.expressions if group and not group.args.get("rollup") else ():
+            case [exp.Rollup() as rollup]:  # ROLLUP (a, b) means a, b WITH ROLLUP
+                return exp.Group(expressions=rollup.expressions, rollup=[exp.Rollup()])
+            case _:
+                return group
+
     def _retreat(self, index: int) -> None:
         self._retreated += self._index - index
         if self._retreated > _MAX_RETREAT:

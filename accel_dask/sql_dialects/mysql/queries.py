@@ -215,12 +215,14 @@ class QueryTranslator:
         error = failure(
             f"the recursive CTE exceeds {_MAX_RECURSION} iterations; end it with a WHERE condition"
         )
+        # UNION DISTINCT ends a cycle only if a repeated row also has the same depth.
+        is_distinct = bool(union.args.get("distinct"))
+        next_depth = depth if is_distinct else Value(f"({depth} + 1)", INTEGER)
         repeated = _projected(
-            [Named("", "", value) for value in (*following, Value(f"({depth} + 1)", INTEGER))],
+            [Named("", "", value) for value in (*following, next_depth)],
             f" FROM {source.sql} "
             f"WHERE CASE WHEN {depth} < {_MAX_RECURSION} THEN TRUE ELSE {error} END",
         )
-        is_distinct = bool(union.args.get("distinct"))
         result = self._aliased(name, Relation(name, anchor.columns[:-1]), "")
         final = (
             _grouped(result.columns, result.sql)
@@ -485,7 +487,10 @@ class QueryTranslator:
 
 
 def _rounded(outputs: Sequence[Named]) -> list[Named]:
-    return [Named(output.table, output.name, as_shown(output.value)) for output in outputs]
+    return [
+        Named(output.table, output.name, as_shown(output.value), is_computed=output.is_computed)
+        for output in outputs
+    ]
 
 
 def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
@@ -608,6 +613,8 @@ def _assigned(value: Value, column: Value) -> Value:
     kinds = {value.kind, column.kind}
     if column.kind is Kind.TEXT and (not column.example or value.kind is Kind.DATE):
         return as_text(value).cast(TEXT)
+    if kinds == {Kind.NULL}:
+        return value
     if kinds <= NUMBERS:
         return as_number(value).cast(column.type)
     is_compatible = len(kinds - {Kind.NULL}) == 1 or kinds <= MOMENTS
@@ -656,7 +663,7 @@ def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[
 
 def _projected(outputs: Sequence[Named], rest: str, distinct: str = "") -> Relation:
     items, hidden_items, columns = [], [], []
-    for n, (_, name, value, subqueries, unrounded) in enumerate(outputs, 1):
+    for n, (_, name, value, subqueries, unrounded, _) in enumerate(outputs, 1):
         items.append(f"{value} AS c{n}")
         hidden = Output(name, f"x{n}", unrounded.type) if unrounded else None
         hidden_items += [f"{unrounded} AS x{n}"] if unrounded else []

@@ -122,6 +122,8 @@ class Named(NamedTuple):
     value: Value
     subqueries: Subqueries = Subqueries.NONE
     unrounded: Value | None = None
+    is_computed: bool = False
+    """Whether this is an item of a select list that is more than a column reference."""
 
 
 @dataclass(slots=True)
@@ -224,6 +226,10 @@ class Scope:
         self.translator.spend(len(candidates))
         table, wanted = folded(table), folded(name)
         found = [c for c in candidates if folded(c.name) == wanted and table in {"", c.table}]
+        # MySQL prefers a computed item of the select list to a table's column of the same name.
+        first = next((c for c in found if c.is_computed or not c.value.is_table_column), None)
+        if first and first.is_computed:
+            return first
         if len({candidate.value.sql for candidate in found}) > 1:
             raise InvalidQuery(f"Column {name[:64]!r} is ambiguous. Qualify it with a table name.")
         return found[0] if found else None

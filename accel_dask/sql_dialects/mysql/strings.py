@@ -42,11 +42,25 @@ _SPACE: Final = literal(" ")
 _UNLIKE_RE2: Final = re.compile(
     r"\\\w|\(\?|(?<!\\)\$\)*+[^|\]]|\[:|\[\^?\]|\[[^\]]{0,255}(?:\[|&&|--)"
 )
-_CLASSES: Final = {r"\d": r"\p{Nd}", r"\D": r"\P{Nd}", "[[:digit:]]": r"\p{Nd}"}
-_CLASS: Final = re.compile(r"\\.|\[\[:digit:\]\]")
+_CLASSES: Final = {
+    r"\d": r"\p{Nd}",
+    r"\D": r"\P{Nd}",
+    r"\s": r"\p{Z}\t-\r\x{85}\p{Z}",
+    r"\w": r"\pL\pM\x{200c}\x{200d}\x{24b6}-\x{24e9}\x{1f130}-\x{1f149}\x{1f150}-\x{1f169}"
+    r"\x{1f170}-\x{1f189}\p{Nd}\p{Nl}\p{Pc}",
+}
+"""The characters of ICU's classes, which RE2 limits to ASCII.
+
+Each list starts and ends with a Unicode category, so that it cannot form a range with a `-`.
+"""
+_ESCAPE: Final = re.compile(r"\\.")
 _REGEXP_PIECE: Final = re.compile(r"\\.|\[(?:\\.|[^\]])*+\]?|[$.]")
 _LINE_ENDS: Final = r"\n-\r\x{85}\x{2028}\x{2029}"
-_AS_RE2: Final = {".": f"[^{_LINE_ENDS}]", "$": rf"(?:\r\n|[{_LINE_ENDS}])?$"}
+_AS_RE2: Final = {
+    ".": f"[^{_LINE_ENDS}]",
+    "$": rf"(?:\r\n|[{_LINE_ENDS}])?$",
+    **{name: f"[{members}]" for name, members in _CLASSES.items()},
+}
 
 
 def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
@@ -79,16 +93,20 @@ def _regular_expression(value: Value, pattern: Value) -> tuple[Value, Value]:
     """
     text, pattern = _matched(value, pattern)
     written = constant_text(pattern, "a regular expression")
+    written = re.sub(r"\\.|\[\[:digit:\]\]", lambda x: r"\d" if x[0][0] == "[" else x[0], written)
     if unlike := _UNLIKE_RE2.search(
-        _CLASS.sub(lambda x: "0" if x[0] in _CLASSES else x[0], written)
+        _ESCAPE.sub(lambda x: "0" if x[0] in _CLASSES else x[0], written)
     ):
         raise refused(
             f"{unlike[0][:20]} in a regular expression",
             "use an explicit character class such as [a-z]",
         )
-    written = _CLASS.sub(lambda piece: _CLASSES.get(piece[0], piece[0]), written)
-    wanted = _REGEXP_PIECE.sub(lambda piece: _AS_RE2.get(piece[0], piece[0]), written)
+    wanted = _REGEXP_PIECE.sub(lambda piece: _as_re2(piece[0]), written)
     return text, literal(("(?i)" if strongest([text, pattern]).ignores_case else "") + wanted)
+
+
+def _as_re2(piece: str) -> str:
+    return _AS_RE2.get(piece) or _ESCAPE.sub(lambda x: _CLASSES.get(x[0], x[0]), piece)
 
 
 def regexp(value: Value, pattern: Value) -> Value:
@@ -136,7 +154,13 @@ def trim(side: str, value: Value, removed: Value = _SPACE) -> Value:
     text, piece = as_text(value), constant_text(removed, "a TRIM string")
     if len(piece) == 1:
         name = {"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim")
-        return Value(f"{name}({text}, {removed})", TEXT)
+        trimmed = f"{name}({text}, {removed})"
+        if not text.is_repeatable or text.is_constant or text.type.engine != TEXT.engine:
+            return Value(trimmed, TEXT)
+        # DuckDB trims given characters slowly, and most strings have nothing to remove.
+        tests = {"ltrim": ["starts"], "rtrim": ["ends"]}.get(name, ["starts", "ends"])
+        is_padded = " OR ".join(f"{test}_with({text}, {removed})" for test in tests)
+        return Value(f"CASE WHEN {is_padded} THEN {trimmed} ELSE {text} END", TEXT)
     if not piece or _overlaps_itself(piece):
         raise refused(f"TRIM of {piece[:20]!r}", "use REPLACE or SUBSTRING")
     run = "(?:" + "".join(rf"\x{{{ord(letter):x}}}" for letter in piece) + ")+"
@@ -150,9 +174,9 @@ def _overlaps_itself(text: str) -> bool:
 
 
 def _repeat(value: Value, count: Value) -> Value:
-    number = as_integer(count)
-    marks = f"left(rpad('', {_MAX_REPEATS}, 'x'), {_count(number)})"
-    result = Value(f"replace({marks}, 'x', {as_text(value)})", TEXT)
+    number, text = as_integer(count), as_text(value)
+    spaces = f"left(rpad('', {_MAX_REPEATS}, ' '), {_count(number)})"
+    result = Value(spaces if text.constant == " " else f"replace({spaces}, ' ', {text})", TEXT)
     message = f"REPEAT and SPACE are limited to {_MAX_REPEATS} repetitions; use a smaller count"
     return guarded(result, f"{number} > {_MAX_REPEATS}", message)
 
@@ -280,6 +304,24 @@ def _position(value: Value, part: Value) -> Value:
     return Value(f"strpos({text}, {wanted})", INTEGER)
 
 
+def _locate(part: Value, value: Value, start: Value | None = None) -> Value:
+    if start is None:
+        return _position(value, part)
+    first, text = as_integer(start), as_text(value)
+    rest = replace(_substring(text, first), collation=text.collation)
+    found = _position(rest, part)
+    is_inside = f"{first} BETWEEN 1 AND length({text}) + 1"
+    return Value(
+        f"(({found} + {first} - 1) * CAST({found} > 0 AND {is_inside} AS BIGINT))", INTEGER
+    )
+
+
+def _sha2(value: Value, bits: Value) -> Value:
+    if bits.constant not in {0, 256}:
+        raise refused("SHA2 with this length", "use SHA2(x, 256)")
+    return _string_function("sha256({})", value)
+
+
 def _pad(form: str, value: Value, length: Value, filler: Value) -> Value:
     filler = literal(str(filler.constant)) if isinstance(filler.constant, int) else filler
     width, piece = constant_integer(length, "a length"), constant_text(filler, "a padding string")
@@ -323,7 +365,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "HEX": _hexadecimal,
     "INSTR": _position,
     "LEFT": lambda x, n: Value(f"left({as_text(x)}, {_count(n)})", TEXT),
-    "LOCATE": lambda part, x: _position(x, part),
+    "LOCATE": _locate,
     "LPAD": partial(_pad, "{padding} || {text}"),
     "LTRIM": lambda x: trim("LEADING", x),
     "MD5": partial(_string_function, "md5({})"),
@@ -338,5 +380,6 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "RPAD": partial(_pad, "{text} || {padding}"),
     "RTRIM": lambda x: trim("TRAILING", x),
     "SHA1": partial(_string_function, "sha1({})"),
+    "SHA2": _sha2,
     "SUBSTRING_INDEX": _substring_index,
 }

@@ -31,7 +31,8 @@ _STRFTIME: Final = {
     "%W": "%A", "%w": "%w", "%Y": "%Y", "%y": "%y", "%%": "%%",
 }  # fmt: skip
 _WEEK_MODES: Final = {"%U": 0, "%u": 1, "%V": 2, "%v": 3, "%X": 2, "%x": 3}
-_TIME_SPECIFIERS: Final = frozenset(["%H", "%i", "%s", "%S", "%T", "%f"])
+_HALF_DAY_HOURS: Final = frozenset(["%h", "%I", "%l"])
+_TIME_SPECIFIERS: Final = _HALF_DAY_HOURS | {"%H", "%k", "%i", "%s", "%S", "%T", "%f", "%p", "%r"}
 _PARSE_PATTERNS: Final = {
     **dict.fromkeys(["%m", "%d", "%H", "%i", "%s", "%S"], "[0-9]{1,2}"),
     "%Y": "[0-9]{4}",
@@ -42,6 +43,10 @@ _PARSE_PATTERNS: Final = {
 _READ_PATTERNS: Final = {
     **_PARSE_PATTERNS,
     **dict.fromkeys(["%c", "%e", "%k"], "[0-9]{1,2}"),
+    **dict.fromkeys(_HALF_DAY_HOURS, "(?:0?[1-9]|1[0-2])"),
+    "%p": "[AaPp][Mm]",
+    "%r": "(?:0?[1-9]|1[0-2]):[0-9]{2}:[0-9]{2} [AaPp][Mm]",
+    "%y": "(?:[0-57-9][0-9]|6[0-8])",  # 69 is 2069 in MySQL, but 1969 in DuckDB
     "%b": "[A-Za-z]{3}",
     "%M": "[A-Za-z]{3,9}",
     ",": ",",
@@ -50,7 +55,7 @@ _READ_PATTERNS: Final = {
 
 The specifiers that are not in `_PARSE_PATTERNS` read a varying number of characters.
 """
-_DATE_PARTS: Final = ({"%Y"}, {"%m", "%c", "%b", "%M"}, {"%d", "%e"})
+_DATE_PARTS: Final = ({"%Y", "%y"}, {"%m", "%c", "%b", "%M"}, {"%d", "%e"})
 _TRUNCATIONS: Final = {
     ("%Y-01-01", "%Y-%m-%d"): "year",
     ("%Y-%m-01", "%Y-%m-%d"): "month",
@@ -120,7 +125,8 @@ def _date_format(value: Value, form: Value) -> Value:
 def _time_format(value: Value, form: Value) -> Value:
     if set(re.findall("%.", _format_string(form))) - _TIME_SPECIFIERS:
         raise refused(
-            "this format string in TIME_FORMAT", "use only %H, %i, %s and %f, or use DATE_FORMAT"
+            "this format string in TIME_FORMAT",
+            "use only %H, %h, %i, %s, %f and %p, or use DATE_FORMAT",
         )
     return _date_format(Value(f"(DATE '2000-01-01' + {time_of(value)})", datetime(6)), form)
 
@@ -128,20 +134,24 @@ def _time_format(value: Value, form: Value) -> Value:
 def _str_to_date(value: Value, form: Value) -> Value:
     """Translate STR_TO_DATE.
 
-    If a string does not match the format, the query fails. MySQL would parse as much of the string
-    as it can.
+    A string without digits gives NULL. If another string does not match the format, the query
+    fails. MySQL would parse as much of the string as it can.
     """
     text, written = as_text(value), _format_string(form)
     if written in _WEEK_STARTS:
         return _week_start(text, *_WEEK_STARTS[written])
     pieces = _PIECE.findall(written)
-    if not all(part & set(pieces) for part in _DATE_PARTS) or set(pieces) - _READ_PATTERNS.keys():
+    if (
+        not all(part.intersection(pieces) for part in _DATE_PARTS)
+        or set(pieces) - _READ_PATTERNS.keys()
+        or ("%p" in pieces) != bool(_HALF_DAY_HOURS.intersection(pieces))
+    ):
         raise refused(
             f"STR_TO_DATE with {written!r}",
             "use a format that has the year (%Y), the month (%m or %M) and the day (%d). It can "
             "also have %H, %i, %s and %f",
         )
-    has_time = "%k" in pieces or _TIME_SPECIFIERS.intersection(pieces)
+    has_time = _TIME_SPECIFIERS.intersection(pieces)
     kind = datetime(6 if "%f" in pieces else 0) if has_time else DATE
     if text.formatted and (unit := _TRUNCATIONS.get((text.formatted[1], written))):
         source = text.formatted[0]
@@ -153,7 +163,7 @@ def _str_to_date(value: Value, form: Value) -> Value:
         with contextlib.suppress(ValueError, re.error):  # a constant lets the planner prune shards
             moment = dt.datetime.strptime(text.constant, duckdb_format)  # noqa: DTZ007
             return replace(literal(moment.date() if kind == DATE else moment), type=kind)
-    text = checked(text, pattern)
+    text = checked(text, pattern, is_strict=False)
     return Value(f"strptime({text}, {literal(duckdb_format)})", kind).cast(kind)
 
 

@@ -17,8 +17,10 @@ from accel_dask.sql_dialects.mysql.coercions import (
     as_integer,
     as_moment,
     as_number,
+    as_text,
     as_time,
     checked,
+    has_date_format,
     read_moment,
 )
 from accel_dask.sql_dialects.mysql.numbers import scaled
@@ -46,6 +48,7 @@ _MICROSECONDS: Final = {
     "DAY": 86_400 * 10**6, "WEEK": 7 * 86_400 * 10**6,
 }  # fmt: skip
 _MONTHS: Final = {"MONTH": 1, "QUARTER": 3, "YEAR": 12}
+_DATE_UNITS: Final = frozenset(["DAY", "WEEK", *_MONTHS])
 UNITS: Final = (*_MICROSECONDS, *_MONTHS)
 _LAST_SECOND: Final = 32_536_771_199
 """The largest Unix time that UNIX_TIMESTAMP and FROM_UNIXTIME support. It is in the year 3001."""
@@ -66,7 +69,7 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
 
     The result is a date if `value` is a date and the unit is a day or longer.
     """
-    moment, count = as_moment(value), as_integer(amount)
+    count = as_integer(amount)
     # MySQL rounds a decimal amount, except for seconds.
     if amount.kind is Kind.DOUBLE or (amount.type.places and unit == "SECOND"):
         raise refused(
@@ -74,7 +77,15 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
             "use a whole number of a smaller unit, converting the number with CAST(x AS "
             "SIGNED) if necessary",
         )
-    is_date = moment.kind is Kind.DATE and unit in {"DAY", "WEEK", *_MONTHS}
+    if value.kind is Kind.TIME and unit in {"HOUR", "MINUTE", "SECOND"}:
+        length = f"({_microseconds(value)} {sign} {count.cast(INTEGER)} * {_MICROSECONDS[unit]})"
+        return duration(
+            f"CASE WHEN abs({length}) <= {_MAX_DURATION} THEN {length} END", value.type.places
+        )
+    if value.kind is Kind.TEXT and not value.is_constant and not has_date_format(value):
+        return _shifted_string(value, sign, amount, unit)
+    moment = as_moment(value)
+    is_date = moment.kind is Kind.DATE and unit in _DATE_UNITS
     kind = DATE if is_date else datetime(6 if unit == "MICROSECOND" else moment.type.places)
     start = moment if is_date else as_datetime(moment)
     if isinstance(start.constant, dt.date) and isinstance(count.constant, int):
@@ -84,6 +95,16 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
             return replace(literal(_add_units(start.constant, steps, unit)), type=kind)
     interval = f"to_{unit.lower()}s({count})"
     return Value(f"({start} {sign} {interval})", kind).cast(kind)
+
+
+def _shifted_string(text: Value, sign: str, amount: Value, unit: str) -> Value:
+    """Add an interval to a string. The result is a string, whose format depends on each row."""
+    if unit == "MICROSECOND":
+        raise refused("adding microseconds to a string", "use CAST(x AS DATETIME(6))")
+    written = as_text(shifted(read_moment(text), sign, amount, unit))
+    date = f"WHEN NOT contains({text}, ':') THEN 10 " if unit in _DATE_UNITS else ""
+    length = f"CASE {date}WHEN regexp_matches({text}, '[.]0*[1-9]') THEN 26 ELSE 19 END"
+    return Value(f"left({written}, {length})", TEXT)
 
 
 def _add_units(start: dt.date, count: int, unit: str) -> dt.date:
@@ -256,12 +277,13 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
         raise refused("CONVERT_TZ from a named time zone", "convert from 'UTC', or from an offset")
     if before == after:
         return moment
-    utc = shifted(moment, "-", literal(before), "MINUTE")
+    utc = shifted(moment, "-", literal(before), "MINUTE") if before else moment
     if after is None:
         local = f"timezone({target}, timezone('UTC', {utc}))"
     else:
-        local = shifted(utc, "+", literal(after), "MINUTE").sql
-    inside = f"epoch({utc}) BETWEEN 1 AND {_LAST_SECOND}"
+        local = shifted(moment, "+", literal(after - before), "MINUTE").sql
+    first, last = (from_unixtime(literal(seconds)) for seconds in (1, _LAST_SECOND))
+    inside = f"{utc} BETWEEN {first} AND {last}"
     return Value(f"CASE WHEN {inside} THEN {local} ELSE {moment} END", moment.type)
 
 
@@ -280,6 +302,22 @@ def _time_difference(left: Value, right: Value) -> Value:
             f"TIMEDIFF of {a.kind} and {b.kind}", "use TIMESTAMPDIFF(SECOND, a, b) or DATEDIFF"
         )
     return duration(f"(epoch_us({a}) - epoch_us({b}))", max(a.type.places, b.type.places))
+
+
+def _add_time(sign: str, value: Value, amount: Value) -> Value:
+    """Translate ADDTIME, or SUBTIME if `sign` is `-`."""
+    amount = as_time(amount)
+    places, length = max(value.type.places, amount.type.places), _microseconds(amount)
+    if value.kind is Kind.TIME:
+        return duration(f"({_microseconds(value)} {sign} {length})", places)
+    if value.kind not in MOMENTS:
+        raise refused(f"adding a time to {value.kind}", "use CAST(x AS DATETIME) or TIME(x)")
+    return Value(f"({as_datetime(value)} {sign} to_microseconds({length}))", datetime(places))
+
+
+def _timestamp(value: Value, time: Value | None = None) -> Value:
+    moment = as_datetime(read_moment(value))
+    return moment if time is None else _add_time("+", moment, time_of(time))
 
 
 def _name_of(function: str, value: Value) -> Value:
@@ -308,6 +346,8 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "HOUR": partial(_time_function, "hour({})", "// 3600000000"),
     "MINUTE": partial(_time_function, "minute({})", "// 60000000 % 60"),
     "SECOND": partial(_time_function, "second({})", "// 1000000 % 60"),
+    "ADDTIME": partial(_add_time, "+"),
+    "SUBTIME": partial(_add_time, "-"),
     "CONVERT_TZ": _convert_zone,
     "DATE": date_of,
     "DATEDIFF": lambda a, b: Value(f"({date_of(a)} - {date_of(b)})", INTEGER),
@@ -323,7 +363,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "TIME": time_of,
     "TIME_TO_SEC": _seconds_of_day,
     "TIMEDIFF": _time_difference,
-    "TIMESTAMP": lambda x: as_datetime(read_moment(x)),
+    "TIMESTAMP": _timestamp,
     "TO_DAYS": lambda x: Value(f"({date_of(x)} - DATE '0001-01-01' + 366)", INTEGER),
     "UNIX_TIMESTAMP": _unix_timestamp,
     "WEEK": week,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import math
+import re
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum, StrEnum
@@ -17,6 +18,7 @@ from accel_dask.sql_dialects.raised_errors import failing_cast
 
 Constant = int | Decimal | float | str | bytes | dt.date | dt.time | None
 MAX_DIGITS: Final = 38
+_MAX_REPEATED: Final = 400
 
 
 class Kind(StrEnum):
@@ -74,6 +76,7 @@ class Type:
 BOOLEAN: Final = Type(Kind.BOOLEAN, "BOOLEAN")
 INTEGER: Final = Type(Kind.INTEGER, "BIGINT")
 DOUBLE: Final = Type(Kind.DOUBLE, "DOUBLE")
+FLOAT: Final = Type(Kind.DOUBLE, "FLOAT")
 TEXT: Final = Type(Kind.TEXT, "VARCHAR")
 BYTES: Final = Type(Kind.BYTES, "BLOB")
 DATE: Final = Type(Kind.DATE, "DATE")
@@ -162,6 +165,19 @@ class Value:
     @property
     def is_constant(self) -> bool:
         return self.constant is not None or self.sql == "NULL"
+
+    @property
+    def is_table_column(self) -> bool:
+        """Whether the value is a column of a table, and not of a subquery or a CTE."""
+        return bool(re.fullmatch(r't\d+\."(?:[^"]|"")*"', self.sql))
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the SQL can safely be written several times in a query.
+
+        It must be short, and must not contain a subquery or `random()`.
+        """
+        return len(self.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", self.sql)
 
     @property
     def lowercase(self) -> Value:

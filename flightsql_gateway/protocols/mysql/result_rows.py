@@ -105,10 +105,20 @@ def _check_days(ticks: pa.Array, per_day: int) -> None:
 def _text(column: pa.Array, kind: MySqlType) -> pa.Array:
     if kind.kind is Kind.BYTES:
         return column
-    text = as_text(column)
+    text = as_text(_six_digits(column) if column.type == pa.float32() else column)
     if kind.kind in {Kind.DATETIME, Kind.TIME} and kind.places < 6:
         return pc.binary_slice(text.cast(pa.binary()), 0, kind.length)
     return text
+
+
+def _six_digits(column: pa.Array) -> pa.Array:
+    """Round FLOAT values to the six significant digits that MySQL prints."""
+    numbers = column.fill_null(0).to_numpy().astype(np.float64)
+    places = 5 - np.floor(np.log10(np.abs(numbers) + (numbers == 0)))
+    # Only positive powers of ten are exact, and ties must be found exactly.
+    up, down = 10 ** np.maximum(places, 0), 10 ** np.maximum(-places, 0)
+    rounded = np.rint(numbers * up / down) * down / up
+    return pa.array(rounded.astype(np.float32), mask=np.asarray(column.is_null()))
 
 
 def _length_prefixes(cells: pa.Array) -> pa.Array:
