@@ -1,4 +1,4 @@
-"""Determines the result columns of SQL that an administrator wrote, such as a view.
+"""Determines the result columns of SQL that an operator wrote, such as a view.
 
 DuckDB infers the columns from empty copies of the datasets, so no data is read.
 """

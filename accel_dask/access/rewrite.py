@@ -84,8 +84,8 @@ def rewrite(
         parameters: What is known about the value of each parameter.
 
     Raises:
-        UnsupportedQuery: If the rewrite would change the name of a result column that has no alias,
-            and the original name cannot be determined.
+        UnsupportedQuery: If the rewrite cannot keep the name of a column that has no alias, and the
+            result's values might depend on that name, as with UNPIVOT.
     """
     return _Rewriter(parsed, relations, missing_claims, parameters).rewritten()
 

@@ -26,11 +26,11 @@ def rotate_key(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Replace the key that signs Flight SQL tickets, session tokens and prepared statements.
+    """Replace the key that signs session tokens, prepared statements and requests to executors.
 
     Queries continue during the rotation, and users' own tokens do not change. A Flight SQL client
-    must log in again only if it sends no request before the old key expires. If the old key has
-    leaked, use --keep-old 0s. This ends all Flight SQL sessions.
+    must log in again if it sends no request before the old key expires. If the old key has leaked,
+    use --keep-old 0s. This ends all Flight SQL sessions.
     """
     keep_seconds = parse_duration("--keep-old", keep_old)
     when = f"in {keep_old}" if keep_seconds else "immediately"

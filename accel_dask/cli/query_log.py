@@ -92,10 +92,10 @@ def audit_verify(
 ) -> None:
     """Check the hash chains of the audit log, and exit with code 1 if a chain is broken.
 
-    Each record contains the hash of the previous one, so the check detects modified, inserted and
-    removed records. However, it cannot tell if a chain has lost its last records or has been
-    deleted entirely. To detect these cases, store the output of --json elsewhere, and compare it
-    with later outputs.
+    Each record's hash depends on the hash of the previous record, so the check detects modified,
+    inserted and removed records. However, it cannot tell if a chain has lost its last records or
+    has been deleted entirely. To detect these cases, store the output of --json elsewhere, and
+    compare it with later outputs.
     """
     from accel_dask.query_log.chain import audit_key, verify
 

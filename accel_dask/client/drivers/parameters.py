@@ -2,7 +2,7 @@
 
 Binding on the client saves a round trip, and lets the planner use the values to prune shards and
 choose rollups. It also helps when `date_trunc(?, day)` appears in both SELECT and GROUP BY. DuckDB
-recognizes the two calls as the same expression only if they contain literals.
+would treat each `?` as a different parameter, and so would not see that the two calls are the same.
 """
 
 from __future__ import annotations

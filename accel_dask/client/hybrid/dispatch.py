@@ -221,8 +221,10 @@ def _is_exact_value(call: Call) -> bool:
 def _after_failure(call: Call, error: Exception) -> Any:
     """Handle a call that raised `error` when it was tried in SQL.
 
-    Run the call in pandas if its inputs are small enough to fetch. Otherwise, use an implementation
-    from `pushdowns.FOR_LARGE_FRAMES` if there is one, or raise `error`.
+    If the call reads only small datasets, run it in pandas. For larger datasets, raise `error`
+    unless it means that the client cannot express the call in SQL. In that case, run the call in
+    pandas if its inputs are small enough to fetch. Failing that, use an implementation from
+    `pushdowns.FOR_LARGE_FRAMES` if there is one, or raise `error`.
     """
     if is_small(call.inputs):
         try:

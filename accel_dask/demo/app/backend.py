@@ -108,7 +108,7 @@ class Backend:
 
 
 def _require_own_page(request: Request) -> None:
-    """Reject a cross-origin request, which is one that a page of another site has sent."""
+    """Reject a cross-origin request, which is one that a page of another origin has sent."""
     own = f"{request.url.scheme}://{request.url.netloc}"
     if request.headers.get("origin", own) != own:
         raise HTTPException(403, f"Only the page at {own} can call this route.")

@@ -490,7 +490,10 @@ def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
 
 
 def _max_bytes(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the byte limit for the query in `ticket`. It is chosen as in `_max_rows`."""
+    """Return the byte limit for the query in `ticket`.
+
+    The tenant's quota applies, except to a partial result whose ticket has its own limit.
+    """
     if ticket.is_part and ticket.max_result_bytes:
         return ticket.max_result_bytes
     return _lower(ticket.max_result_bytes, spec.quota.max_result_bytes)

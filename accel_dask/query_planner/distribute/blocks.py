@@ -187,7 +187,7 @@ class BlockReader:
         parts = _clauses(select)
         block = self._rows_of(select, _CLAUSES, parts)
         if not self._is_complete(block):
-            raise NotMergeable("the rows of one GROUP BY group can be on several executors")
+            raise NotMergeable("the rows of one group or window can be on several executors")
         self._check_deterministic(parts)
         self._check_subqueries(parts)
         if not self._names.is_closed(select):

@@ -87,6 +87,6 @@ class Query:
 
     @property
     def is_protected(self) -> bool:
-        """Whether the query was rewritten to hide some rows or values from its user."""
+        """Whether the user is restricted, and the query was rewritten to apply grants or views."""
         authorization = self.authorization
         return self.principal.is_restricted and bool(authorization and authorization.is_rewritten)
