@@ -100,6 +100,22 @@ def test_an_error_has_the_sqlstate_of_postgresql(pair: Pair, case: str) -> None:
     assert states[0] == states[1]
 
 
+@pytest.mark.parametrize(
+    ("sql", "ending"),
+    [
+        ("SELECT carier FROM flights", 'Did you mean "carrier"?'),
+        ("SELECT k.up FROM kinds k", '"Up"? Names with uppercase letters need double quotes.'),
+        ("SELECT town FROM flights", "does not exist"),
+    ],
+)
+def test_error_for_an_unknown_column_suggests_a_similar_one(
+    pair: Pair, sql: str, ending: str
+) -> None:
+    with pytest.raises(psycopg.errors.UndefinedColumn) as raised:
+        pair[0].execute(sql)
+    assert raised.value.diag.message_primary.endswith(ending)
+
+
 @pytest.mark.parametrize("case", cases("refused"))
 def test_unsupported_query_is_rejected(pair: Pair, case: str) -> None:
     pair[1].execute(query(case))

@@ -150,3 +150,19 @@ def test_order_by_string_literal_is_rejected(worlds: list[SpreadWorld]) -> None:
     for world in worlds:
         with pytest.raises(duckdb.BinderException, match="ORDER BY non-integer literal"):
             world.answer("select x, leg from hops order by 'leg'")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select carier from airlines",
+        "select carier, count(*) from airlines group by 1",
+        "select x from hops, airlines where carier = 1",
+    ],
+)
+def test_error_for_a_misspelled_column_suggests_the_right_one(
+    worlds: list[SpreadWorld], sql: str
+) -> None:
+    for world in worlds:
+        with pytest.raises(duckdb.BinderException, match=r'Candidate bindings[: ]*"\S*carrier"'):
+            world.answer(sql)

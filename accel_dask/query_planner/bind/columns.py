@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -23,6 +24,8 @@ _NAMES: Final = re.compile(r"""'[^']*'|"((?:[^"]|"")*)"|([^\W\d][\w$]*)""")
 It also matches string literals, so that double quotes inside a string are not taken for a name.
 """
 _TEXT_WIDTH: Final = 4
+_MAX_MISSPELLED: Final = 3
+"""The number of unknown names for which similar columns are kept. Comparing names is slow."""
 
 
 class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Column, ...]]]):
@@ -73,6 +76,16 @@ class UsedColumns:
             seen.add(span)
         return known
 
+    @cached_property
+    def _unknown(self) -> list[str]:
+        """The first few unqualified names that are not a column, an alias or a table."""
+        names = (
+            folded(column.name)[:64]
+            for column, joined in self._bindings.columns.values()
+            if not (column.table or joined.may_have(folded(column.name)) or joined.find(column))
+        )
+        return [*dict.fromkeys(names)][:_MAX_MISSPELLED]
+
     def of(self, scan: Scan) -> tuple[Column, ...]:
         """Return the columns that the query uses from the table of `scan`, in table order.
 
@@ -98,7 +111,16 @@ class UsedColumns:
         is_row = 0 in self._resolved_counts.get(folded(node.alias_or_name), ())
         if is_row or id(node) in self._bindings.whole or not self._bindings.is_complete:
             return columns
-        used = tuple(column for column in columns if self._is_used(folded(column.name), id(node)))
+        # DuckDB's error for an unknown name can suggest only the columns that are selected here.
+        own = [folded(column.name) for column in columns]
+        similar = {
+            name for unknown in self._unknown for name in difflib.get_close_matches(unknown, own)
+        }
+        used = tuple(
+            column
+            for column, name in zip(columns, own, strict=True)
+            if name in similar or self._is_used(name, id(node))
+        )
         return used or (min(columns, key=lambda column: least_width(column.type)),)
 
     def _is_used(self, name: str, table: int) -> bool:

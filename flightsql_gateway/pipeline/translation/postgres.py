@@ -16,7 +16,7 @@ from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.catalog.contents import catalog_setup
 from accel_dask.sql_dialects.postgres.settings import Settings
 from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
-from accel_dask.sql_dialects.postgres.translate.scope import case_hint
+from accel_dask.sql_dialects.postgres.translate.scope import name_hint
 from accel_dask.sql_dialects.postgres.types import Field
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
@@ -81,7 +81,7 @@ def _columns_of(context: TranslationContext, name: str) -> Sequence[Column]:
         context.check_dataset(name)
     known = [key.name for key in table.declared.of(tenant)]
     raise UnknownTable(
-        f'relation "{name}" does not exist in tenant {tenant}{case_hint(name, known)}'
+        f'relation "{name}" does not exist in tenant {tenant}{name_hint(name, known)}'
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -173,7 +174,7 @@ class Scope:
         oids = self.source.table_oids
         if name == "tableoid" and len(tables := parts[-2:-1] or [*oids]) == 1 and tables[0] in oids:
             return oids[tables[0]]
-        hint = case_hint(name, (own for own, _ in columns))
+        hint = name_hint(name, [own for own, _ in columns])
         raise State.UNDEFINED_COLUMN.error(f'column "{".".join(parts)}" does not exist{hint}')
 
     def _columns_with(self, name: str) -> Sequence[Output]:
@@ -211,15 +212,15 @@ class Scope:
         return [level for level, count in pairs if level.usage.references > count]
 
 
-def case_hint(name: str, known: Iterable[str]) -> str:
-    return next(
-        (
-            f". Did you mean {quoted(one)}? Names with uppercase letters need double quotes."
-            for one in known
-            if one.lower() == name.lower()
-        ),
-        "",
-    )
+def name_hint(name: str, known: Sequence[str]) -> str:
+    """Return a sentence that suggests the known name closest to `name`, or "" if none is close."""
+    spellings = {one.lower(): one for one in known}
+    matches = difflib.get_close_matches(name.lower()[:64], spellings, n=1)
+    if not matches:
+        return ""
+    closest = spellings[matches[0]]
+    advice = "" if closest == matches[0] else " Names with uppercase letters need double quotes."
+    return f". Did you mean {quoted(closest)}?{advice}"
 
 
 def renamed(columns: Sequence[Output], names: Sequence[str]) -> tuple[Output, ...]:
