@@ -244,14 +244,15 @@ NATIVE_FORMS: Final = {
     "date_bin": "time_bucket({all})", "to_char": "strftime({0}, '%Y-%m-%d')",
     "to_date": "strptime({0}, '%Y-%m-%d')", "cardinality": "len({0})", "array_upper": "len({0})",
     "array_lower": "len({0})", "parse_ident": "['a', 'b']",
-    "quote_ident": "concat('\"', {0}, '\"')",
-    "make_interval": "to_months({0}) + to_days({1}) + to_seconds({6})",
-    "-(c, c)": "epoch(c) - epoch(c)",
+    "quote_ident": "if(t ~ '[a-z_][a-z0-9_]*', t, concat('\"', replace(t, '\"', '\"\"'), '\"'))",
+    "make_interval": "to_years({0}) + to_months({1}) + to_weeks({2}) + to_days({3}) "
+    "+ to_hours({4}) + to_minutes({5}) + to_seconds({6})",
+    "-(c, c)": "to_seconds(epoch(c) - epoch(c))",
     "octet_length(t)": "strlen(t)", "length(x)": "octet_length(x)", "lpad(t, m)": "lpad(t, m, ' ')",
     "rpad(t, m)": "rpad(t, m, ' ')", "substring(t, 'a')": "regexp_extract(t, 'a')",
     "date_trunc('month', tz, 'Asia/Tokyo')": "timezone({2}, date_trunc({0}, timezone({2}, tz)))",
     "to_number": "{0}::decimal(3)", "similar_to_escape": "'^(?:a.*)$'",
-    "width_bucket": "least(floor({0} * 20 / 100000) + 1, 21)",
+    "width_bucket": "least(greatest(floor({0} * 20 / 100000) + 1, 0), 21)::int",
     "regexp_like": "regexp_matches({all})", "regexp_substr": "regexp_extract({all})",
     "regexp_count": "len(regexp_extract_all({all}))",
     "regexp_match": "regexp_extract_all({0}, {1})",
@@ -259,12 +260,14 @@ NATIVE_FORMS: Final = {
     "regexp_matches": "unnest(regexp_extract_all({0}, {1}))",
     "regexp_split_to_table": "unnest(string_split_regex({all}))",
     "string_to_table": "unnest(string_split({all}))",
-    "initcap": "array_to_string([upper(w[1]) || lower(w[2:]) FOR w IN string_split(t, ' ')], ' ')",
+    "initcap": "array_to_string([upper(w[1]) || lower(w[2:]) "
+    r"FOR w IN regexp_extract_all(t, '\w+\W*|\W+')], '')",
     "statement_timestamp": "now()", "clock_timestamp": "now()",
 }  # fmt: skip
 """Native forms by name, or by name and arguments, where DuckDB spells a call differently."""
 REPLACED_CALLS: Final = {
-    "to_timestamp(t, 'a')": "to_timestamp(iso, 'YYYY-MM-DD') => strptime(iso, '%Y-%m-%d')",
+    "to_timestamp(t, 'a')": "to_timestamp(iso, 'YYYY-MM-DD') => "
+    "strptime(iso, '%Y-%m-%d')::timestamptz",
     "date_trunc('month', v)": "date_trunc('hour', v)",
     "extract('hour', d)": "extract(year FROM d)",
     "date_part('hour', d)": "date_part('year', d)",
@@ -344,7 +347,8 @@ def all_cases() -> list[Case]:
             POSTGRES,
             "count(DISTINCT i); every(y) => bool_and(y); avg(v); sum(floor(n / 1000) * 1000)\n"
             "n f: percentile_cont(0.5) WITHIN GROUP (ORDER BY $); sum($ / m)\n"
-            "i t: mode() WITHIN GROUP (ORDER BY $) => mode($); json_agg($) => to_json(list($))\n"
+            "i t: mode() WITHIN GROUP (ORDER BY $) => mode($ ORDER BY $)\n"
+            "i t: json_agg($) => to_json(list($))\n"
             "count(data.*) => count(*)\n"
             "percentile_disc(0.5) WITHIN GROUP (ORDER BY f); sum(i) FILTER (WHERE y)",
             query=AGGREGATE,

@@ -51,6 +51,7 @@ def test_results_match_postgresql_in_text_and_binary_format(pair: Pair, case: st
         *cases("sorted input"),
         *cases("infinity and NaN"),
         *cases("analysts"),
+        *cases("fast paths"),
     ],
 )
 def test_query_follows_postgresql_where_duckdb_has_other_rules(pair: Pair, case: str) -> None:

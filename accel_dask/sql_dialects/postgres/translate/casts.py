@@ -26,6 +26,7 @@ from accel_dask.sql_dialects.postgres.translate.values import (
     composed,
     constant,
     raising,
+    with_fast_paths,
 )
 from accel_dask.sql_dialects.postgres.types import PgType
 
@@ -304,6 +305,10 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
         if not has_fast_path:
             return exact
         digits = f"CAST({exact.sql} * {10**scale} AS BIGINT)"
+        if function != "round" and not value.estimate:  # many quotients are exactly on a boundary
+            whole = f"round({value.sql} * 1e{scale})"
+            is_whole = f"abs({whole}) < 1e14 AND {whole} / 1e{scale} = {value.sql}"
+            digits = f"CASE WHEN {is_whole} THEN {whole} ELSE {digits} END"
     if has_fast_path:
         low, high = (
             f"{function}({value.estimate or value.sql} * {margin}e{scale})"
@@ -339,7 +344,11 @@ def snapped(value: Value, digits: int = _DOUBLE_DIGITS) -> Value:
     """Round a double to `digits` significant decimal digits, so that 0.29 * 100 is exactly 29."""
     template = f"CAST(printf('%.{digits}g', {{0}}) AS DOUBLE)"
     if digits != _DOUBLE_DIGITS:
-        return composed(template, types.INEXACT, value)
+        paths = {}
+        for places in 3, 2, 0:  # a short decimal that converts to the same real is the result
+            short = f"round(CAST({{0}} AS DOUBLE) * 1e{places}) / 1e{places}"
+            paths[f"abs({{0}}) < 1e{digits - places} AND CAST({short} AS FLOAT) = {{0}}"] = short
+        return with_fast_paths(composed(template, types.INEXACT, value), value, paths)
     if value.is_worth_repeating(40):
         # Most stored doubles, such as prices, are short decimals and need no rounding.
         is_short = "abs({0}) < 1e9 AND round({0} * 1e6) / 1e6 = {0}"
@@ -399,11 +408,18 @@ def _to_text(context: Context, value: Value, to: PgType) -> Value | None:
     if source.engine == "VARCHAR":
         return Value(value.sql, to)
     if source in (types.FLOAT4, types.FLOAT8):
-        return composed(_FLOAT_TEXT, to, value, least="1e6" if source == types.FLOAT4 else "1e15")
+        least = "1e6" if source == types.FLOAT4 else "1e15"
+        is_small = f"abs({{0}}) < {least}"
+        paths = {
+            is_small + " AND {0} <> floor({0})": "CAST({0} AS VARCHAR)",
+            is_small + " AND {0} <> 0": "CAST(CAST({0} AS BIGINT) AS VARCHAR)",
+        }
+        return with_fast_paths(composed(_FLOAT_TEXT, to, value, least=least), value, paths)
     if source == types.BYTEA:
         return composed("('\\x' || lower(hex({0})))", to, value)
     if source == types.INTERVAL:
-        return composed(_INTERVAL_TEXT, to, value)
+        paths = {"year({0}) = 0 AND month({0}) = 0 AND day({0}) >= 0": "CAST({0} AS VARCHAR)"}
+        return with_fast_paths(composed(_INTERVAL_TEXT, to, value), value, paths)
     is_local = source == types.TIMESTAMPTZ and context.zone != "UTC"
     if is_local or source.element or source in (types.INEXACT, types.JSONB):
         return None
@@ -420,11 +436,10 @@ def _to_number(_: Context, value: Value, to: PgType) -> Value | None:
         value = to_decimal(value, types.NUMERIC)
     if to in types.INTEGERS and source.category == "S":  # DuckDB would round '1.5'
         is_wrong = "regexp_matches({0}, '[^-+0-9[:space:]]')"
-        return composed(
-            raising(is_wrong, f"invalid input syntax for type {to}", f"CAST({{0}} AS {to.engine})"),
-            to,
-            value,
-        )
+        cast = f"CAST({{0}} AS {to.engine})"
+        checked = raising(is_wrong, f"invalid input syntax for type {to}", cast)
+        paths = {"NOT ({0} GLOB '*[!0-9]*')": cast}
+        return with_fast_paths(composed(checked, to, value), value, paths)
     return Value(value.sql, to) if source.engine == to.engine else _duckdb_cast(value, to)
 
 
@@ -446,7 +461,8 @@ def _to_numeric(value: Value) -> Value:
         "type such as numeric(38, 2)",
         "CAST({0} AS DOUBLE)",
     )
-    return composed(checked, types.INEXACT, value)
+    paths = {f"strlen({{0}}) <= {_DOUBLE_DIGITS}": "CAST({0} AS DOUBLE)"}
+    return with_fast_paths(composed(checked, types.INEXACT, value), value, paths)
 
 
 def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
@@ -454,14 +470,7 @@ def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
     if source.category == "S":
         if to == types.TIMESTAMPTZ and context.zone != "UTC":
             return None
-        # DuckDB reads 01-02-03 as the year 1, and applies a UTC offset that PostgreSQL ignores.
-        if to != types.TIME:
-            value = composed(r"regexp_replace({0}, '^\s*(\d\d?\D)', 'not ISO: \1')", source, value)
-        if to == types.TIMESTAMP:
-            value = composed(
-                r"regexp_replace({0}, '(:[\d.]+) ?[-+][\d:]+\s*$', '\1')", source, value
-            )
-        return _duckdb_cast(value, to)
+        return _duckdb_cast(value, to) if to == types.TIME else _parsed_datetime(value, to)
     if source not in _PROMOTIONS[1]:
         return None
     if to == types.TIMESTAMPTZ:
@@ -474,6 +483,17 @@ def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
     if source == types.TIMESTAMPTZ and (context.zone != "UTC" or to == types.TIME):
         return convert(context, in_zone(value, context.zone), to)
     return _duckdb_cast(value, to)
+
+
+def _parsed_datetime(text: Value, to: PgType) -> Value:
+    # DuckDB reads 01-02-03 as the year 1, and applies a UTC offset that PostgreSQL ignores.
+    cleaned = r"regexp_replace({0}, '^\s*(\d\d?\D)', 'not ISO: \1')"
+    is_plain = "instr({0}, '-') = 5 AND ascii({0}) >= 48"
+    if to == types.TIMESTAMP:
+        cleaned = rf"regexp_replace({cleaned}, '(:[\d.]+) ?[-+][\d:]+\s*$', '\1')"
+        is_plain += " AND (strlen({0}) = 10 OR {0} LIKE '____-__-__ __:__:__')"
+    general = _duckdb_cast(composed(cleaned, text.type, text), to)
+    return with_fast_paths(general, text, {is_plain: f"CAST({{0}} AS {to.engine})"})
 
 
 @lru_cache(maxsize=1024)

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import groupby
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
@@ -235,6 +236,8 @@ def _date_part(context: Context, unit: Value, value: Value) -> Value:
     part = _extracted(context, unit, value)
     if part.as_double:
         return Value(part.as_double, types.FLOAT8)
+    if part.unscaled and not part.type.scale:
+        return Value(f"CAST({part.unscaled} AS DOUBLE)", types.FLOAT8)
     return convert(context, part, types.FLOAT8)
 
 
@@ -257,7 +260,15 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
             template, types.TIMESTAMP if value.type == types.DATE else value.type, value, span
         )
     if context.zone == "UTC":
-        return in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
+        moved = in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
+        if span.is_constant:  # the planner needs the casts to match a rollup
+            return moved
+        plain = composed("make_timestamp(epoch_us({0}))", types.TIMESTAMP, value)
+        fast = f"make_timestamptz(epoch_us({template.format(plain.sql, span.sql)}))"
+        is_repeatable = value.is_worth_repeating(60) and span.is_worth_repeating(200)
+        # The casts are slow, and only infinite values need them.
+        sql = f"CASE WHEN isfinite({value.sql}) THEN {fast} ELSE {moved.sql} END"
+        return Value(sql, moved.type) if is_repeatable else moved
     # Months and days follow the local calendar, while hours are elapsed time.
     if _has_one_unit(span) and (span.text or "").endswith(" seconds"):
         return composed(template, value.type, value, span)
@@ -302,26 +313,38 @@ def _to_char(context: Context, value: Value, pattern: Value) -> Value:
         return null(types.TEXT)
     local = convert(context, value, types.TIMESTAMP)
     context.spend(len(text) * (len(local.sql) + 100))
-    pieces = [_formatted(found, local.sql) for found in _FORMAT.finditer(text)]
-    return composed(
-        "CASE WHEN isfinite({0}) THEN concat({pieces}) END",
-        types.TEXT,
-        local,
-        pieces=", ".join(pieces),
-    )
+    pieces = []
+    for is_plain, run in groupby(_FORMAT.finditer(text), lambda one: _layout(one) is not None):
+        if is_plain:
+            layout = "".join(_layout(found) or "" for found in run)
+            pieces.append(f"strftime({local.sql}, {quoted_text(layout)})" if layout else "''")
+        else:
+            pieces += (_formatted(found, local.sql) for found in run)
+    joined = f"concat({', '.join(pieces)})" if pieces[1:] or not is_plain else pieces[0]
+    return composed("CASE WHEN isfinite({0}) THEN {joined} END", types.TEXT, local, joined=joined)
+
+
+def _layout(found: re.Match[str]) -> str | None:
+    """Return the format of `strftime` for a piece of a format, or None if there is none."""
+    if found[3] is not None or found[4]:
+        return (found[4] or found[3]).replace("%", "%%")
+    written = found[2] or ""
+    if written in ("Mon", "Dy", "AM", "PM") or (found[1] and written in ("Month", "Day")):
+        return _WORD_CODES[written.upper()]
+    is_padded = not found[1] or written.upper() in ("MS", "US")
+    is_one_case = written in (written.upper(), written.lower())
+    return _DIGIT_CODES.get(written.upper()) if is_padded and is_one_case else None
 
 
 def _formatted(found: re.Match[str], moment: str) -> str:
+    """Translate a piece of a format that `strftime` cannot produce by itself."""
     is_unpadded, written = found[1], found[2] or ""
     code = written.upper()
-    if found[3] is not None or found[4]:
-        return quoted_text(found[4] or found[3])
     if code in _COMPUTED_CODES and written in (code, code.lower()):
         number = _COMPUTED_CODES[code].format(moment)
         return f"right('0' || {number}, 2)" if code == "WW" and not is_unpadded else number
     if code in _DIGIT_CODES and written in (code, code.lower()):
-        digits = f"strftime({moment}, '{_DIGIT_CODES[code]}')"
-        return f"CAST({digits} AS INTEGER)" if is_unpadded and code not in ("MS", "US") else digits
+        return f"CAST(strftime({moment}, '{_DIGIT_CODES[code]}') AS INTEGER)"
     if code not in _WORD_CODES:
         raise not_supported(
             f"{found[0]} in a format string",

@@ -11,7 +11,13 @@ from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.casts import to_decimal
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.signatures import declare
-from accel_dask.sql_dialects.postgres.translate.values import Value, composed, null, raising
+from accel_dask.sql_dialects.postgres.translate.values import (
+    Value,
+    composed,
+    null,
+    raising,
+    with_fast_paths,
+)
 
 _LITERAL: Final = r'(?:[$%€£¥ ]|"[^"\\]*")*'
 _FORMAT: Final = re.compile(
@@ -92,27 +98,25 @@ def number_to_char(context: Context, value: Value, pattern: Value) -> Value:
         ):
             value = to_decimal(value, kind)
         size = composed("abs({0})", kind, value)
-    sign = "CASE WHEN {0} < 0 THEN '-' ELSE '' END"
+    sign = f"CASE WHEN {'signbit({0})' if digits else '{0} < 0'} THEN '-' ELSE '' END"
     overflow = re.sub(r"\d", "#", layout.whole)
     whole = f"{sign} || CASE WHEN {{1}} >= {10 ** len(layout.digits)} THEN '{overflow}' ELSE "
     whole += f"{_whole_digits(layout)} END"
     if not layout.is_unpadded:
         whole = f"lpad({whole}, {len(layout.whole) + 1}, ' ')"
-    pieces = ["{prefix}" if layout.prefix else "", whole]
     if places:
-        pieces.append(
-            f"'.' || CASE WHEN {{1}} >= {10 ** len(layout.digits)} THEN '{'#' * places}' ELSE "
+        whole += (
+            f" || '.' || CASE WHEN {{1}} >= {10 ** len(layout.digits)} THEN '{'#' * places}' ELSE "
             f"{_fraction_digits(layout, value)} END"
         )
-    pieces.append("{suffix}" if layout.suffix else "")
-    return composed(
-        f"({' || '.join(filter(None, pieces))})",
-        types.TEXT,
-        value,
-        size,
-        prefix=quoted_text(layout.prefix),
-        suffix=quoted_text(layout.suffix),
-    )
+    number = composed(whole, types.TEXT, value, size)
+    if digits and layout.is_unpadded and layout.zeros == 1 and not layout.fraction.endswith("9"):
+        limit = 10 ** min(len(layout.digits), digits - places) - 1
+        field = "{{:" + "," * ("," in layout.whole) + f".{places}f" + "}}"
+        paths = {f"abs({{0}}) < {limit}": f"format('{field}', {{0}})"}
+        number = with_fast_paths(number, value, paths)
+    prefix, suffix = (one and quoted_text(one) for one in (layout.prefix, layout.suffix))
+    return Value(f"({' || '.join(filter(None, (prefix, number.sql, suffix)))})", types.TEXT)
 
 
 def _whole_digits(layout: _Format) -> str:

@@ -33,7 +33,9 @@ _SQUARE_ROOT: Final = raising(
 )
 _INVALID_POWER: Final = (
     "{0} < 0 AND {1} <> floor({1}) OR {0} = 0 AND {1} < 0"
-    " OR isinf(pow({0}, {1})) AND isfinite({0}) AND isfinite({1})"
+    # The CASE avoids a second call of pow() for operands that cannot overflow.
+    " OR CASE WHEN abs({1}) > 20 OR abs({0}) NOT BETWEEN 1e-15 AND 1e15"
+    " THEN isinf(pow({0}, {1})) AND isfinite({0}) AND isfinite({1}) END"
 )
 
 
@@ -205,8 +207,8 @@ def _width_bucket(context: Context, value: Value, low: Value, high: Value, count
     bucket = raising(
         is_invalid,
         "width_bucket needs a positive count, two different finite bounds and no NaN",
-        "CASE WHEN {4} < 0 THEN 0 WHEN {4} >= {3} THEN {3} + 1 "
-        "ELSE CAST(floor({4}) AS INTEGER) + 1 END",
+        "CASE WHEN {0} IS NOT NULL AND {1} IS NOT NULL AND {2} IS NOT NULL AND {3} IS NOT NULL "
+        "THEN CAST(floor(least(greatest({4}, -1), {3})) AS INTEGER) + 1 END",
     )
     return composed(bucket, types.INT4, value, low, high, count, share)
 

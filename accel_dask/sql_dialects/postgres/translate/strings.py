@@ -23,6 +23,7 @@ from accel_dask.sql_dialects.postgres.translate.values import (
     listed,
     null,
     raising,
+    with_fast_paths,
 )
 from accel_dask.sql_dialects.postgres.types import PgType
 
@@ -45,6 +46,23 @@ _REPEAT: Final = (
     )
     + "), 'x', {0})"
 )
+_IS_ASCII: Final = "strlen({0}) = length({0})"
+_TRANSFORMS: Final = {
+    "upper": ("replace(upper({0}), 'ẞ', 'ß')", {_IS_ASCII: "upper({0})"}),
+    "reverse": (
+        "array_to_string(list_reverse(string_split({0}, '')), '')",
+        {_IS_ASCII: "reverse({0})"},
+    ),
+    "ltrim": ("ltrim({0}, ' ')", {"{0} NOT LIKE ' %'": "{0}"}),
+    "rtrim": ("rtrim({0}, ' ')", {"{0} NOT LIKE '% '": "{0}"}),
+    "btrim": ("trim({0}, ' ')", {"{0} NOT LIKE ' %' AND {0} NOT LIKE '% '": "{0}"}),
+}
+"""The general template and the fast paths of some functions from one string to another."""
+
+
+def _transformed(name: str, _: Context, text: Value) -> Value:
+    template, paths = _TRANSFORMS[name]
+    return with_fast_paths(composed(template, types.TEXT, text), text, paths)
 
 
 def _regex(pattern: str, *, uses_match: bool = False) -> str:
@@ -174,14 +192,13 @@ def _split(_: Context, text: Value, pattern: Value, flags: Value | None = None) 
     return composed("string_split_regex({0}, {regex})", kind, text, regex=regex)
 
 
-def _all_matches(template: str, kind: PgType, _: Context, text: Value, pattern: Value) -> Value:
-    """Apply `template` to the list of a pattern's matches."""
+def _match_count(_: Context, text: Value, pattern: Value) -> Value:
     known = pattern.known("a regular expression")
     if known is None:
-        return null(kind)
+        return null(types.INT4)
     regex = _regex(known, uses_match=True)
     text = _without_empty_match(text, regex)
-    return composed(template.format("regexp_extract_all({0}, {regex})"), kind, text, regex=regex)
+    return composed("len(regexp_extract_all({0}, {regex}))", types.INT4, text, regex=regex)
 
 
 def _split_to_rows(context: Context, *arguments: Value) -> Value:
@@ -237,16 +254,20 @@ def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
     )
 
 
-def _first_match(_: Context, text: Value, pattern: Value) -> Value:
+def _first_match(group: int, _: Context, text: Value, pattern: Value) -> Value:
+    """Return a group of the first match, or the whole match if the pattern has no groups."""
     known = pattern.known("a regular expression")
     if known is None:
         return null(types.TEXT)
-    return composed(
-        f"regexp_extract_all({{0}}, {{regex}}, {min(_group_count(known), 1)})[1]",
-        types.TEXT,
-        text,
-        regex=_regex(known, uses_match=True),
-    )
+    group = min(_group_count(known), group)
+    template = "regexp_extract_all({0}, {regex}, {group})[1]"
+    # regexp_extract is faster, but returns '' instead of NULL for a group that has no match.
+    if text.is_worth_repeating(60) and not (group and re.search(r"\)[?*{]", known)):
+        template = (
+            "CASE WHEN regexp_matches({0}, {regex}) THEN regexp_extract({0}, {regex}, {group}) END"
+        )
+    regex = _regex(known, uses_match=True)
+    return composed(template, types.TEXT, text, regex=regex, group=str(group))
 
 
 def _substring(_: Context, text: Value, start: Value, length: Value | None = None) -> Value:
@@ -354,11 +375,8 @@ STRING_FUNCTIONS: Final = (
     *declare("||", "bytea bytea > bytea", "({0} || {1})"),
     *declare("|| array_cat", "array array", _joined_arrays),
     *declare("lower md5", "text > text"),
-    *declare("ltrim rtrim", "text > text", "{name}({0}, ' ')"),
-    *declare("upper", "text > text", "replace({call}, 'ẞ', 'ß')"),
-    *declare("reverse", "text > text", "array_to_string(list_reverse(string_split({0}, '')), '')"),
+    *(one for name in _TRANSFORMS for one in declare(name, "text", partial(_transformed, name))),
     *declare("ltrim rtrim", "text text > text"),
-    *declare("btrim", "text > text", "trim({0}, ' ')"),
     *declare("btrim", "text text > text", "trim({0}, {1})"),
     *declare("length char_length character_length", "text > int4", "length({0})"),
     *declare("octet_length", "text > int4", "strlen({0})"),
@@ -378,7 +396,7 @@ STRING_FUNCTIONS: Final = (
         "THEN CASE WHEN abs({2}) = 1 THEN {0} ELSE '' END END",
     ),
     *declare("substr substring", "text int4; text int4 int4", _substring),
-    *declare("substring", "text text", _first_match),
+    *declare("substring", "text text", partial(_first_match, 1)),
     *declare("regexp_replace", "text text text; text text text text", _replace_matches),
     *declare("parse_ident", "text", _parse_ident),
     *declare("quote_ident", "text", _quote_ident),
@@ -388,8 +406,8 @@ STRING_FUNCTIONS: Final = (
     *declare("regexp_matches", "text text; text text text", partial(_captures, is_set=True)),
     *declare("regexp_split_to_array", "text text; text text text", _split),
     *declare("regexp_split_to_table", "text text; text text text", _split_to_rows),
-    *declare("regexp_count", "text text", partial(_all_matches, "len({})", types.INT4)),
-    *declare("regexp_substr", "text text", partial(_all_matches, "{}[1]", types.TEXT)),
+    *declare("regexp_count", "text text", _match_count),
+    *declare("regexp_substr", "text text", partial(_first_match, 0)),
     *declare("regexp_like", "text text", partial(_matches, "~")),
     *declare("similar_to_escape", "text", _similar_to_regex),
     *declare("initcap", "text", _initcap),

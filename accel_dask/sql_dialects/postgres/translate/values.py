@@ -7,7 +7,7 @@ import math
 import re
 import uuid
 import zoneinfo
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from itertools import islice
@@ -30,6 +30,7 @@ from accel_dask.sql_dialects.raised_errors import failing_cast
 
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
+_COLUMN: Final = re.compile(r'_t\d+\.(?:_\d+|"(?:[^"]|"")*")')
 _NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|avg|min|max)\(")
 
 
@@ -157,6 +158,19 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
     ):
         fragments[0] = fragments[0][1:-1]  # the planner limits the depth of parentheses
     return Value(template.format(*fragments, **pieces), kind, template=template)
+
+
+def with_fast_paths(general: Value, operand: Value, paths: Mapping[str, str]) -> Value:
+    """Return `general`, a function of `operand`, with cheaper SQL for common values.
+
+    `paths` maps conditions to SQL templates, in which `{0}` is the operand. If a condition is true,
+    its template must have the same result as `general`. The paths are used only if the operand is a
+    column, because DuckDB would compute any other operand several times.
+    """
+    if not _COLUMN.fullmatch(operand.sql):
+        return general
+    branches = " ".join(f"WHEN {condition} THEN {sql}" for condition, sql in paths.items())
+    return Value(f"CASE {branches.format(operand.sql)} ELSE {general.sql} END", general.type)
 
 
 def listed(values: Iterable[Value]) -> str:
