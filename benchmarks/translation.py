@@ -262,6 +262,7 @@ NATIVE_FORMS: Final = {
     "string_to_table": "unnest(string_split({all}))",
     "initcap": "array_to_string([upper(w[1]) || lower(w[2:]) "
     r"FOR w IN regexp_extract_all(t, '\w+\W*|\W+')], '')",
+    "justify_interval": "normalized_interval(v)", "justify_hours": "normalized_interval(v)",
     "statement_timestamp": "now()", "clock_timestamp": "now()",
 }  # fmt: skip
 """Native forms by name, or by name and arguments, where DuckDB spells a call differently."""

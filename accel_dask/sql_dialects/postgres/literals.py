@@ -76,6 +76,13 @@ _UNITS: Final = {
 }
 
 
+def unit_name(text: str) -> str:
+    """Return the full, singular name of a unit of time, such as `minute` for `MINS`."""
+    text = text.lower()
+    spellings = [name for name, unit in _UNITS.items() if unit == _UNITS.get(text)]
+    return max(spellings, key=len, default=text).removesuffix("s")
+
+
 def read_boolean(text: str) -> bool:
     word = text.strip().lower()
     if word not in ("t", "true", "y", "yes", "on", "1", "f", "false", "n", "no", "off", "0"):

@@ -128,7 +128,7 @@ def invoke(
         return found
     if (
         name in ("sum", "avg")
-        and [one.type for one in arguments] == [types.INTERVAL]
+        and [one.type for one in arguments] in ([types.INTERVAL], [types.TIME])
         and not clauses[0]
     ):
         template = (
@@ -136,7 +136,8 @@ def invoke(
             if name == "sum"
             else f"({_INTERVAL_SUM} / CAST(count({{0}}){{tail}} AS DOUBLE))"
         )
-        return composed(template, types.INTERVAL, *arguments, tail=clauses[2])
+        span = convert(context, arguments[0], types.INTERVAL)
+        return composed(template, types.INTERVAL, span, tail=clauses[2])
     if name in ("lag", "lead") and len(arguments) == 3:
         value, default = unified(context, arguments[::2])
         arguments = value, arguments[1], default

@@ -215,7 +215,10 @@ def _rounded_moment(value: Value, places: int) -> Value:
     shift = f"to_microseconds({half} - CAST({{0}} < TIMESTAMP '2000-01-01' AS INTEGER))"
     plain = in_zone(value, "UTC") if is_instant else value
     result = composed(f"date_trunc('{unit}', {{0}} + {shift})", types.TIMESTAMP, plain)
-    return in_zone(result, "UTC") if is_instant else result
+    if is_instant or places:
+        return in_zone(result, "UTC") if is_instant else result
+    paths = {"{0} >= TIMESTAMP '2000-01-01'": "CAST(CAST({0} AS TIMESTAMP_S) AS TIMESTAMP)"}
+    return with_fast_paths(result, value, paths)
 
 
 def convert(context: Context, value: Value, to: PgType) -> Value:
@@ -510,6 +513,8 @@ def _skips_a_day(zone: str) -> bool:
 def _to_other(_: Context, value: Value, to: PgType) -> Value | None:
     if value.type in _DOCUMENTS and to in _DOCUMENTS:
         return Value(value.sql, to) if value.type.engine == "JSON" else _duckdb_cast(value, to)
+    if (value.type, to) == (types.TIME, types.INTERVAL):
+        return composed("to_microseconds(epoch_us({0}))", to, value)
     is_text = value.type.category == "S" and to in (types.BOOL, types.UUID, *_DOCUMENTS)
     return (
         _duckdb_cast(value, to) if is_text or (value.type, to) == (types.INT4, types.BOOL) else None

@@ -17,7 +17,7 @@ from typing import Final
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.literals import zone_name
+from accel_dask.sql_dialects.postgres.literals import unit_name, zone_name
 from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.casts import convert, in_zone
 from accel_dask.sql_dialects.postgres.translate.context import Context
@@ -94,13 +94,21 @@ _CODES: Final = sorted(
     [*_DIGIT_CODES, *_WORD_CODES, *_COMPUTED_CODES, "SSSS", "IDDD"], key=len, reverse=True
 )
 _FORMAT: Final = re.compile(
-    rf'(FM)?({"|".join(_CODES)})|"([^"\\]*)"|([^a-z"\\])|.', re.IGNORECASE | re.DOTALL
+    rf'(FM|TM(?=MON|DAY|DY))?({"|".join(_CODES)})|"([^"\\]*)"|([^a-z"\\])|.',
+    re.IGNORECASE | re.DOTALL,
 )
+"""Matches one piece of a format. In English, the prefix TM only removes padding, as FM does."""
+_DAY: Final = 86_400_000_000
+_JUSTIFIED: Final = (
+    "CASE WHEN epoch_us({0}) >= 0 THEN normalized_interval({0}) "
+    "ELSE (- normalized_interval(- {0})) END"
+)
+"""SQL for `justify_interval`, which gives all fields of an interval the same sign."""
 
 
 def _unit(unit: Value, supported: Sequence[str]) -> str | None:
     text = unit.known("a date or time unit")
-    name = text and text.lower().removesuffix("s")
+    name = text and unit_name(text)
     if name is not None and name not in supported:
         raise not_supported(f"the unit {text} for this type", f"use one of {', '.join(supported)}")
     return name
@@ -261,7 +269,7 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
         )
     if context.zone == "UTC":
         moved = in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
-        if span.is_constant:  # the planner needs the casts to match a rollup
+        if not re.search(r"\b_t\d", span.sql):  # the planner can evaluate only the casts
             return moved
         plain = composed("make_timestamp(epoch_us({0}))", types.TIMESTAMP, value)
         fast = f"make_timestamptz(epoch_us({template.format(plain.sql, span.sql)}))"
@@ -282,6 +290,13 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
         days,
         moved,
     )
+
+
+def _justified_hours(_: Context, span: Value) -> Value:
+    months = composed("date_trunc('month', {0})", span.type, span)
+    rest = composed("epoch_us({0} - {1})", types.INT8, span, months)
+    days = f"to_days(CAST({{0}} // {_DAY} AS INTEGER))"
+    return composed(f"({{1}} + {days} + to_microseconds({{0}} % {_DAY}))", span.type, rest, months)
 
 
 def _now(kind: PgType, context: Context) -> Value:
@@ -364,6 +379,8 @@ def _span_to_char(context: Context, value: Value, pattern: Value) -> Value:
     text = pattern.known("a format string")
     if not text:
         return null(types.TEXT)
+    if value.type == types.TIME and text in ("HH24:MI", "HH24:MI:SS"):
+        return composed(f"left(CAST({{0}} AS VARCHAR), {len(text) - 2})", types.TEXT, value)
     context.spend(len(text) * (3 * len(value.sql) + 100))
     pieces = [_span_field(found, value) for found in _FORMAT.finditer(text)]
     has_fields = any(found[2] for found in _FORMAT.finditer(text))
@@ -455,6 +472,7 @@ DATETIME_FUNCTIONS: Final = (
     *declare("+ -", "date int4 > date", "({0} {name} CAST({1} AS INTEGER))"),
     *declare("+", "int4 date > date", "(CAST({0} AS INTEGER) + {1})"),
     *declare("+", "interval interval > interval; date time > timestamp", "({0} + {1})"),
+    *declare("+", "time date > timestamp", "({1} + {0})"),
     *declare("-", "date date", _days_between),
     *declare("-", "T T > interval", "({0} - {1})", f"interval {_TIMESTAMPS}"),
     *declare("-", "time time > interval", "to_microseconds(epoch_us({0}) - epoch_us({1}))"),
@@ -479,6 +497,8 @@ DATETIME_FUNCTIONS: Final = (
     *declare("date_part", "text T", _date_part, f"date time interval {_TIMESTAMPS}"),
     *declare("date_bin", "interval T T", _binned, _TIMESTAMPS),
     *declare("age", "T; T T", _age, _TIMESTAMPS),
+    *declare("justify_hours", "interval", _justified_hours),
+    *declare("justify_interval", "interval > interval", _JUSTIFIED),
     *declare("isfinite", "T > bool", each=f"date {_TIMESTAMPS}"),
     *declare("make_date", "int4 int4 int4 > date"),
     *declare(

@@ -73,6 +73,8 @@ def json_call(context: Context, name: str, arguments: Sequence[Value]) -> Value 
             return json_object(context, arguments, kind)
         case "json_build_array", _:
             return Value(f"json_array({listed(member(context, one) for one in arguments)})", kind)
+        case "to_json", [value] if value.type in types.FLOATS:  # `member` returns a document
+            return Value(member(context, value).sql, kind)
         case "to_json" | "row_to_json", [value]:
             return composed("to_json({0})", kind, member(context, value))
         case _:

@@ -117,6 +117,11 @@ def _cannot_fail(node: Expression) -> bool:
     return isinstance(node, Name | Constant)
 
 
+def _fields(node: Expression) -> Sequence[Expression]:
+    """Return the fields of a row such as `(a, b)`. Any other expression is its own only field."""
+    return node.operands if isinstance(node, Operation) and node.operator == "row" else (node,)
+
+
 def _is_padded_text(call: Call, node: Expression) -> bool:
     """Return whether `node` is a cast to `char(n)`, and `call` ignores its trailing spaces."""
     match node:
@@ -274,9 +279,11 @@ class Expressions:
 
     def _cast(self, node: Expression, to: TypeName) -> Value:
         match node, to:
-            case Operation("||", (count, Constant(str(unit)))), TypeName("interval", (), False) if (
-                re.fullmatch(r" *[a-zA-Z]+", unit)
-            ):
+            case (
+                Operation("||", (count, Constant(str(unit))))
+                | Call("concat", (count, Constant(str(unit)))),
+                TypeName("interval", (), False),
+            ) if re.fullmatch(r" *[a-zA-Z]+", unit):
                 if isinstance(count, Cast) and count.to in (TypeName("text"), TypeName("varchar")):
                     count = count.value
                 return self._interval(self.value(count), unit)
@@ -539,6 +546,12 @@ class Expressions:
                 "use the window function, as in rank() OVER (ORDER BY x)",
             )
         key = node.within_group[0]
+        if isinstance(fractions := node.arguments[0], Operation) and fractions.operator == "array":
+            calls = (replace(node, arguments=(one,)) for one in fractions.operands)
+            if items := [self._ordered_set(call, tail) for call in calls]:
+                found = array(items, items[0].type)
+                has_rows = f"count({self._argument(node, key.value).sql}){tail} > 0"
+                return Value(f"CASE WHEN {has_rows} THEN {found.sql} END", found.type)
         fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
         value = resolved(self._context, self._argument(node, key.value))
         interpolates_floats = node.name == "percentile_cont" and value.type in types.FLOATS
@@ -580,11 +593,8 @@ class Expressions:
             return self._window(
                 replace(base, order=window.order or base.order, frame=window.frame or base.frame)
             )
-        partition = (
-            f"PARTITION BY {listed(map(sortable, self._values(window.partition)))}"
-            if window.partition
-            else ""
-        )
+        keys = [sortable(self.value(key)) for one in window.partition for key in _fields(one)]
+        partition = f"PARTITION BY {listed(keys)}" if keys else ""
         frame = (
             part.upper() if isinstance(part, str) else self._offset(part, window)
             for part in window.frame

@@ -28,7 +28,7 @@ _REWRITES: Final = {
         "json_object_agg jsonb_object_agg": "Use json_agg(json_build_object('key', k, 'value', v))",
         "array_append array_prepend": "Use array || element",
         "array_remove": "Use array_agg(x) FILTER (WHERE ...) to leave out elements",
-        "justify_days justify_hours justify_interval": "Use age(), or extract(epoch FROM ...)",
+        "justify_days": "Use justify_interval()",
         "to_tsvector to_tsquery plainto_tsquery @@ similarity": "Use ILIKE, or the operator ~*",
         "crosstab": "Use one aggregate with a FILTER clause for each column",
         "median": "Use percentile_cont(0.5) WITHIN GROUP (ORDER BY x)",

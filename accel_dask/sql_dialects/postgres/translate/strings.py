@@ -47,15 +47,16 @@ _REPEAT: Final = (
     + "), 'x', {0})"
 )
 _IS_ASCII: Final = "strlen({0}) = length({0})"
+_UNCHANGED: Final = "CAST({0} AS VARCHAR)"  # the column can be an ENUM
 _TRANSFORMS: Final = {
     "upper": ("replace(upper({0}), 'ẞ', 'ß')", {_IS_ASCII: "upper({0})"}),
     "reverse": (
         "array_to_string(list_reverse(string_split({0}, '')), '')",
         {_IS_ASCII: "reverse({0})"},
     ),
-    "ltrim": ("ltrim({0}, ' ')", {"{0} NOT LIKE ' %'": "{0}"}),
-    "rtrim": ("rtrim({0}, ' ')", {"{0} NOT LIKE '% '": "{0}"}),
-    "btrim": ("trim({0}, ' ')", {"{0} NOT LIKE ' %' AND {0} NOT LIKE '% '": "{0}"}),
+    "ltrim": ("ltrim({0}, ' ')", {"{0} NOT LIKE ' %'": _UNCHANGED}),
+    "rtrim": ("rtrim({0}, ' ')", {"{0} NOT LIKE '% '": _UNCHANGED}),
+    "btrim": ("trim({0}, ' ')", {"{0} NOT LIKE ' %' AND {0} NOT LIKE '% '": _UNCHANGED}),
 }
 """The general template and the fast paths of some functions from one string to another."""
 
@@ -74,9 +75,8 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     rejected, because PostgreSQL prefers the longest alternative and RE2 prefers the first.
     """
     # If the alternatives are plain words, put the longest first. RE2 then agrees with PostgreSQL.
-    if words := re.fullmatch(
-        r"(\(\?i\))?(\()?([\w ,;:%/-]+(?:\|[\w ,;:%/-]+)+)((?(2)\)))", pattern
-    ):
+    word = r"(?:[\w ,;:%/-]|\\[$.*+?()])+"
+    if words := re.fullmatch(rf"(\(\?i\))?(\()?({word}(?:\|{word})+)((?(2)\)))", pattern):
         flags, opening, choices, closing = words.groups("")
         longest_first = "|".join(sorted(choices.split("|"), key=len, reverse=True))
         pattern, uses_match = flags + opening + longest_first + closing, False
@@ -279,14 +279,14 @@ def _substring(_: Context, text: Value, start: Value, length: Value | None = Non
     numbers = (start, length) if length else (start,)
     if all(value.text and int(value.text) > 0 for value in numbers):
         return Value(f"substr({listed((text, *numbers))})", types.TEXT)
+    bounds = "CASE WHEN {1} < 1 THEN 1 ELSE {1} END"
     if length:
-        end = raising(
+        bounds += ", " + raising(
             "{2} < 0",
             "negative substring length not allowed",
-            "CASE WHEN {1} + {2} < 1 THEN 0 ELSE {1} + {2} - 1 END",
+            "CASE WHEN {1} > 0 THEN {2} WHEN {1} + {2} < 1 THEN 0 ELSE {1} + {2} - 1 END",
         )
-        text = composed(f"left({{0}}, {end})", types.TEXT, text, start, length)
-    return composed("substr({0}, CASE WHEN {1} < 1 THEN 1 ELSE {1} END)", types.TEXT, text, start)
+    return composed(f"substr({{0}}, {bounds})", types.TEXT, text, *numbers)
 
 
 def _concatenated(context: Context, left: Value, right: Value) -> Value:
