@@ -483,8 +483,8 @@ class Session:
             if pins is not None and pins.get(dataset, epoch) != epoch:
                 raise EpochRetired(
                     f"The frame's bins were computed from epoch {epoch} of dataset {dataset}, but "
-                    f"the open snapshot reads epoch {pins[dataset]}. Create the bins with cut() "
-                    "or qcut() inside the `with session.snapshot():` block."
+                    f"the open snapshot reads epoch {pins[dataset]}. Create the bins with cut(), "
+                    "qcut() or resample() inside the `with session.snapshot():` block."
                 )
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 

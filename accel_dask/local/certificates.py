@@ -50,9 +50,9 @@ def _check_private(directory: Path) -> None:
     status = directory.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise ConfigError(
-            f"The key directory {directory} is not private. It must belong to the current user, "
-            "and other users must have no access to it. Remove it, and new keys will be generated "
-            "at the next start."
+            f"The key directory {directory} is not private. It must be a directory, not a link or "
+            "a file. It must belong to the current user, and other users must have no access to "
+            "it. Remove it, and new keys will be generated at the next start."
         )
 
 

@@ -20,7 +20,7 @@ def assign_index(owner: Any, labels: Any) -> None:
     view = owner._sql_view("assignment of an index")
     if not (isinstance(labels, Series) and labels._view.rows is view.rows):
         raise refuse(
-            "Assigning anything other than one of the frame's own columns to .index",
+            "Assigning an index that is not computed from the frame's own columns",
             "Use set_index(column) or reset_index().",
         )
     index = (Item(labels.name, labels._expr),)

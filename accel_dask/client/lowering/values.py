@@ -694,7 +694,7 @@ def _pinned(values: Values, expr: Call) -> exp.Expr:
             raise EpochRetired(
                 "The frame combines bins that were computed from different versions of dataset "
                 f"{dataset} (epochs {values.pins[dataset]} and {epoch}). Create the bins again "
-                "with cut() or qcut(), preferably inside `with session.snapshot():`."
+                "with cut(), qcut() or resample(), preferably inside `with session.snapshot():`."
             )
     return values.of(expr.operands[0])
 

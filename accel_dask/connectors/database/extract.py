@@ -83,7 +83,7 @@ class Extract:
     types: tuple[tuple[str, str], ...] = ()
     """The columns that are stored as strings in the files, as (name, DuckDB type) pairs.
 
-    These are the columns whose type has no equivalent in Parquet.
+    For example, ENUM and INTERVAL columns are stored in this way.
     """
     inferred: tuple[tuple[str, str], ...] = ()
     """The types that were inferred from values. See `Pin.inferred`."""

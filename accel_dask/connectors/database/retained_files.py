@@ -35,7 +35,7 @@ class Pin:
     types: tuple[tuple[str, str], ...] = ()
     """The columns that are stored as strings in the files, as (name, DuckDB type) pairs.
 
-    These are the columns whose type has no equivalent in Parquet.
+    For example, ENUM and INTERVAL columns are stored in this way.
     """
     inferred: tuple[tuple[str, str], ...] = ()
     """The columns whose types were inferred from their values, as (name, type) pairs.

@@ -76,6 +76,6 @@ def _value(scalar: pa.Scalar, position: int) -> Any:
         return scalar.as_py()
     except (pa.ArrowException, ValueError, OverflowError) as error:
         raise InvalidQuery(
-            f"Could not bind parameter {position} of type {kind}, because its value is invalid or "
-            "out of range."
+            f"Could not bind parameter {position} of type {kind}, because its value is invalid, "
+            "is out of range, or is more precise than a microsecond."
         ) from error

@@ -436,14 +436,15 @@ class RunningQuery:
         self._bytes += size
         if self._rows > self._max_rows:
             raise RowLimit(
-                f"The result exceeds the limit of {self._max_rows} rows (max_result_rows, tenant "
-                f"{self._ticket.tenant}). Add a LIMIT clause, a filter or an aggregation."
+                f"The result exceeds the limit of {self._max_rows} rows for this query "
+                f"(max_result_rows, tenant {self._ticket.tenant}). Add a LIMIT clause, a filter "
+                "or an aggregation."
             )
         if self._bytes > self._max_bytes:
             raise ByteLimit(
-                f"The result exceeds the limit of {self._max_bytes:,} bytes (max_result_bytes, "
-                f"tenant {self._ticket.tenant}). Add a LIMIT clause, select fewer columns, or "
-                "aggregate the rows."
+                f"The result exceeds the limit of {self._max_bytes:,} bytes for this query "
+                f"(max_result_bytes, tenant {self._ticket.tenant}). Add a LIMIT clause, select "
+                "fewer columns, or aggregate the rows."
             )
 
     def _free_result(self, *, succeeded: bool = False) -> None:

@@ -109,8 +109,8 @@ class Dataset:
     """How the shards are distributed across hosts."""
     shard_target_bytes: int = SHARD_TARGET_BYTES
     """The target size of a new shard, in bytes of source files. Actual sizes can differ by a factor
-    of about two. If this option is not set and the dataset has `cold=allow`, the target is at most
-    one eighth of the tenant's memory quota for shards.
+    of about two. With `cold=allow`, the default is normally limited to one eighth of the tenant's
+    memory quota for shards, unless `hot_shards` is set.
     """
     merged_shard_bytes: int = 256 * 1024 * 1024
     """The maximum size of a merged shard, in bytes of source files. Shards are merged as they age.

@@ -46,7 +46,7 @@ class MissingCause(StrEnum):
     NOT_SMALLER = "NOT_SMALLER"
     """An automatic rollup has more than half as many rows as its shards."""
     TOO_MANY_FILES = "TOO_MANY_FILES"
-    """The tenant's other rollups have already reached the limit on files per executor."""
+    """This rollup's files would exceed the limit on rollup files per executor or per epoch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

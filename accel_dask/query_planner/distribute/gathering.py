@@ -5,7 +5,8 @@ condition refers to no other table, the coordinator does not evaluate it again. 
 this condition uses are then not sent.
 
 The sending executors can also apply a join, in the form `key IN (SELECT ...)`. They do so only if
-the query has a condition on the other table of the join, and every executor has that table.
+every executor has the other table of the join, and that table is filtered. The filter can be a
+condition or another such join.
 """
 
 from __future__ import annotations

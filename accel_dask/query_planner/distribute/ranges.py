@@ -39,7 +39,7 @@ With fewer rows, the longer SQL text costs more time than the faster conversion 
 _LAST_DAY: Final = 99_999
 _BITMAP_TYPES: Final = frozenset(["INTEGER", "BIGINT", "UINTEGER", "UBIGINT"])
 _BITMAP_BITS: Final = range(2**15, 2**24)
-"""A bitmap is used for `count(DISTINCT x)` if the number of possible values is in this range.
+"""`count(DISTINCT x)` uses a bitmap only if the number of possible values is in this range.
 
 Below this range, a hash table is small enough to fit in the CPU's cache.
 """

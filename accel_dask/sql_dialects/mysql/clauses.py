@@ -30,8 +30,8 @@ _ALL_ROWS: Final = 2**60
 def selected(node: exp.Expr, scope: Scope, per_row: Sequence[Named] = ()) -> list[Named]:
     """Translate the select list, and name its columns as MySQL does.
 
-    The select list of a grouped query is translated twice. In the second call, `scope.groups` is
-    set, and `per_row` is the result of the first call, which ignored the grouping.
+    The select list of a grouped query is translated more than once. In the last call,
+    `scope.groups` is set, and `per_row` is the previous call's result, which ignored the grouping.
     """
     found: list[Named] = []
     for item in node.expressions:
