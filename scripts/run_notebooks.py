@@ -4,7 +4,7 @@ Each subfolder of DIRECTORY contains one notebook and its data files. The notebo
 file, or a `cells.json` file with a list of code strings. A step is a top-level statement.
 
 The client's run differs in two ways. `import pandas` imports `accel_dask.client.pandas`, and each
-file that the notebook reads is a dataset on an in-process gateway.
+file that the notebook reads is uploaded to an in-process cluster with `Session.publish`.
 
 The notebooks are executed with your privileges. Run them in a sandbox without network access.
 
@@ -45,12 +45,11 @@ os.environ.update(MPLBACKEND="Agg", OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1
 
 import numpy as np
 import pandas as pd
-import pyarrow as pa
-from gateway_world import World
 from matplotlib import pyplot as plt
+from upload_site import UploadSite
 
 import accel_dask.client.pandas as client_pandas
-from accel_dask.client import Session, connect
+from accel_dask.client import Session
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.errors import AccelError
 
@@ -204,48 +203,32 @@ def with_pandas(folder: Path) -> tuple[list[Outcome], list[Any]]:
     return run_steps(folder, with_readers(pd, read), None), frames
 
 
-def as_table(frame: Any) -> pa.Table | None:
-    """Return the rows of a file as a dataset would store them, or None if none can."""
+def published(site: UploadSite, name: str, frame: Any) -> Any:
+    """Upload the rows of a file, and return the lazy frame, or None if no dataset can hold them."""
     if frame is None or frame.columns.nlevels > 1 or frame.empty:
         return None
-    flat = frame.reset_index(drop=_is_numbered(frame), allow_duplicates=True)
+    # The names of a dataset's columns must be strings that differ in more than case.
+    stored = [f"c{place}" for place in range(frame.shape[1])]
     try:
-        arrays = [pa.Array.from_pandas(flat.iloc[:, place]) for place in range(flat.shape[1])]
-    except pa.ArrowException:
+        lazy = site.published(partial(site.session.publish, name, frame.set_axis(stored, axis=1)))
+    except AccelError:
         return None
-    arrays = [one.cast(pa.string()) if one.type == pa.large_string() else one for one in arrays]
-    return pa.table(arrays, names=[f"c{place}" for place in range(len(arrays))])
-
-
-def _is_numbered(frame: Any) -> bool:
-    return frame.index.names == [None] and bool(frame.index.equals(pd.RangeIndex(len(frame))))
+    return lazy.rename(columns=dict(zip(stored, frame.columns, strict=True)))
 
 
 def with_client(folder: Path, frames: list[Any]) -> tuple[list[Outcome], int]:
     """Run a notebook with the client. Also return how many files could not be served."""
-    tables = [as_table(frame) for frame in frames]
-    world = World()
-    token = world.tenant("acme")
-    world.serve("acme", {f"file{i}": (1, [one]) for i, one in enumerate(tables) if one is not None})
-    session = connect(world.start(), user="acme", token=token)
-    places = iter(range(len(frames)))
+    # The child process exits without closing the site.
+    site = UploadSite(Path(tempfile.mkdtemp(dir=folder.parent)), contextlib.ExitStack())
+    served = [published(site, f"file{place}", frame) for place, frame in enumerate(frames)]
+    unread = iter(served)
 
     def read(reader: str, *args: Any, **kwargs: Any) -> Any:
-        place = next(places)
-        if tables[place] is None:
-            return getattr(pd, reader)(*args, **kwargs)
-        frame, lazy = frames[place], session.table(f"file{place}")
-        levels = [] if _is_numbered(frame) else list(frame.index.names)
-        stored = list(lazy.columns)
-        if levels:
-            keys = stored[: len(levels)]
-            lazy = lazy.rename(columns=dict(zip(keys, levels, strict=True)))
-            is_named = None not in levels
-            lazy = lazy.set_index(levels) if is_named else session.table(f"file{place}")
-            lazy = lazy if is_named else lazy.set_index(keys).rename_axis(levels)
-        return lazy.rename(columns=dict(zip(stored[len(levels) :], frame.columns, strict=True)))
+        lazy = next(unread)
+        return getattr(pd, reader)(*args, **kwargs) if lazy is None else lazy
 
-    return run_steps(folder, with_readers(client_pandas, read), session), tables.count(None)
+    outcomes = run_steps(folder, with_readers(client_pandas, read), site.session)
+    return outcomes, sum(lazy is None for lazy in served)
 
 
 def forked(folder: Path, work: Callable[[Path], Any]) -> Any:
@@ -321,10 +304,11 @@ def judge(folder: Path, *, is_verbose: bool) -> Counter[str]:
         counts.update([verdict, ours.engine or "local"])
         if problem:
             details.append(f"  {verdict}: {ours.code[:200]}\n    {problem[-900:]}\n")
-    counts["finished"] = not outcomes[-1].error
-    counts["clean"] = counts["finished"] and not counts["WRONG"]
+    counts["finished"] = int(not outcomes[-1].error)
+    counts["clean"] = 0 if counts["WRONG"] else counts["finished"]
     shown = ("right", "refused", "failed", "WRONG", "sql", "pandas")
     sys.stdout.write(f"{folder.name}: {', '.join(f'{counts[key]} {key}' for key in shown)}\n")
+    details.sort(key=lambda text: text.startswith("  random"))
     sys.stdout.writelines(details[:4] if is_verbose else [])
     return counts
 
@@ -342,6 +326,9 @@ def main() -> None:
             importlib.import_module(name)
     if "plotly.io" in sys.modules:
         vars(sys.modules["plotly.io"])["show"] = lambda *_, **__: None
+    # Without a seed, seaborn's error bars would differ between any two runs.
+    generator = np.random.default_rng
+    np.random.default_rng = lambda seed=None: generator(0 if seed is None else seed)
     total = Counter[str]()
     for folder in sorted(arguments.directory.resolve().iterdir()):
         if folder.is_dir() and re.search(arguments.only, folder.name):

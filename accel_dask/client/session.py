@@ -26,6 +26,7 @@ from accel_dask.client.lowering.nodes import Field, Scan, Text
 from accel_dask.client.lowering.rows import Compiled
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.options import Fallback, Options
+from accel_dask.client.results.materialize import expected_dtype
 from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
 from accel_dask.client.results.running import InterruptibleQuery
 from accel_dask.client.results.snapshots import Pins, ResultCache, Snapshots
@@ -38,7 +39,7 @@ from accel_dask.client.transport import (
     pin_headers,
     reuse_headers,
 )
-from accel_dask.client.uploads import rows_of
+from accel_dask.client.uploads import restored, rows_of
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -357,19 +358,29 @@ class Session:
         self._transport.upload(name, rows.schema, rows.batches, replace=replace)
         self._uploads += 1
         published = self.table(name)
-        if not rows.index:
-            return published
         view, depth = published._view, len(rows.index)
+        changed = {
+            item.label: example
+            for item, example in zip(view.columns, rows.examples, strict=False)
+            if example.dtype == object or example.dtype != expected_dtype(item.expr)
+        }
+        if not (depth or changed):
+            return published
         index = tuple(map(Item, rows.index, (item.expr for item in view.columns)))
         indexed = DataFrame(self, View(view.rows, view.columns[depth:], index))
         if self.options.strict:
             return indexed
+        levels = list(rows.index)  # The step below must not keep the uploaded rows in memory.
 
         def in_pandas(frame: Any) -> Any:
-            return frame.set_index(list(frame.columns[:depth])).rename_axis(list(rows.index))
+            for label, example in changed.items():
+                frame[label] = restored(frame[label], example)
+            keys = list(frame.columns[:depth])
+            return frame.set_index(keys).rename_axis(levels) if keys else frame
 
         # With the step recorded, later steps in pandas get the rows in their uploaded order.
-        recorded: DataFrame = run(Call("set_index", in_pandas, (published,), {}, lambda _: indexed))
+        step = "astype" if changed else "set_index"
+        recorded: DataFrame = run(Call(step, in_pandas, (published,), {}, lambda _: indexed))
         return recorded
 
     def drop(self, name: str) -> None:

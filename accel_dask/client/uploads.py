@@ -28,6 +28,8 @@ class Rows:
     batches: Iterable[pa.RecordBatch]
     index: tuple[Hashable, ...] = ()
     """The name of each level of a pandas index. The first columns store these levels."""
+    examples: tuple[Any, ...] = ()
+    """A few values of each column of a pandas frame, as the `example` for `restored`."""
 
 
 def rows_of(frame: Any) -> Rows:
@@ -65,7 +67,44 @@ def _of_pandas(frame: Any) -> Rows:
     schema = _schema(flat)
     slices = (flat.iloc[start : start + _SLICE_ROWS] for start in range(0, len(flat), _SLICE_ROWS))
     index = () if is_default else tuple(frame.index.names)
-    return Rows(schema, _converted(slices, schema), index)
+    examples = tuple(_example(column) for _, column in flat.items())
+    return Rows(schema, _converted(slices, schema), index, examples)
+
+
+def _example(column: Any) -> Any:
+    """Return the first value and the first missing value of `column`, if it has them."""
+    is_missing = column.isna().to_numpy()
+    return column.iloc[[is_missing.argmin(), is_missing.argmax()] if len(column) else []].copy()
+
+
+def restored(column: Any, example: Any) -> Any:
+    """Convert a fetched column back to the dtype of `example`, unless that changes a value.
+
+    A dataset stores an unordered category as plain values, for example. A later upload can have
+    values that the dtype cannot represent.
+    """
+    import pandas as pd
+
+    try:
+        if example.dtype != object:
+            if isinstance(example.dtype, pd.CategoricalDtype):
+                is_known = column.dropna().isin(example.cat.categories).all()
+                return column.astype(example.dtype) if is_known else column
+            converted = column.astype(example.dtype)
+        elif (kind := pd.api.types.infer_dtype(example)) == "date":
+            converted = column.dt.date
+        elif kind in {"boolean", "empty", "string"}:
+            converted = column.astype(object)
+        else:
+            return column
+        if not converted.astype(column.dtype).equals(column):
+            return column
+    except (AttributeError, TypeError, ValueError):
+        return column
+    for missing in example[example.isna()].iloc[:1] if example.dtype == object else ():
+        converted = converted.copy()
+        converted[column.isna()] = missing  # None and NaN are both stored as NULL.
+    return converted
 
 
 def _of_dask(frame: Any) -> Rows:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import pickle
 import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from decimal import Decimal
@@ -20,17 +19,18 @@ import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pytest
-from access_site import ADMIN, AccessSite, token_of
+from access_site import ADMIN, token_of
 from adbc_driver_flightsql import dbapi
 from client_world import local_session
+from upload_site import UploadSite
 from waiting import wait_until
 
-from accel_dask.client import Session, connect
+from accel_dask.client import Session
 from accel_dask.client.hybrid import steps
 from accel_dask.client.options import Options
 from accel_dask.client.retries import retry_on_overload
 from accel_dask.client.transport import FlightTransport
-from accel_dask.client.uploads import rows_of
+from accel_dask.client.uploads import restored, rows_of
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import (
     InvalidQuery,
@@ -42,9 +42,7 @@ from accel_dask.errors import (
     UnknownTable,
     UnsupportedOperation,
 )
-from accel_dask.metastore.records import delete_record, read_view
 from accel_dask.model.access.roles import Grant
-from accel_dask.model.datasets.dataset import PublishRequest
 from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.wire.uploads import MAX_LIST_VALUES
@@ -54,45 +52,13 @@ from flightsql_gateway.uploads.files import UploadFiles
 ROWS = pa.table({"id": [1, 2, 3]})
 
 
-class UploadSite(AccessSite):
-    """A site whose test thread acts as the master while an upload waits."""
-
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self.root = directory / "uploads"
-        super().__init__(directory, stack, str(self.root))
-        self.serve("lake", [ROWS])
-        self.switch()
-        self.session = self.login(ADMIN)
-
-    def login(self, user: str, *, strict: bool = False) -> Session:
-        session = connect(self.url, user=user, token=token_of(user), strict=strict)
-        return self._stack.enter_context(session)
-
-    def published(self, upload: Callable[[], Any]) -> Any:
-        with ThreadPoolExecutor(1) as pool:
-            call = pool.submit(upload)
-            wait_until(lambda: call.done() or self.requests(), 30)
-            try:
-                for request in self.requests():
-                    self.publish_from_source(read_view(self._store).dataset(request.dataset_id))
-                    self.switch()
-                    delete_record(self._store, request.path)
-            except BaseException:
-                self.app._uploads.stop()  # The upload would wait for an outcome.
-                raise
-            return call.result()
-
-    def requests(self) -> list[PublishRequest]:
-        return list(read_view(self._store, PublishRequest).records(PublishRequest))
-
-    def stored(self, name: str) -> list[Path]:
-        return list(self.root.glob(f"*/acme/{name}/**/*.*"))
-
-
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UploadSite]:
     with ExitStack() as stack:
-        yield UploadSite(tmp_path_factory.mktemp("uploads"), stack)
+        site = UploadSite(tmp_path_factory.mktemp("uploads"), stack)
+        site.serve("lake", [ROWS])
+        site.switch()
+        yield site
 
 
 def limit(site: UploadSite, monkeypatch: pytest.MonkeyPatch, **limits: Any) -> None:
@@ -116,6 +82,36 @@ def test_round_trip_keeps_index_and_dtypes(site: UploadSite) -> None:
     )
     lazy = site.published(lambda: site.session.publish("typed", frame))
     pd.testing.assert_frame_equal(lazy.compute().sort_index(), frame)
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+def test_returned_frame_restores_dtypes_that_a_dataset_lacks(site: UploadSite) -> None:
+    frame = pd.DataFrame(
+        {
+            "zip": pd.array(["01", None], "string"),
+            "flag": pd.array([True, None], "boolean"),
+            "share": pd.array([0.5, None], "Float64"),
+            "kind": pd.Categorical(["b", None], ["c", "b"]),
+            "grade": pd.Categorical([2, 1]),
+            "at": pd.to_datetime(["2025-01-01", None]).as_unit("s"),
+            "day": [dt.date(2025, 1, 1), None],
+            "text": pd.Series(["a", None], dtype=object),
+            "answer": [np.nan, True],
+        }
+    )
+    lazy = site.published(lambda: site.session.publish("restored", frame))
+    pd.testing.assert_frame_equal(lazy.compute(), frame)
+    assert lazy.dtypes.equals(frame.dtypes)
+
+
+def test_dtype_is_not_restored_if_a_value_would_change() -> None:
+    times = pd.Series(pd.to_datetime(["2025-01-01 00:00:00.5"]))
+    for column, example in [
+        (times, times.dt.as_unit("s")),
+        (times, times.dt.date),
+        (pd.Series(["new"]), pd.Series(["old"], dtype="category")),
+    ]:
+        pd.testing.assert_series_equal(restored(column, example), column)
 
 
 @pytest.mark.filterwarnings("ignore:The step .* runs in pandas")

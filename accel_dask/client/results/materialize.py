@@ -33,7 +33,6 @@ _DTYPES: Final = {
     Kind.DATE: "datetime64[us]",
     Kind.TIMESTAMP: "datetime64[us]",
     Kind.DURATION: "timedelta64[us]",
-    Kind.CATEGORY: "category",
     **dict.fromkeys([Kind.NULL, *dtypes.WITHOUT_ORDER], "object"),
 }
 
@@ -46,6 +45,8 @@ def pandas_dtype(dtype: DType) -> Any:
         return pd.api.types.pandas_dtype(dtypes.nullable_name(dtype))
     if dtype.kind is Kind.INT:
         return pd.api.types.pandas_dtype(dtypes.integer_name(dtype))
+    if dtype.kind is Kind.CATEGORY:
+        return pd.CategoricalDtype(list(dtype.categories), dtype.is_ordered)
     if dtype.sql == "FLOAT":
         return pd.api.types.pandas_dtype("float32")
     if dtype.kind is Kind.TIMESTAMPTZ:
@@ -99,8 +100,9 @@ def _as_numpy(value: Any) -> Any:
 
     if isinstance(value, float):
         return np.float64(value)
-    is_integer = isinstance(value, int) and not isinstance(value, bool)
-    return np.int64(value) if is_integer and abs(value) < 2**63 else value
+    if isinstance(value, bool):
+        return np.bool_(value)
+    return np.int64(value) if isinstance(value, int) and abs(value) < 2**63 else value
 
 
 def _missing(dtype: DType) -> Any:
