@@ -108,12 +108,58 @@ def outcome(script: str, df: Any, module: Any) -> Any:
         "pd.Series(np.where(df.i > 3, 'high', 'low'))",
         "pd.Series(df.set_index('k').index)",
         "pd.Series([str(df[df.i > 7]), df.k.tolist(), df.f.idxmax()])",
+        "pd.Series([repr(df.k.nunique()), repr((df.i > 3).any()), repr(df[[]].empty)])",
+        "pd.Series([type(df.groupby('k')).__name__, df.index is df.index])",
+        "df['x'] = np.nan; df",
+        "df['x'] = pd.NaT; df",
+        "df['x'] = np.float32(1); df",
+        "df.i.round(-1)",
+        "df.t.dt.year * 2",
+        "df.rename(columns={'i': 'f'}).f",
+        "df.drop(columns=df.columns)",
+        "df['x'] = df.set_index('t').i; df",
+        "pd.Series([len(df[df.i > 3].i + df.i), ((df[df.i > 3].f > 2) | (df.i < 3)).sum()])",
+        "df.assign(x=df.f / (df.i - 1))[['x', 'f']].corr()",
     ],
 )
 def test_small_dataset_behaves_like_pandas(small: Session, script: str) -> None:
     ours, theirs = outcome(script, small.table("t"), apd), outcome(script, ROWS.copy(), pd)
     check = pd.testing.assert_series_equal if theirs.ndim == 1 else pd.testing.assert_frame_equal
     check(ours, theirs)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "df.set_index('t').sort_index().loc['2031'].shape",
+        "(df.sort_values('i').i == df.i).sum()",
+        "df.loc[df.i > 3, 'i'] = 0.5; df.head()",
+    ],
+)
+def test_small_dataset_fails_like_pandas(small: Session, script: str) -> None:
+    with pytest.raises((KeyError, TypeError, ValueError)) as theirs:
+        outcome(script, ROWS.copy(), pd)
+    with pytest.raises(theirs.type):
+        outcome(script, small.table("t"), apd)
+
+
+def test_stored_types_and_order_give_the_results_of_pandas() -> None:
+    rows = pa.table(
+        {
+            "t": pd.to_datetime(["2024-03-01", "2024-01-01", "2024-02-01"]).as_unit("us"),
+            "n": [1, None, 3],
+            "x": pa.array([0.1, 0.2, 0.7], pa.float32()),
+        }
+    )
+    session, transport = local_session(strict=False)
+    with session:
+        transport.put("t", rows, loaded=True)
+        for script in ("df.head(1)", "df.x * 2", "pd.Series([repr(df.n.sum()), repr(df.x.sum())])"):
+            assert outcome(script, session.table("t"), apd).equals(
+                outcome(script, rows.to_pandas(), pd)
+            )
+        with pytest.raises(KeyError):
+            outcome("len(df.set_index('t')['2024-01-15':])", session.table("t"), apd)
 
 
 def test_exact_results_come_from_sql() -> None:
@@ -206,6 +252,46 @@ def test_pandas_result_of_another_query_is_not_aligned(large: Any) -> None:
         part["y"] = other
     part["y"] = part.x * 2
     assert part.y.tolist() == ["77", "88", "99", "55"]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "a + b", "a.mul(b)", "a += b; a", "a.to_frame() - b.to_frame()", "np.add(a, b)",
+        "a.where(b > 0)", "a[b > 0]", "a.loc[b > 0]", "a.loc[:] = b; a", "a.to_frame().assign(x=b)",
+        "pd.concat([a, b], axis=1)", "a + df[df.i < 5].i",
+    ],
+)  # fmt: skip
+def test_pandas_results_of_separate_queries_are_not_aligned(large: Any, script: str) -> None:
+    given = "a = df[df.i > 3].i.apply(int); b = df[df.i < 5].i.apply(int); "
+    with pytest.raises(AlignmentError):
+        outcome(given + script, large, apd)
+
+
+def test_pandas_results_align_by_query_or_after_reset_index(large: Any) -> None:
+    one, other = large[large.i > 3].i.apply(int), large[large.i < 5].i.apply(int)
+    assert (one + large[large.i > 3].i).tolist() == [14, 16, 18, 10]
+    assert (one.reset_index(drop=True) + other.reset_index(drop=True)).tolist() == [10, 11, 10, 7]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "df.i * x.f",
+        "df.assign(y=x.f)",
+        "df[x.f > 1]",
+        "df.groupby(x.k)",
+        "pd.concat([df.i, x.f], axis=1)",
+    ],
+)
+def test_same_rows_with_different_indexes_are_not_aligned(large: Any, script: str) -> None:
+    with pytest.raises(AlignmentError):
+        outcome(f"x = df.set_index('i'); {script}", large, apd)
+
+
+def test_large_frame_keeps_the_dtypes_of_pandas(large: Any) -> None:
+    for script in ("df.assign(x=np.nan).x", "df.i.round(-1)", "df.rename(columns={'i': 'f'}).f"):
+        assert outcome(script, large, apd).equals(outcome(script, ROWS, pd))
 
 
 def test_large_merge_of_small_datasets_stays_in_sql() -> None:

@@ -47,7 +47,7 @@ def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> None:
     column = (
         frame[label]
         if label in frame
-        else Series._of(frame._session, frame._view.rows, label, missing)
+        else Series._of(frame._session, frame._view.rows, label, missing, frame._view.index)
     )
     frame._view = frame._with_column(label, column._put(rows, _unfiltered(value, rows)))
 

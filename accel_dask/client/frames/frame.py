@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
@@ -49,13 +50,13 @@ from accel_dask.client.hybrid.dispatch import intercept
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import function_name
 from accel_dask.client.lowering.dtypes import Kind
-from accel_dask.client.lowering.expressions import Expr, Key, call, literal
+from accel_dask.client.lowering.expressions import Expr, Key, Literal, call, literal
 from accel_dask.client.lowering.nodes import Node, described
 from accel_dask.client.lowering.view import (
     Item,
     View,
+    aligned_rows,
     are_separate_groupings,
-    common_rows,
     exploded,
     key_expr,
     not_aligned,
@@ -297,13 +298,16 @@ class DataFrame(Aggregates, ColumnWise):
         view = self._sql_view("column selection")
         key = labels_in(key)
         if isinstance(key, list):
-            return self._like(view.with_columns(view.get(label) for label in key))
+            return self._like(
+                view.with_columns(one for label in key for one in view.get_all(label))
+            )
         if isinstance(key, slice):
             return self._like(sliced(view, key)) if is_positional(key) else rows_at(self, key)
         below = columns_under(view, key)
         if below:
             return self._like(view.with_columns(below))
-        return Series(self._session, view.with_columns((view.get(key),)))
+        view = view.with_columns(view.get_all(key))
+        return self._like(view) if len(view.columns) > 1 else Series(self._session, view)
 
     def __setitem__(self, label: Any, value: Any) -> None:
         """Set a column of this frame. Frames already derived from this one do not change."""
@@ -353,7 +357,7 @@ class DataFrame(Aggregates, ColumnWise):
         """
         if isinstance(value, Series):
             value._sql_view(what)
-            rows = common_rows(self._view.rows, value._view.rows, value._expr)
+            rows = aligned_rows(self._view, value._view)
             if rows is None:
                 raise not_aligned(what)
             return value._expr, rows
@@ -366,7 +370,9 @@ class DataFrame(Aggregates, ColumnWise):
                 f"Using a local list, dict or array in {what}",
                 "Put the values in a pandas DataFrame or a dataset, and use merge.",
             )
-        return literal(value), self._view.rows
+        # Unlike None, NaN makes a column of floats.
+        is_nan = isinstance(value, float) and math.isnan(value)
+        return Literal(dtypes.FLOAT, None) if is_nan else literal(value), self._view.rows
 
     def insert(self, loc: int, column: Hashable, value: Any) -> None:
         """Insert a column at position `loc`, modifying this frame.
@@ -556,7 +562,7 @@ class DataFrame(Aggregates, ColumnWise):
                 f"Using {described(mask._expr)} as a filter condition",
                 "Use a comparison that gives booleans, such as column != 0.",
             )
-        rows = common_rows(view.rows, mask._view.rows, mask._expr)
+        rows = aligned_rows(view, mask._view)
         if rows is None and are_separate_groupings(view, mask._view):
             from accel_dask.client.frames.merging import filtered_by_groups
 

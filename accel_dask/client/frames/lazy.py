@@ -216,7 +216,7 @@ class Lazy(DaskCollection, Cacheable):
             >>> orders[orders.amount > 100].empty
             True
         """
-        return len(self) == 0
+        return not self._view.columns or len(self) == 0
 
     @property
     def plot(self) -> Any:

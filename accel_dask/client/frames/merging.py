@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import (
     aggregate_columns,
     column,
 )
-from accel_dask.client.lowering.view import Item, View, key_expr, not_aligned
+from accel_dask.client.lowering.view import Item, View, have_same_index, key_expr, not_aligned
 from accel_dask.client.unsupported import only_one, refuse
 from accel_dask.errors import AlignmentError, UnsupportedOperation
 
@@ -497,8 +497,9 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
         )
     result, *others = given
     for other in others:
-        if nodes.unsorted(result._view.rows) is nodes.unsorted(other._view.rows):
-            view = result._view
+        view = result._view
+        is_same = nodes.unsorted(view.rows) is nodes.unsorted(other._view.rows)
+        if is_same and have_same_index(view, other._view):
             result = result._like(view.with_columns([*view.columns, *other._view.columns]))
         elif result._view.index and other._view.index:
             result = result.merge(other, how="outer", left_index=True, right_index=True)

@@ -475,7 +475,7 @@ class Aggregates:
 
         Examples:
             >>> orders.city.nunique()
-            np.int64(2)
+            2
         """
         return self._reduce("nunique", **({} if dropna else {"with_missing": True}))
 
@@ -484,7 +484,7 @@ class Aggregates:
 
         Examples:
             >>> (orders.amount > 30).any()
-            True
+            np.True_
         """
         return self._reduce("any")
 
@@ -493,7 +493,7 @@ class Aggregates:
 
         Examples:
             >>> (orders.amount > 30).all()
-            False
+            np.False_
         """
         return self._reduce("all")
 

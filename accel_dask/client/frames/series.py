@@ -33,8 +33,8 @@ from accel_dask.client.lowering.nodes import Node, described
 from accel_dask.client.lowering.view import (
     Item,
     View,
+    aligned_rows,
     are_separate_groupings,
-    common_rows,
     has_columns,
     not_aligned,
 )
@@ -207,7 +207,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
                 )
             return literal(other), rows
         other._sql_view(what)
-        shared_rows = common_rows(rows, other._view.rows, other._expr)
+        shared_rows = aligned_rows(self._view, other._view)
         if shared_rows is None:
             # An expression without columns, such as a literal, aligns with any rows.
             shared_rows = None if has_columns(self._expr) else other._view.rows
@@ -298,14 +298,19 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             Name: amount, dtype: float64
         """
         kind = self._expr.dtype.kind
-        if kind in {Kind.INT, Kind.BOOL} and decimals >= 0:
+        if kind is Kind.BOOL or (kind is Kind.INT and decimals >= 0):
             return self
         if kind not in dtypes.NUMBERS:
             raise refuse(
                 f"Calling round() on a column of type {kind}", "Convert it with .astype(float)."
             )
         dtype = self._expr.dtype if kind is Kind.DECIMAL else dtypes.FLOAT
-        return self._with(call("round", dtype, self._expr, options=(decimals,)))
+        rounded = self._with(call("round", dtype, self._expr, options=(decimals,)))
+        return (
+            rounded.astype("Int64" if self._expr.dtype.has_na else int)
+            if kind is Kind.INT
+            else rounded
+        )
 
     def clip(self, lower: Any = None, upper: Any = None) -> Series:
         """Limit the values to the range from `lower` to `upper`.
@@ -906,7 +911,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
                 f"Calling {func}(numeric_only=True) on {described(self._expr)}",
                 "Omit numeric_only.",
             )
-        return self._scalar(aggregate(func, self._expr, rows, **options))
+        value = self._scalar(aggregate(func, self._expr, rows, **options))
+        return int(value) if func == "nunique" else value
 
     def quantile(self, q: Any = 0.5) -> Any:
         """Return the exact quantile `q`.

@@ -14,7 +14,7 @@ from accel_dask.client.groups.cutting import epochs_of, pinned
 from accel_dask.client.lowering import dtypes, frequencies, operations
 from accel_dask.client.lowering.expressions import Expr, call, literal
 from accel_dask.client.lowering.frequencies import Frequency
-from accel_dask.client.lowering.view import Item, View, common_rows, key_expr, not_aligned
+from accel_dask.client.lowering.view import Item, View, aligned_rows, key_expr, not_aligned
 from accel_dask.client.unsupported import only_one, refuse
 from accel_dask.errors import UnsupportedOperation
 
@@ -95,7 +95,7 @@ def _key(frame: DataFrame, by: Any) -> Item:
 
     view = frame._view
     if isinstance(by, Series):
-        if common_rows(view.rows, by._view.rows, by._expr) is not view.rows:
+        if aligned_rows(view, by._view) is not view.rows:
             raise not_aligned("groupby")
         return Item(by.name, key_expr(by._expr, "groupby"))
     if isinstance(by, Lazy):

@@ -11,7 +11,7 @@ import operator
 import sys
 from collections.abc import Callable
 from copy import copy
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from types import FunctionType, GeneratorType, MethodType
 from typing import Any, Final, TypeVar
 
@@ -81,6 +81,7 @@ class Call:
         )
         """Whether a later replay would give the same result. A function can read variables."""
         self.has_computed_operand = False
+        self.has_ordinary_arguments = True
         self.args, self.kwargs = substitute((args, kwargs), _listed)
         has_lazy_owner = bool(args) and isinstance(args[0], Lazy)
         self.recorded = substitute((self.args, self.kwargs), self._record)
@@ -95,6 +96,7 @@ class Call:
         if isinstance(value, Lazy | Intermediate):
             self.inputs.append(step_of(value) if isinstance(value, Lazy) else value._step)
             return self.inputs[-1]
+        self.has_ordinary_arguments &= fidelity.is_ordinary_argument(value)
         if isinstance(value, FunctionType | MethodType | partial):
             self.is_repeatable = False
         if hasattr(value, "iloc") and "accel" in value.attrs and value.index.names == [None]:
@@ -105,7 +107,7 @@ class Call:
 
     @property
     def is_faithful(self) -> bool:
-        return all(step.is_faithful for step in self.inputs)
+        return self.has_ordinary_arguments and all(step.is_faithful for step in self.inputs)
 
 
 def _listed(value: Any) -> Any:
@@ -188,15 +190,20 @@ def _attach(call: Call, result: Any, function: Callable[..., Any]) -> Any:
         return result
     if is_frame and not call.is_mutating and any(result is one for one in call.args):
         result = steps.private_copy(result)
+    views = _views(call.inputs)
+    is_faithful = call.is_faithful and fidelity.is_faithful(call.name, views, call.kwargs)
+    if is_faithful and is_frame:
+        is_faithful = fidelity.is_faithful_result(
+            call.name, views, result._view, is_series=result._is_series
+        )
     step = Step(
         call.name, steps.private_copy(result) if is_frame else None, function, call.recorded,
         tuple(call.inputs), tuple({one: None for given in call.inputs for one in given.sources}),
         tuple({one: None for given in call.inputs for one in given.joins}),
-        is_faithful=call.is_faithful
-        and fidelity.is_faithful(call.name, _views(call.inputs), call.kwargs),
+        is_faithful=is_faithful,
     )  # fmt: skip
     if not is_frame:
-        return Intermediate(result, step)
+        return _intermediate_class(type(result).__name__)(result, step)
     if call.name in {"join", "merge"}:
         step.joins += (step,)
     for given in call.inputs:
@@ -215,7 +222,7 @@ def _is_exact_value(call: Call) -> bool:
         return fidelity.has_stored_dtypes(frame._view)
     if call.name in fidelity.LABELS:
         return not frame._is_series
-    return call.name in fidelity.REDUCTIONS and fidelity.is_faithful(call.name, [frame._view], {})
+    return call.name in fidelity.REDUCTIONS and fidelity.is_exact_reduction(call.name, frame._view)
 
 
 def _after_failure(call: Call, error: Exception) -> Any:
@@ -280,7 +287,7 @@ def _as_local(value: Any) -> Any:
 
 def _in_pandas(call: Call) -> Any:
     """Fetch the inputs of `call`, and run the call in pandas."""
-    from accel_dask.client.hybrid.local import Local
+    from accel_dask.client.hybrid.local import set_origin
 
     plan = steps.replay_plan(call.inputs)
     fetched = [step for step, is_fetched in plan.items() if is_fetched]
@@ -300,11 +307,15 @@ def _in_pandas(call: Call) -> Any:
     origin = _describe(call.name, fetched)
     if call.is_mutating and isinstance(call.args[0], Lazy):
         _become(call.args[0], args[0])
-        vars(call.args[0]).update(_origin=origin, _numbering=numbering)
+        set_origin(call.args[0], origin, numbering)
         return call.args[0] if result is args[0] else result
-    if isinstance(result, Local):
-        result._origin, result._numbering = origin, numbering
+    set_origin(result, origin, numbering)
     return result
+
+
+def as_pandas(frame: Lazy) -> Any:
+    """Return `frame` as a pandas object that remembers which queries numbered its rows."""
+    return run(Call("alignment", lambda value: value, (frame,), {}, _refused))
 
 
 def _checked_numbering(call: Call, fetched: list[Step]) -> frozenset[str]:
@@ -320,16 +331,19 @@ def _checked_numbering(call: Call, fetched: list[Step]) -> frozenset[str]:
 
     renumbered = [step for step in fetched if not (step.is_dataset or step.frame._view.index)]
     renumbered = [step for step in renumbered if step.frame._view.finish is None]
-    is_stacking = call.name == "concat" and call.kwargs.get("axis", 0) in {0, "index"}
     numbering = frozenset(map(_fetch_sql, renumbered))
-    if not renumbered or is_stacking or call.name in _NOT_ALIGNING:
+    if not renumbered or _is_stacking(call.name, call.kwargs) or call.name in _NOT_ALIGNING:
         return numbering
     if len(renumbered) > 1 and len(call.inputs) > 1 or call.has_computed_operand:  # noqa: RUF021
         raise misaligned(call.name)
     operands: list[Any] = []
     substitute((call.args, call.kwargs), operands.append)
-    check_numbering(call.name, numbering, operands)
+    check_numbering(call.name, operands, numbering)
     return numbering
+
+
+def _is_stacking(name: str, options: dict[str, Any]) -> bool:
+    return name == "concat" and options.get("axis", 0) in {0, "index"}
 
 
 def _fetch_sql(step: Step) -> str:
@@ -363,15 +377,19 @@ def _needs_pandas(frame: Lazy) -> bool:
     This is the case if SQL might give different values, row order or index labels than pandas, and
     the input is small enough to fetch.
     """
-    step = step_of(frame)
-    if step.is_faithful and fidelity.is_in_group_order(frame._view):
+    step, view = step_of(frame), frame._view
+    is_faithful = step.is_faithful and (
+        step.function is None
+        or fidelity.has_ordinary_expressions(view.rows, [item.expr for item in view.items])
+    )
+    if is_faithful and fidelity.is_in_group_order(view):
         return False
     if not is_small([step]):
         return False
     is_stored = all(
         one.size.shards <= 1 and not one.frame._view.rows.sort_by for one in step.sources
     )
-    return not (step.is_faithful and is_stored and fidelity.is_in_stored_order(frame._view))
+    return not (is_faithful and is_stored and fidelity.is_in_stored_order(view))
 
 
 def _replayed(frame: Lazy) -> Any:
@@ -519,8 +537,11 @@ def _attribute(frame: Any, name: str) -> Any:
     step_name = name if own or theirs else "getattr"
     result = run(Call(step_name, operator.attrgetter(name), (frame,), {}, sql))
     if name in {"columns", "index"} and isinstance(result, pandas_owner("module").Index):
-        result = result.view()
         lent = vars(frame).get("_lent") or {}
+        # Return the same object again, because Plotly recognizes an index by its identity.
+        result = (
+            lent[name][0] if name in lent and lent[name][0].identical(result) else result.view()
+        )
         vars(frame)["_lent"] = {**lent, name: (result, list(result.names))}
     return result
 
@@ -643,6 +664,12 @@ class Intermediate:
         return int(run(Call("len", len, (self,), {})))
 
 
+@cache
+def _intermediate_class(name: str) -> type[Intermediate]:
+    """Return a subclass of `Intermediate`, so that `type()` shows `name`."""
+    return type(name, (Intermediate,), {})
+
+
 # Installation
 
 
@@ -738,6 +765,10 @@ def hybrid_function(name: str, own: Callable[..., Any] | None = None) -> Callabl
             return (own or refused)(*args, **kwargs)
         theirs = getattr(pandas_owner("module"), name)
         if not any(isinstance(one, Lazy) for one in operands):
+            if name == "crosstab" or (name == "concat" and not _is_stacking(name, kwargs)):
+                from accel_dask.client.hybrid.local import check_numbering
+
+                check_numbering(name, operands)
             return theirs(*args, **kwargs)
         return run(Call(name, theirs, args, kwargs, own or refused))
 

@@ -2,19 +2,24 @@
 
 SQL has no row numbers and no order among ties, and a few methods differ from pandas by design. A
 step is *faithful* if it yields the same values and dtypes as pandas, in any row order. A result is
-*exact* if all of its steps are faithful, and its row order and labels are also those of pandas.
+*exact* if all of its steps are faithful, its expressions are ordinary, and its row order and labels
+are also those of pandas.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import datetime as dt
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from accel_dask.client.lowering.expressions import Aggregation, Column, InRows, walk
+from accel_dask.client.lowering.dtypes import FLOAT, Kind
+from accel_dask.client.lowering.expressions import Aggregation, Call, Column, Expr, InRows, walk
 from accel_dask.client.lowering.nodes import (
     Aggregate,
+    Derived,
     Filter,
+    Join,
     Limit,
     Node,
     Scan,
@@ -22,7 +27,7 @@ from accel_dask.client.lowering.nodes import (
     input_of,
     source_of,
 )
-from accel_dask.client.lowering.view import View
+from accel_dask.client.lowering.view import View, are_separate_groupings
 
 REDUCTIONS: Final = frozenset([
     "all", "any", "count", "empty", "len", "max", "mean", "median", "min", "nunique", "quantile",
@@ -32,7 +37,7 @@ REDUCTIONS: Final = frozenset([
 LABELS: Final = frozenset(["columns", "contains", "iter", "keys"])
 """The steps that read only the column labels, if they are applied to a frame."""
 _FAITHFUL: Final = REDUCTIONS | frozenset([
-    "abs", "add", "agg", "aggregate", "and", "assign", "between", "contains", "copy", "corr", "day",
+    "abs", "add", "agg", "aggregate", "and", "assign", "between", "contains", "copy", "day",
     "delitem", "describe", "div", "drop", "dropna", "dt", "endswith", "eq", "fillna", "ge",
     "getattr", "getitem", "groupby", "gt", "head", "hour", "iloc", "insert", "invert", "isin",
     "isna", "isnull", "le", "limit_rows", "loc", "lower", "lt", "month", "mul", "ne", "neg",
@@ -40,6 +45,21 @@ _FAITHFUL: Final = REDUCTIONS | frozenset([
     "select_dtypes", "set_index", "setattr", "setitem", "sort_index", "sort_values", "startswith",
     "str", "sub", "to_frame", "truediv", "upper", "year",
 ])  # fmt: skip
+
+_ROW_COUNTS: Final = frozenset(["empty", "len", "shape", "size"])
+"""The reductions that read no values."""
+_TESTS: Final = frozenset(["eq", "ge", "gt", "isin", "le", "lt", "ne"])
+_ANY_TYPE: Final = frozenset(["isna", "notna"])
+_ORDINARY_CLASSES: Final = frozenset(["Index", "bool", "float64", "int64", "str_"])
+"""The names of the classes from NumPy and pandas that are ordinary arguments."""
+
+
+def is_ordinary_argument(value: object) -> bool:
+    """Return whether `value` means the same in SQL. `numpy.float32(1)` would lose its type."""
+    if isinstance(value, dt.datetime | dt.timedelta):
+        return type(value).__name__ != "NaTType" and getattr(value, "unit", "us") == "us"
+    is_builtin = value is None or isinstance(value, str | int | float | set)
+    return is_builtin or type(value).__name__ in _ORDINARY_CLASSES
 
 
 def is_faithful(name: str, inputs: list[View], options: Mapping[str, Any]) -> bool:
@@ -49,6 +69,10 @@ def is_faithful(name: str, inputs: list[View], options: Mapping[str, Any]) -> bo
     matches the rows of two operands by their new numbers, whereas SQL still matches the values that
     come from the same source row. `options` are the step's keyword arguments.
     """
+    if name != "isin" and not all(_aligns(inputs[0], other) for other in inputs[1:]):
+        return False
+    if name == "select_dtypes":
+        return has_stored_dtypes(inputs[0]) and not _depends_on_ties(inputs[0])
     if options.get("ignore_index") or (name == "groupby" and not options.get("sort", True)):
         return False
     if name == "reset_index":  # Without an index, pandas adds a column of row labels.
@@ -59,6 +83,93 @@ def is_faithful(name: str, inputs: list[View], options: Mapping[str, Any]) -> bo
             for view in inputs
         )
     return name == "limit_rows" or (name in _FAITHFUL and not any(map(_depends_on_ties, inputs)))
+
+
+def is_exact_reduction(name: str, view: View) -> bool:
+    """Return whether the reduction `name` of a faithful `view` gives the same value as pandas."""
+    read = () if name in _ROW_COUNTS else tuple(item.expr for item in view.columns)
+    reduced = Aggregation(FLOAT, name, read)  # The result's type is irrelevant here.
+    return not _depends_on_ties(view) and has_ordinary_expressions(view.rows, [reduced])
+
+
+def _aligns(one: View, other: View) -> bool:
+    """Return whether the operands need no alignment, or are joined on their labels in SQL."""
+    return one.rows is other.rows or are_separate_groupings(one, other)
+
+
+def is_faithful_result(name: str, inputs: list[View], result: View, *, is_series: bool) -> bool:
+    """Return whether the lazy `result` of the faithful step `name` is faithful too."""
+    # A filter without a mask is a selection by label. pandas rejects some of those, such as a
+    # slice of an unsorted index, and reads others as a range of positions.
+    if name in {"getitem", "loc"} and len(inputs) == 1 and _filters(result) > _filters(inputs[0]):
+        return False
+    if is_series or result.finish is not None:
+        return True
+    labels = result.labels
+    are_names = all(isinstance(label, str | tuple) for label in labels)
+    return are_names and 0 < len(labels) == len(set(labels))
+
+
+def _filters(view: View) -> int:
+    return sum(isinstance(node, Filter) for node in _chain(view.rows))
+
+
+def has_ordinary_expressions(rows: Node, exprs: Sequence[Expr]) -> bool:
+    """Return whether SQL gives `exprs` and the conditions of `rows` the same types as pandas."""
+    *steps, source = _chain(rows)
+    conditions = [node.predicate for node in steps if isinstance(node, Filter)]
+    found = list(walk(*exprs, *conditions))
+    if any(map(_changes_dtype, exprs)) or not all(map(_is_ordinary, found)):
+        return False
+    if isinstance(source, Join):  # Two aggregates are combined by their keys.
+        left = [column.left for column in source.columns if column.left is not None]
+        right = [column.right for column in source.columns if column.right is not None]
+        return all(map(has_ordinary_expressions, (source.left, source.right), (left, right)))
+    if not isinstance(source, Aggregate | Derived):
+        return True
+    named = source.columns if isinstance(source, Derived) else (*source.keys, *source.values)
+    return has_ordinary_expressions(source.input, [expr for _, expr in named])
+
+
+def _is_ordinary(expr: Expr) -> bool:
+    """Return whether SQL and pandas have the same rules for the operands of `expr`.
+
+    SQL widens narrow numbers, and does not check whether a masked assignment fits a column.
+    """
+    name = expr.op if isinstance(expr, Call) else getattr(expr, "func", "")
+    if name in _ANY_TYPE or name == "count":
+        return True
+    if name == "case" or expr.dtype.kind is Kind.NULL:
+        return False
+    return not any(
+        operand.dtype.has_na
+        or operand.dtype.sql == "FLOAT"
+        or (name not in _TESTS and (_is_narrow(operand) or _changes_dtype(operand)))
+        for operand in expr.args
+    )
+
+
+def _is_narrow(expr: Expr) -> bool:
+    return expr.dtype.kind is Kind.INT and expr.dtype.sql != "BIGINT"
+
+
+def _changes_dtype(expr: Expr) -> bool:
+    """Return whether `expr` has integers or booleans, and missing values in any source row.
+
+    pandas then uses floats or objects, even after a filter has removed the missing values.
+    """
+    if expr.dtype.kind not in {Kind.INT, Kind.BOOL} or expr.dtype.has_na:
+        return False
+    return _has_missing(expr)
+
+
+def _has_missing(expr: Expr) -> bool:
+    if isinstance(expr, Aggregation) or not expr.may_null:
+        return False
+    if isinstance(expr, Column) and isinstance(expr.source, Scan):
+        fields = expr.source.fields
+        return next(one for one in fields if one.name == expr.name).has_missing is not False
+    return any(map(_has_missing, expr.args))
 
 
 def _depends_on_ties(view: View) -> bool:

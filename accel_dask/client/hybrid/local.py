@@ -6,14 +6,35 @@ regardless of where each of its steps runs.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy
-from typing import Any, ClassVar
+from functools import partial, wraps
+from typing import Any, ClassVar, Final
 
 import pandas as pd
 
 from accel_dask.client.display import Text
 from accel_dask.client.frames.lazy import Lazy, table_of
+from accel_dask.client.hybrid.dispatch import as_pandas
+from accel_dask.client.hybrid.steps import substitute
 from accel_dask.errors import AlignmentError
+
+_ARITHMETIC: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "divmod")
+_COMPARISONS: Final = ("eq", "ne", "lt", "le", "gt", "ge")
+_OPERATORS: Final = (*_ARITHMETIC, *_COMPARISONS, "and", "or", "xor", "matmul")
+_ALIGNING: Final = (
+    *(f"__{prefix}{name}__" for name in _OPERATORS for prefix in ("", "r", "i")),
+    *(f"{prefix}{name}" for name in (*_ARITHMETIC, "div") for prefix in ("", "r")),
+    *_COMPARISONS, "__array_ufunc__", "__getitem__", "__setitem__", "align", "assign", "between",
+    "case_when", "clip", "combine", "combine_first", "compare", "corr", "corrwith", "cov", "divide",
+    "dot", "fillna", "groupby", "insert", "join", "mask", "multiply", "reindex_like", "subtract",
+    "update", "where",
+)  # fmt: skip
+"""The methods in which pandas matches the rows of the operands by their labels."""
+_RENUMBERING: Final = (
+    "drop_duplicates", "dropna", "explode", "reset_index", "sort_index", "sort_values",
+)  # fmt: skip
+"""The methods with which the user asks for new row numbers, and thus for alignment by position."""
 
 
 class Local:
@@ -64,10 +85,6 @@ class DataFrame(Local, pd.DataFrame):  # type: ignore[misc]
     _constructor = property(lambda _: DataFrame)
     _constructor_sliced = property(lambda _: Series)
 
-    def __setitem__(self, key: Any, value: Any) -> None:
-        check_numbering("setitem", numbering_of(self), [value])
-        pd.DataFrame.__setitem__(self, key, value)
-
 
 class Series(Local, pd.Series):  # type: ignore[misc]
     """A pandas Series that was computed from fetched rows."""
@@ -75,6 +92,30 @@ class Series(Local, pd.Series):  # type: ignore[misc]
     _metadata: ClassVar[list[str]] = ["_name", "_numbering", "_origin"]
     _constructor = property(lambda _: Series)
     _constructor_expanddim = property(lambda _: DataFrame)
+
+
+class NumberedFrame(DataFrame):
+    """A DataFrame whose rows were numbered when they were fetched. It checks each alignment."""
+
+    _constructor = property(lambda _: NumberedFrame)
+    _constructor_sliced = property(lambda _: NumberedSeries)
+
+
+class NumberedSeries(Series):
+    """A Series whose rows were numbered when they were fetched. It checks each alignment."""
+
+    _constructor = property(lambda _: NumberedSeries)
+    _constructor_expanddim = property(lambda _: NumberedFrame)
+
+
+def set_origin(value: Any, origin: str, numbering: frozenset[str]) -> None:
+    """Record where the rows of `value` come from, if `value` is a `Local` object."""
+    if not isinstance(value, Local):
+        return
+    vars(value).update(_origin=origin, _numbering=numbering)
+    if numbering:
+        kind = NumberedSeries if isinstance(value, Series) else NumberedFrame
+        object.__setattr__(value, "__class__", kind)
 
 
 def numbering_of(value: Any) -> frozenset[str]:
@@ -90,13 +131,64 @@ def _has_row_numbers(value: Any) -> bool:
     return bool(value.index.names == [None] and value.index.dtype.kind == "i")
 
 
-def check_numbering(name: str, numbering: frozenset[str], operands: list[Any]) -> None:
-    """Raise `AlignmentError` if an operand's row numbers come from other queries than `numbering`.
+def check_numbering(name: str, operands: list[Any], known: frozenset[str] = frozenset()) -> None:
+    """Raise `AlignmentError` unless the same queries numbered the rows of all `operands`.
 
-    pandas would match the rows by these numbers, and would thus combine unrelated rows.
+    pandas would match the rows by their numbers, and would thus combine unrelated rows. `known`
+    lists the queries that numbered any further operands.
     """
-    if numbering and any(theirs and theirs != numbering for theirs in map(numbering_of, operands)):
+    if len({known, *map(numbering_of, operands)} - {frozenset()}) > 1:
         raise misaligned(name)
+
+
+def _checked(name: str, owner: Any, arguments: Any) -> Any:
+    """Check that `arguments` can be aligned with `owner`. Return them with lazy frames fetched."""
+    if not numbering_of(owner):
+        return arguments
+    operands = [owner]
+
+    def collect(value: Any) -> Any:
+        operands.append(as_pandas(value) if isinstance(value, Lazy) else value)
+        return operands[-1]
+
+    arguments = substitute(arguments, collect)
+    check_numbering(name.strip("_"), operands)
+    return arguments
+
+
+def _aligning(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(original)
+    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        args, kwargs = _checked(name, self, (args, kwargs))
+        return original(self, *args, **kwargs)
+
+    return call
+
+
+def _renumbering(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(original)
+    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        result = original(self, *args, **kwargs)
+        if name == "reset_index" or kwargs.get("ignore_index"):
+            (self if result is None else result)._numbering = frozenset()
+        return result
+
+    return call
+
+
+class _CheckedLoc(type(pd.DataFrame().loc)):  # type: ignore[misc]
+    def __getitem__(self, key: Any) -> Any:
+        return super().__getitem__(_checked("loc", self.obj, key))
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        super().__setitem__(*_checked("loc", self.obj, (key, value)))
+
+
+for _class in (NumberedFrame, NumberedSeries):
+    _class.loc = property(lambda self: _CheckedLoc("loc", self))
+    for _names, _wrap in ((_ALIGNING, _aligning), (_RENUMBERING, _renumbering)):
+        for _name in filter(partial(hasattr, _class), _names):
+            setattr(_class, _name, _wrap(_name, getattr(_class, _name)))
 
 
 def misaligned(name: str) -> AlignmentError:

@@ -111,7 +111,7 @@ class _Reader:
         frame, view = self._frame, self._frame._view
         key = view.find_in_index(name)
         if key is not None and view.find(name) is None:
-            return Series._of(frame._session, view.rows, name, key.expr)
+            return Series._of(frame._session, view.rows, name, key.expr, view.index)
         return frame[name]
 
     def _connected(self, node: ast.BoolOp) -> Any:

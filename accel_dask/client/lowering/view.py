@@ -101,6 +101,11 @@ class View:
             raise UnknownColumn(self.missing_column_message(label))
         return item
 
+    def get_all(self, label: Hashable) -> list[Item]:
+        """Return all columns that have the label `label`. See `get` for the error."""
+        found = self.get(label).label
+        return [item for item in self.columns if item.label == found]
+
     def missing_column_message(self, label: Hashable) -> str:
         """Return the error message for the unknown column `label`.
 
@@ -153,14 +158,13 @@ class View:
         This resolves ties deterministically and in the same way as pandas.
         """
         keys, explicit = nodes.order_of(self.rows), nodes.order_of(self.rows, declared=False)
-        known = {_column_of(key) for key in explicit}
-        if all(_column_of(key) in known for key in keys[len(explicit) :]):
+        known = {_column_of(key.expr) for key in explicit}
+        if all(_column_of(key.expr) in known for key in keys[len(explicit) :]):
             return self
         return self.sorted(keys)
 
 
-def _column_of(key: Key) -> object:
-    expr = key.expr
+def _column_of(expr: Expr) -> object:
     return (expr.source, expr.name) if isinstance(expr, Column) else expr
 
 
@@ -222,6 +226,24 @@ def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
             order = nodes.order_of(rows, declared=False)
             return Sort(other, order) if order else other
     return None
+
+
+def aligned_rows(view: View, series: View) -> Node | None:
+    """Return the `common_rows` of `view` and `series`, or None if their indexes differ.
+
+    pandas matches rows by label. With different indexes, it would combine different source rows.
+    """
+    expr = series.columns[0].expr
+    if has_columns(expr) and not have_same_index(view, series):
+        return None
+    return common_rows(view.rows, series.rows, expr)
+
+
+def have_same_index(one: View, other: View) -> bool:
+    """Return whether each row has the same label in two views of the same rows."""
+    return [_column_of(item.expr) for item in one.index] == [
+        _column_of(item.expr) for item in other.index
+    ]
 
 
 def are_separate_groupings(one: View, other: View) -> bool:
