@@ -159,7 +159,7 @@ def print_result(
     """Run one statement, and print its first `limit` rows as a table or all its rows as CSV."""
     from accel_dask.cli.query_output import print_listing, write_csv
 
-    listing = _listing(transport, sql)
+    listing = _listing(transport, headers, sql)
     if listing is not None:
         if csv:
             write_csv(listing.schema, listing.to_batches())
@@ -231,7 +231,7 @@ def _run_query(
         ) from error
 
 
-def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
+def _listing(transport: FlightTransport, headers: Mapping[str, str], sql: str) -> pa.Table | None:
     """Return the result of SHOW TABLES or DESCRIBE, or None for any other statement."""
     import pyarrow as pa
 
@@ -242,13 +242,16 @@ def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
         return None
     table = described["table"]
     query = f"SELECT * FROM {table}" if table else described["query"]  # noqa: S608 - the user's own SQL
-    schema = transport.describe(query)
+    # Ask the gateway, because an Arrow schema does not have the SQL names of the types.
+    result, _ = _run_query(transport, headers, f"DESCRIBE {query}", None)
+    rows = [row for batch in result.batches() for row in batch.to_pylist()]
     zones = _zones(transport, table) if table else {}
+    names = [row["column_name"] for row in rows]
     types = [
-        pa.timestamp(field.type.unit, zones[field.name]) if field.name in zones else field.type
-        for field in schema
+        row["column_type"] + (f" ({zones[name]})" if name in zones else "")
+        for name, row in zip(names, rows, strict=True)
     ]
-    return pa.table({"column_name": schema.names, "column_type": list(map(str, types))})
+    return pa.table({"column_name": names, "column_type": types})
 
 
 def _zones(transport: FlightTransport, table: str) -> dict[str, str]:

@@ -15,8 +15,10 @@ from datetime import date
 from decimal import Decimal
 from io import StringIO
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NoReturn
 
+import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -229,16 +231,17 @@ class ListingTransport:
         return sorted(self.tables())
 
     def tables(self) -> dict[str, pa.Schema]:
-        day, at = self.describe("")
+        at = pa.field("at", pa.timestamp("us", "UTC"))
         return {
-            "orders": pa.schema([day, at.with_metadata({"accel:zone": "Europe/Berlin"})]),
-            "or ders": self.describe(""),
+            "orders": pa.schema([at.with_metadata({"accel:zone": "Europe/Berlin"})]),
+            "or ders": pa.schema([at]),
         }
 
-    def describe(self, sql: str) -> pa.Schema:
-        known = {"", "select * from orders", 'select * from "or ders"', "select 1 as day"}
-        assert sql.lower() in {*known, 'select * from "orders"'}
-        return pa.schema({"day": pa.date32(), "at": pa.timestamp("us", "UTC")})
+    def query(self, sql: str, **_: object) -> object:
+        engine = duckdb.connect()
+        for name in self.tables():
+            engine.execute(f'CREATE TABLE "{name}" (day DATE, "at" TIMESTAMPTZ)')
+        return SimpleNamespace(batches=pa.table(engine.sql(sql)).to_batches)
 
     def close(self) -> None: ...
 
@@ -248,13 +251,13 @@ class ListingTransport:
     [
         ("SHOW TABLES;", "orders"),
         ("show all tables", "orders"),
-        ("DESCRIBE orders", "date32[day]"),
-        ("DESCRIBE Orders", "timestamp[us, tz=Europe/Berlin]"),
-        ("desc TABLE orders ;", "date32[day]"),
-        ('describe "or ders"', "timestamp[us, tz=UTC]"),
-        ('describe "ORDERS"', "timestamp[us, tz=Europe/Berlin]"),
-        ("show columns from orders", "date32[day]"),
-        ("describe SELECT 1 AS day;", "date32[day]"),
+        ("DESCRIBE orders", "DATE"),
+        ("DESCRIBE Orders", "TIME ZONE (Europe/Berlin)"),
+        ("desc TABLE orders ;", "DATE"),
+        ('describe "or ders"', "TIME ZONE │"),
+        ('describe "ORDERS"', "TIME ZONE (Europe/Berlin)"),
+        ("show columns from orders", "DATE"),
+        ("describe SELECT 1 AS day;", "INTEGER"),
     ],
 )
 def test_query_supports_show_tables_and_describe(

@@ -70,6 +70,13 @@ def test_script_stops_at_its_first_error(world, tmp_path):
     assert not (tmp_path / "sql_history").exists()
 
 
+def test_columns_are_described_with_their_sql_types(world, tmp_path):
+    environ = {"ACCEL_HOME": str(tmp_path), "ACCEL_TOKEN": "secret-of-acme"}
+    arguments = ["sql", "--csv", "--gateway", world.url, "--user", "acme"]
+    result = CliRunner().invoke(app, arguments, input="\\d carriers", env=environ)
+    assert '"name","VARCHAR"' in result.stdout.split(), result.output
+
+
 @pytest.mark.slow
 def test_session_on_a_terminal(world, tmp_path):
     executor, blocked = world.executors[0], []
