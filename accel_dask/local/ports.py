@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from accel_dask.config import GatewaySettings
 from accel_dask.errors import ConfigError, InvariantViolated
 from accel_dask.model.codec import decode, encode
 from accel_dask.system.reserved_port import ReservedPort
@@ -85,10 +86,12 @@ def port_notices(
 def protocol_notices(
     given: Mapping[str, int | None], last: Ports, urls: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a notice for each protocol whose port changed because the old port was in use."""
+    """Yield a notice for each protocol whose previous or default port was in use."""
+    defaults = GatewaySettings()
     for protocol, url in urls.items():
-        port, before = urlsplit(url).port, last.protocols.get(protocol)
-        if given.get(protocol) is None and before not in (None, port):
+        port = urlsplit(url).port
+        before = last.protocols.get(protocol) or getattr(defaults, f"{protocol}_port")
+        if given.get(protocol) is None and before != port:
             yield f"Port {before} is in use, so the {protocol} protocol now uses port {port}."
 
 

@@ -133,3 +133,11 @@ def test_protocol_port_that_changed_is_reported() -> None:
     assert "15432" in notice
     assert "40000" in notice
     assert list(protocol_notices({"postgres": 40000}, last, urls)) == []
+
+
+def test_default_protocol_port_that_is_in_use_is_reported_at_the_first_start() -> None:
+    urls = {"http": "http://127.0.0.1:40000", "mysql": "mysql://127.0.0.1:13306"}
+    assert list(protocol_notices({}, Ports(), urls)) == [
+        "Port 18080 is in use, so the http protocol now uses port 40000."
+    ]
+    assert list(protocol_notices({"http": 0}, Ports(), urls)) == []
