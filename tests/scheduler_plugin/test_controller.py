@@ -464,7 +464,7 @@ def test_hung_source_is_reported_and_corrected_source_is_published(
     hanging, key = bench.sources["flights"], FLIGHTS.dataset_id
     hanging.gate = threading.Event()
     notify(bench.store, key, "test")
-    bench.wait(lambda view: "its source is slow" in describe_publish(view, key))
+    bench.wait(lambda view: f"accel-dask source test {key}" in describe_publish(view, key))
     wait_until(lambda: hanging.planned)
     bench.sources["flights"] = FakeSource()
     put_record(bench.store, replace(FLIGHTS, source=FLIGHTS.source.with_options(path="/other")))

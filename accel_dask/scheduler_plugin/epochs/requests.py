@@ -412,7 +412,10 @@ class Publishing:
             elif job.is_done:
                 why = "memory is being freed for it"
             else:
-                why = f"its source is slow or not responding (accel-dask source test {key})"
+                why = (
+                    "its source is still being read; if this takes too long, run "
+                    f"`accel-dask source test {key}`"
+                )
             rows = 0 if job is None or job.is_done else self._rows_read.get(key, 0)
             yield Reading(tenant=key.tenant, dataset=key.name, rows=rows, waits_for=why)
 
