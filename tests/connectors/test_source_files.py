@@ -113,6 +113,14 @@ def test_types_are_inferred_without_changing_values(site: Site) -> None:
     assert "date_format" in notices["local_day"]
 
 
+def test_notice_tells_how_to_load_a_missing_value_as_null(site: Site) -> None:
+    site.write("a.csv", "amount,zip\n1.5,10115\n2.5,01067\n-,10115\nNA,10115\n")
+    amount, postal_code = site.publish("csv", null_values="-").notices
+    assert "option.null_values=-,NA`" in amount
+    assert "null_values" not in postal_code
+    assert types(site.publish("csv", null_values="-,NA"))["amount"] == "DOUBLE"
+
+
 def test_rows_keep_the_order_of_the_file(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 4096)
     numbers = [number * 7919 % 20_011 for number in range(20_000)]

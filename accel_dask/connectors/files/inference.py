@@ -7,6 +7,7 @@ values, and fails at the first value that does not fit the type of its column.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
@@ -33,6 +34,8 @@ SAMPLE_ROWS: Final = 100_000
 _SAMPLE_BATCHES: Final = 20
 """A preview also stops after this many batches, which limits the time for wide or many files."""
 _LOCAL_DATE: Final = re.compile(r"\d{1,4}([./-])\d{1,2}\1\d{2,4}( \d{1,2}:\d\d.*)?")
+_NULL_LIKE: Final = re.compile(r"[^\d,\s]{1,10}")
+"""Matches a value that could stand for NULL, such as `NA` or `-`, but not a postal code."""
 _NO_HINTS: Final[Mapping[str, str]] = MappingProxyType({})
 
 
@@ -49,6 +52,7 @@ class _Candidates:
     The tuple contains the value's row number, the type that was ruled out, and a description of the
     value.
     """
+    outlier_value: str = ""
 
     def add(self, rows: Rows, offset: int, converter: Converter) -> None:
         """Remove the types that do not fit the batch `rows`.
@@ -72,6 +76,7 @@ class _Candidates:
             is_later = self.outlier is None or offset + index > self.outlier[0]
             if was_likely and is_later and kind not in {"JSON", "BLOB"}:
                 self.outlier = (offset + index, kind, rows.describe(self.name, index))
+                self.outlier_value = values.strings[index].as_py() or ""
 
     def choose(self, hint: str) -> tuple[str, str]:
         """Return the type and a notice about it. The type is empty if no type fits."""
@@ -143,6 +148,8 @@ class _Table:
             notices[name] = f"The 'schema' option lists this key, but no row has it{hint}"
         for name, found in candidates.items():
             self._inferred[name], notices[name] = found.choose(hints.get(name, ""))
+            if notices[name]:
+                notices[name] += self._null_advice(found.outlier_value)
         sample = (
             f"The types were inferred from the first {self._sampled_rows:,} rows. The first "
             "publish infers them from all rows."
@@ -153,6 +160,18 @@ class _Table:
             notices=(sample,) if self._sampled_rows and candidates else (),
             inferred=tuple((name, kind) for name in names if (kind := self._inferred.get(name))),
             has_row_order=True,
+        )
+
+    def _null_advice(self, value: str) -> str:
+        """Return a sentence on how to load `value` as NULL, if it looks like a missing value."""
+        dataset = self._order.dataset
+        if dataset.source.connector != "csv" or not _NULL_LIKE.fullmatch(value):
+            return ""
+        listed = ",".join(filter(None, (dataset.source.option("null_values"), value)))
+        setting = shlex.quote(f"null_values={listed}")
+        return (
+            f" If this value means NULL, pass `--option {setting}`. For an existing dataset, run "
+            f"`accel-dask dataset set {dataset.dataset_id} option.{setting}` and publish it again."
         )
 
     def _batches(self) -> Iterator[tuple[int, Rows]]:
