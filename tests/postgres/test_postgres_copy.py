@@ -23,7 +23,13 @@ MANY = "(SELECT k.* FROM kinds k, kinds a, kinds b ORDER BY k.id)"
 STRINGS = r"""(SELECT s AS "a,""b" FROM (VALUES (1, E'\b\f\n\r\t' || chr(11) || chr(1)), (2, '\.'),
     (3, ''), (4, NULL), (5, 'x"y''z|\'), (6, 'nil'), (7, '\N'), (8, 'é, ü')) v(n, s) ORDER BY n)"""
 NO_ROWS = "(SELECT id, t FROM kinds WHERE id < 0)"
+NUMBERS = """(SELECT CASE WHEN n % 7 > 0 THEN n END, CASE WHEN n % 5 > 0 THEN v END::numeric(15, 2),
+    (v / 100)::numeric(15, 4), CASE WHEN n % 3 > 0 THEN v END::numeric(38, 9), NULL::text, n
+    FROM (SELECT n, ((n % 4 - 1) * 101 * power(10, n % 11)::bigint)::numeric(15, 0) * 0.01 AS v
+        FROM generate_series(0, 131) n) s ORDER BY n)"""
+"""Numerics with leading and trailing zeros, between columns with different patterns of NULLs."""
 SAME = [
+    f"COPY {NUMBERS} TO STDOUT BINARY",
     *(
         f"COPY {source} TO STDOUT {options}"
         for source in (KINDS, MANY, STRINGS, NO_ROWS)

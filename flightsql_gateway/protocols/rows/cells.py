@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 _SLICE_BYTES: Final = 1 << 20
+_MIN_CELL_BYTES: Final = 4
 _SMALL_ROWS: Final = 16
 _PLAIN_TYPES: Final = frozenset(
     kind.id for kind in (pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.string())
@@ -47,7 +48,9 @@ def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     if batch.num_rows == 1:
         yield batch
         return
-    step = max(1, batch.num_rows * _SLICE_BYTES // max(batch.nbytes, batch.num_rows, 1))
+    # A Boolean or a NULL takes almost no space in Arrow, but several bytes when it is encoded.
+    size = max(batch.nbytes, _MIN_CELL_BYTES * batch.num_rows * batch.num_columns, 1)
+    step = max(1, batch.num_rows * _SLICE_BYTES // size)
     for start in range(0, batch.num_rows, step):
         yield batch.slice(start, step)
 
