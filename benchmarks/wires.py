@@ -22,6 +22,7 @@ import multiprocessing
 import re
 import resource
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
@@ -370,6 +371,7 @@ def measure(
     quota = replace(
         large_tpch_quota(1), logins_per_second=1000, concurrency=8, queue_wait_ms=30_000
     )
+    print("Generating and loading TPC-H at scale 1. This can take minutes.", file=sys.stderr)
     with (
         LocalAccelCluster(LocalOptions(workers=1, postgres=True, mysql=True)) as cluster,
         tables_in_duckdb(1, directory, quota.threads) as plain,
@@ -390,6 +392,8 @@ def main() -> int:
     if unknown := set(args.parts) - {"small", *PARTS}:
         parser.error(f"Unknown PART: {', '.join(unknown)}.")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    # Stop the servers and remove the files in /dev/shm even if `timeout` ends the benchmark.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     missed = 0
     with tempfile.TemporaryDirectory(prefix="accel-benchmark-", dir="/dev/shm") as directory:
         for part, measurements in measure(args.parts, args.before, Path(directory)):
