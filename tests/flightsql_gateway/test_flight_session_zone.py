@@ -211,6 +211,75 @@ def test_zone_cannot_be_set_without_a_session(gateway):
         client.do_get(flight.Ticket(messages.wrap(command)), options).read_all()
 
 
+class Cookies(flight.ClientMiddleware):
+    def __init__(self):
+        self.header = b""
+
+    def received_headers(self, headers):
+        self.header = headers.get("set-cookie", [self.header.decode()])[-1].encode()
+
+
+class FirstTokenClient(flight.ClientMiddlewareFactory):
+    """A client that never switches to a new token."""
+
+    def __init__(self, url):
+        self.cookies = Cookies()
+        self._client = flight.FlightClient(url, middleware=[self])
+        self.close = self._client.close
+        self.log_in()
+
+    def log_in(self):
+        self._token = self._client.authenticate_basic_token("acme", "secret-of-acme")
+
+    def start_call(self, _):
+        return self.cookies
+
+    def run(self, sql, *headers):
+        ticket = flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=sql)))
+        options = flight.FlightCallOptions(headers=[self._token, *headers])
+        return self._client.do_get(ticket, options).read_all().to_pylist()
+
+
+def test_cookie_carries_the_zone_of_its_session_to_another_gateway(gateway, monkeypatch):
+    find, elsewhere = OpenSessions.find, OpenSessions(gateway.app.pipeline)
+    with closing(FirstTokenClient(gateway.url)) as client:
+        client.run("SET TimeZone = 'Asia/Tokyo'")
+        cookie = b"cookie", b"route=7; " + client.cookies.header
+        assert client.run(HOUR, cookie) == [{"h": 9}]
+        monkeypatch.setattr(OpenSessions, "find", lambda _, *key: find(elsewhere, *key))
+        assert client.run(HOUR, cookie) == [{"h": 9}]
+        client.log_in()
+        assert client.run(HOUR, cookie) == [{"h": 0}]
+
+
+def test_query_is_rejected_if_the_client_does_not_keep_its_zone(gateway):
+    with closing(FirstTokenClient(gateway.url)) as client:
+        client.run("SET TimeZone = 'Asia/Tokyo'")
+        with pytest.raises(pa.ArrowException, match=r"Asia/Tokyo.*x-accel-time-zone"):
+            client.run(HOUR)
+        assert client.run(HOUR, (b"x-accel-time-zone", b"Asia/Tokyo")) == [{"h": 9}]
+        client.run("SET TimeZone = 'UTC'")
+        assert client.run(HOUR) == [{"h": 0}]
+
+
+def test_renewal_of_the_token_delays_the_rejection_by_one_query(gateway, monkeypatch):
+    monkeypatch.setattr(
+        SessionTokens, "renew", lambda own, old: own.issue(old.user, old.token_hash, old.session_id)
+    )
+    with closing(FirstTokenClient(gateway.url)) as client:
+        client.run("SET TimeZone = 'Asia/Tokyo'")
+        assert client.run(HOUR) == [{"h": 9}]
+        with pytest.raises(pa.ArrowException, match="x-accel-time-zone"):
+            client.run(HOUR)
+
+
+def test_adbc_cannot_change_the_zone_with_an_update(cursor):
+    cursor.executescript("SET TimeZone = 'UTC'")
+    with pytest.raises(dbapi.Error, match="executescript"):
+        cursor.executescript("SET TimeZone = 'Asia/Tokyo'")
+    assert hour(cursor) == 0
+
+
 def test_parameters_without_an_offset_are_local_times(cursor):
     fetch(cursor, "SET TimeZone = 'Asia/Tokyo'")
     local = dt.datetime.fromisoformat("2024-03-09 10:00")

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
+from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.observability.receipts import Receipts
 from flightsql_gateway.pipeline.pipeline import Pipeline
-from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.options import TIME_ZONE, Options
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
 from flightsql_gateway.protocols.flight_sql.open_sessions import FlightSession, OpenSessions
@@ -42,11 +43,13 @@ class FlightCall:
     time_zone: str
     """The zone that the session has set, or else the zone in the call's header, or else UTC."""
     zone_setting: ZoneSetting
-    send_zone: Callable[[ZoneSetting], None]
-    """A function that sends the client a new bearer token, which includes the time zone.
+    send_zone: Callable[[ZoneSetting], bool]
+    """A function that sends the client a new bearer token and a cookie with the time zone.
 
     See `SessionMiddleware.send_zone`.
     """
+    keeps_zone: bool
+    """Whether the call itself carries `time_zone`, so that any other gateway would use it too."""
     uploads: Uploads
     caller: Caller
 
@@ -75,11 +78,19 @@ class FlightCall:
         with self.recording_errors(sql):
             return command_of(sql, self.principal.tenant) is not None
 
-    def apply_command(self, sql: str) -> bool:
-        """Execute `sql` if it is a session command, and return whether it was one."""
+    def apply_command(self, sql: str, *, reads_headers: bool = True) -> bool:
+        """Execute `sql` if it is a session command, and return whether it was one.
+
+        `reads_headers` is False if the client is known to ignore the headers of this response.
+        """
         with self.recording_errors(sql):
             command = command_of(sql, self.principal.tenant)
             if isinstance(command, SetTimeZone):
+                if not reads_headers and (command.zone or "UTC") != self.time_zone:
+                    raise UnsupportedQuery(
+                        "The ADBC driver cannot keep a time zone that is set by an unprepared "
+                        "update. Run the statement with execute instead of executescript."
+                    )
                 self.set_time_zone(command.zone)
             elif command is not None:
                 self.sessions.apply(self.principal, self.session_id, command)
@@ -89,6 +100,26 @@ class FlightCall:
         """Set the session's time zone, or reset it if `name` is empty."""
         if name != self.zone_setting.name:
             session, setting = self.session, ZoneSetting(self.zone_setting.changes + 1, name)
-            self.send_zone(setting)
+            session.awaits_token = not self.send_zone(setting)
             session.zone = setting
             self.sessions.store(self.session_id, session)
+
+    def check_zone_is_kept(self, sql: str) -> None:
+        """Reject the query `sql` if only this gateway knows the session's time zone.
+
+        Otherwise, the client's results would silently change when it reaches another gateway.
+
+        Raises:
+            UnsupportedQuery: If the client has ignored the token and the cookie with the setting.
+        """
+        if self.keeps_zone:
+            return
+        if (session := self.session).awaits_token:
+            session.awaits_token = False
+            return
+        with self.recording_errors(sql):
+            raise UnsupportedQuery(
+                f"The session's time zone is {self.time_zone}, but this client returns neither the "
+                "new token nor the cookie that carries the zone. The zone would be lost on another "
+                f"gateway. Enable cookies, or send the header {TIME_ZONE} with every call."
+            )

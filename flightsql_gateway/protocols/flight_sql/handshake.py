@@ -16,7 +16,7 @@ from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.pipeline.requests.options import AS_USER, TIME_ZONE
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
-from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting, split_zone
+from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting, cookie_zone, split_zone
 from flightsql_gateway.protocols.sessions.commands import checked_zone
 
 log = logging.getLogger(__name__)
@@ -53,6 +53,8 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         self.on_end: Callable[[], None] | None = None
         """A callback that runs when the RPC ends, while the RPC's context is still valid."""
         self._credential, self._zone = _authorization(headers)
+        if "cookie" in headers:
+            self._zone = self.later_zone(cookie_zone(headers["cookie"], self.session_id))
         self._bearer = login.bearer and login.bearer + self._zone.suffix
         self._has_sent_token = bool(login.bearer)
 
@@ -61,7 +63,7 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         return next(iter(self.headers.get("user-agent", ())), "")
 
     def later_zone(self, stored: ZoneSetting) -> ZoneSetting:
-        """Return the newer of two time zone settings: `stored` and the one in the bearer token."""
+        """Return the newer of two time zone settings: `stored` and the one that the client sent."""
         return stored if stored.changes > self._zone.changes else self._zone
 
     def time_zone(self, setting: ZoneSetting) -> str:
@@ -75,26 +77,32 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         name = setting.name or ",".join(self.headers.get(TIME_ZONE, ["UTC"]))
         return name if name == "UTC" else checked_zone(name)
 
-    def send_zone(self, context: flight.ServerCallContext, setting: ZoneSetting) -> None:
-        """Send the client a bearer token that includes the time zone `setting`.
+    def keeps_zone(self, setting: ZoneSetting) -> bool:
+        """Return whether this call would have the zone of `setting` on any other gateway."""
+        return setting == self._zone or self.time_zone(setting) == self.time_zone(self._zone)
 
-        Nothing is sent if the client's token already includes the setting. A response can have only
-        one token. If the current response already has one, the new token is sent with the response
-        to the next call.
+    def send_zone(self, context: flight.ServerCallContext, setting: ZoneSetting) -> bool:
+        """Send the client a cookie and a token that carry `setting`, unless it already has them.
+
+        A response can have only one token. If this one already has a token, return False. The next
+        call then sends the token.
 
         Raises:
             InvalidQuery: If the call has no session that could keep the zone.
         """
         if setting == self._zone:
-            return
-        if not self._has_sent_token:
-            context.add_header("authorization", self._credential + setting.suffix)
-            self._has_sent_token = True
-        elif self.login.bearer and not self.session_id and setting.name not in {"", "UTC"}:
+            return True
+        if self.login.bearer and not self.session_id and setting.name not in {"", "UTC"}:
             raise InvalidQuery(
                 "SET TimeZone needs a session, but this call has no session token. Log in with a "
                 f"handshake first, or send the header {TIME_ZONE} with every call."
             )
+        context.add_header("set-cookie", setting.cookie(self.session_id))
+        if self._has_sent_token:
+            return False
+        context.add_header("authorization", self._credential + setting.suffix)
+        self._has_sent_token = True
+        return True
 
     def sending_headers(self) -> dict[str, str]:
         """Return the response headers.

@@ -39,8 +39,10 @@ class FlightSession(Session):
     zone = ZoneSetting()
     """The time zone that the session last set on this gateway.
 
-    The zone is also sent to the client in a new bearer token, but some clients ignore new tokens.
+    The gateway compares it with the zone in each call, to detect clients that do not keep the zone.
     """
+    awaits_token = False
+    """Whether the response to `SET TimeZone` could not carry the token with the setting."""
 
 
 class OpenSessions:

@@ -299,6 +299,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
                 f"A message of type {name} is not a valid ticket for DoGet. Use the ticket that "
                 "GetFlightInfo returns."
             )
+        call.check_zone_is_kept(handle.sql)
         result = statement_query.run(handle, call)
         # Close the result when the call ends. Waiting for the generator to be collected is not
         # enough, because an exception's frames can keep it alive after the call.
@@ -328,7 +329,9 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             sql = prepared_statement.handle_of(command, call).sql
         else:
             _refuse(f"DoPut does not support {name}.")
-        if not call.apply_command(sql):
+        # ADBC reads the response headers of an update only if the statement was prepared.
+        ignores_headers = name == "CommandStatementUpdate" and _ADBC in call.user_agent
+        if not call.apply_command(sql, reads_headers=not ignores_headers):
             with call.recording_errors(sql):
                 updates.refuse_update(sql)
         result = messages.new("DoPutUpdateResult", record_count=0)
@@ -385,6 +388,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             time_zone=session.time_zone(zone),
             zone_setting=zone,
             send_zone=lambda setting: session.send_zone(context, setting),
+            keeps_zone=session.keeps_zone(zone),
             uploads=self._uploads,
             caller=Caller(
                 principal=lambda: (
