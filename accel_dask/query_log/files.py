@@ -154,7 +154,7 @@ class _Directory(Sink):
         if (free := shutil.disk_usage(self._root).free) < _MIN_FREE_BYTES:
             raise OSError(
                 f"The disk of {self._root} has {free // MIB} MiB free, but the log requires "
-                f"{_MIN_FREE_BYTES // MIB} MiB."
+                f"{_MIN_FREE_BYTES // MIB} MiB. Free some space on that disk."
             )
         temporary = self._root / f"{name}.new"
         temporary.parent.mkdir(parents=True, exist_ok=True)

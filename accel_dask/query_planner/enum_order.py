@@ -160,8 +160,9 @@ class _Casts:
             span = text.span(node) if isinstance(node, exp.Cast) else text.name_span(node)
         if span is None:
             raise UnsupportedQuery(
-                f"{node.sql('duckdb')[:60]} cannot be converted to an ENUM here. Use a plain "
-                "string literal, or cast the ENUM to VARCHAR."
+                f"{node.sql('duckdb')[:60]} is compared or combined with an ENUM, but cannot be "
+                "converted to that type automatically. Use a plain string literal, or cast the "
+                "ENUM to VARCHAR."
             )
         return span
 
@@ -184,8 +185,8 @@ class _Casts:
         if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
                 f"A value of type {abbreviated(enums[0])} cannot be compared with a value of "
-                "another type by using <, > or BETWEEN. Cast the other value to this type, or "
-                "cast both to VARCHAR."
+                "another type by using <, > or BETWEEN. Cast the other value to the same ENUM "
+                "type, or cast both to VARCHAR."
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
             return _OTHER
@@ -211,8 +212,8 @@ class _Casts:
             if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
                 raise UnsupportedQuery(
                     f"{node.sql('duckdb')[:60]} is used with an expression whose type cannot be "
-                    "determined. The type is needed, because an ENUM has a different sort order "
-                    "than a string. Cast that expression explicitly, for example to VARCHAR or "
+                    "determined. The expression might be an ENUM, which sorts differently from a "
+                    "string. Cast that expression explicitly, for example to VARCHAR or "
                     "ENUM('low', 'high')."
                 )
 

@@ -30,8 +30,8 @@ def bound(draft: QueryDraft, context: PlanContext) -> QueryDraft:
             assert largest is not None
             raise ScanLimit(
                 f"The query would read {value:,} {unit}, but "
-                f"{_limit_origin(name, limit, context)} is {limit:,} ({name}). The largest "
-                f"table read is {largest.reference.table} ({len(largest.shards)} of "
+                f"{_limit_origin(name, limit, context)} is {limit:,} ({name}). The query reads "
+                f"the most data from {largest.reference.table} ({len(largest.shards)} of "
                 f"{len(largest.route.shards)} shards). Filter on a column that the table is "
                 "sorted by."
             )

@@ -264,7 +264,7 @@ def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -
     )
     message = (
         f"{len(missing)} shards that the query reads, mostly of {largest}, are {{}}not in "
-        f"memory. Reading them cold would scan {size:,} bytes of source files, but the limit of "
+        f"memory. Reading them from the source would scan {size:,} bytes, but the limit of "
         f"tenant {context.tenant} is {placement.max_cold_bytes:,} (max_cold_scan_bytes)."
     )
     if placement.bytes_of(permanent) > placement.max_cold_bytes:

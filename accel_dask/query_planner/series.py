@@ -125,7 +125,8 @@ def _check_list(call: exp.Expr, count: int | None, max_values: int) -> None:
     instead = f"Use FROM {name}(...) AS s(value) instead."
     if count is None and not _is_unnested(call):
         raise UnsupportedQuery(
-            f"{name}() requires literal bounds when it is used as a list. {instead}"
+            f"{name}() requires literal bounds when it is used as a list value rather than as a "
+            f"table. {instead}"
         )
     if count is not None and count > max_values:
         raise TextLimit(

@@ -171,7 +171,9 @@ class _Rewrite:
         for name in sorted(self._used):
             kinds = {*self._columns.get(name, ()), *map(self._kind, self._aliases.get(name, ()))}
             if len(kinds) > 1 or _UNSUPPORTED in kinds:
-                what = "has several types" if len(kinds) > 1 else "has this type"
+                what = (
+                    "has several types" if len(kinds) > 1 else "has a type that cannot be converted"
+                )
                 raise not_in_zone(f"The name {name[:60]}, which {what},", self._zone)
         # Operands are wrapped before the expressions that contain them.
         return [

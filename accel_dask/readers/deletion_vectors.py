@@ -121,15 +121,16 @@ def deleted_bits(bitmap: bytes, file: DataFile) -> bytes:
             bits[first_byte : first_byte + len(inside)] = inside
     except (ValueError, struct.error) as error:
         raise ValidationFailed(
-            f"The deletion vector of {file.path} cannot be read: {error}. Compact the table."
+            f"The deletion vector of {file.path} cannot be read: {error}. Compact the table "
+            "(rewrite its data files) and publish again."
         ) from error
     deleted = int.from_bytes(bits, "big").bit_count()
     trailing_bits = bits[-1] & (0xFF >> (file.record_count % 8 or 8)) if bits else 0
     if deleted != file.deletion_vector.record_count or trailing_bits:
         raise ValidationFailed(
             f"The deletion vector of {file.path} deletes {deleted} of {file.record_count} rows, "
-            f"but the snapshot records {file.deletion_vector.record_count} deleted rows. "
-            "Compact the table."
+            f"but the snapshot records {file.deletion_vector.record_count} deleted rows. Compact "
+            "the table (rewrite its data files) and publish again."
         )
     return bytes(bits)
 

@@ -91,8 +91,9 @@ def add_hosts(
         raise ConfigError("No machine was named. Pass --worker, --gateway or --master.")
     if masters and not old.etcd:
         raise ConfigError(
-            "The masters of this cluster run etcd, so their number is fixed. Masters can be added "
-            "only to a cluster that was created with --etcd, which uses a separate etcd."
+            "Cannot add a master, because each master of this cluster runs an etcd member, and "
+            "the list of members is fixed. Masters can be added only if the cluster uses a "
+            "separate etcd (`accel-dask cluster init --etcd`)."
         )
     for host in added:
         if host in old.hosts or (directory / host).exists():

@@ -75,9 +75,9 @@ class Layout:
                 )
         if reserved := {ADMIN, SHARED, AUTHORITY} & set(self.hosts):
             raise ConfigError(
-                f"A host cannot be called {min(reserved)}, because each host gets a folder with "
-                "its name, and that folder name is reserved. Use the host's full name or its IP "
-                "address."
+                f"A host cannot be called {min(reserved)}, because each host's files go into a "
+                "folder named after the host, and that folder name is reserved. Use the host's "
+                "full name or its IP address."
             )
         for hosts in (self.masters, self.workers, self.gateways, self._etcd_hosts):
             if len(set(hosts)) < len(hosts):

@@ -142,7 +142,7 @@ class WatchedToken(WatchedFiles):
         try:
             self._token = found[self.name].decode().strip()
         except UnicodeDecodeError as error:
-            raise ConfigError("The token is not UTF-8 text.") from error
+            raise ConfigError("The token file does not contain UTF-8 text.") from error
 
 
 def watched_files() -> tuple[WatchedFiles, ...]:

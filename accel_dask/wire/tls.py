@@ -93,8 +93,9 @@ def watch_executor_tls(files: TlsFiles, apply: Callable[[ExecutorTls], None]) ->
         tls = ExecutorTls(pem)
         if reason := tls.why_untrusted():
             raise ConfigError(
-                f"The certificate must be signed by the CA, and be valid for the DNS name "
-                f"{EXECUTOR_NAME} as both server and client: {reason}"
+                f"The certificate in [executor_tls] cannot be used: {reason}. It must be signed "
+                f"by the CA in ca_file, be valid for the DNS name {EXECUTOR_NAME}, and allow both "
+                "server and client authentication."
             )
         apply(tls)
 

@@ -148,8 +148,8 @@ class Authenticator:
         """
         if principal is not None and principal.impersonator:
             raise PermissionDenied(
-                f"A temporary token cannot be issued while running as user {principal.user}. Log "
-                "in with that user's own token."
+                "A temporary token cannot be issued to an administrator who is acting as user "
+                f"{principal.user}. Log in with that user's own token."
             )
         if login.jwt:
             return login.jwt

@@ -204,8 +204,9 @@ class ChallengeResponse:
                     user.name,
                 )
         raise Unauthenticated(
-            f"{MISMATCH} Check both values. If the token was created by an older version that "
-            "did not support this protocol, replace it with `accel-dask user rotate-token`."
+            f"{MISMATCH} Check both values. If the token was created by an older version of "
+            "accel-dask that did not support this protocol, replace it with `accel-dask user "
+            "rotate-token`."
         )
 
 

@@ -121,7 +121,7 @@ class WebTokens:
         if provider is None or (provider is not known and provider.path != known.path):
             raise _Rejected("its identity provider was dropped")
         if principal.user in table.users:
-            raise _Rejected("a user who was created in accel-dask has the same name")
+            raise _Rejected("its user name already belongs to a user created in accel-dask")
         keys = self._keys_of(provider)
         if provider is not known or keys is not known_keys:
             if token.key not in keys:
@@ -180,7 +180,9 @@ class WebTokens:
                         issuer=provider.issuer,
                         audience=provider.audience,
                     )
-        raise _Rejected(f"no key of provider {provider.tenant}.{provider.name} has signed it")
+        raise _Rejected(
+            f"its signature matches no key of provider {provider.tenant}.{provider.name}"
+        )
 
     def _keys_of(self, provider: IdentityProvider) -> tuple[PublicKey, ...]:
         if provider.public_keys:

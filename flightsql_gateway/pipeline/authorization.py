@@ -168,9 +168,9 @@ class AuthorizationStage:
                 mapping
             ):
                 raise EpochRetired(
-                    "The query requests an older epoch of a dataset that a row policy reads. Row "
-                    "policies always need the latest epoch. Run the query without requesting an "
-                    "epoch of that dataset."
+                    "The query requests an older epoch of a dataset that a row policy uses to "
+                    "decide which rows are visible. Row policies must use the latest epoch. Run "
+                    "the query without requesting an epoch of that dataset."
                 )
         _check_view_versions(known.relations, pins, pinned)
         if principal.is_restricted and options.limits:
@@ -368,8 +368,9 @@ def _check_view_versions(relations: Sequence[Relation], pins: Pins, table: Routi
         view = views.get(folded(name))
         if view is not None and version != _version_of(view, table):
             raise EpochRetired(
-                f"The data of view {view.id.name} has been refreshed since the snapshot was taken. "
-                "Take a new snapshot and retry the query."
+                f"The data of view {view.id.name} has been refreshed since the client pinned its "
+                "version, for example with session.snapshot(). Start a new snapshot and retry "
+                "the query."
             )
 
 

@@ -241,7 +241,8 @@ class Planner:
         if query.principal.is_restricted and query.authorization is None:
             if flavor_of(query) is not None:
                 raise UnsupportedQuery(
-                    "A catalog query has no plan. Run it as an ordinary statement instead."
+                    "A query of the catalog, such as information_schema, has no query plan. Run "
+                    "the query instead of requesting its plan."
                 )
             raise InvariantViolated(
                 "A restricted user's query reached the planner without being authorized. This "

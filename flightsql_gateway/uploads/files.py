@@ -86,8 +86,8 @@ class UploadFiles:
                     batch[name].dictionary
                 ):
                     raise SchemaUnsupported(
-                        f"The ordered categories of column {name!r} change during the upload. Give "
-                        "all partitions the same categories."
+                        f"The ordered categories of column {name!r} differ between the partitions "
+                        "(record batches) of the upload. Give all partitions the same categories."
                     )
             buffered.append(batch)
             if total - written >= PART_BYTES:

@@ -94,7 +94,7 @@ def check_target(view: ClusterView, target: Target, max_datasets: int) -> None:
     if previous.hold is not None:
         raise PermissionDenied(
             f"Dataset {name} is held at a snapshot, so it cannot be replaced. Ask an operator to "
-            "release the dataset."
+            "remove the hold with `accel-dask dataset release`."
         )
 
 

@@ -103,7 +103,7 @@ class Uploads:
         if not self.is_enabled:
             raise ReadOnly(
                 "Uploads are disabled. Ask an operator to set gateway.upload_dir, or write the "
-                "rows to a source and publish a snapshot."
+                "rows to a source, such as a Parquet directory, and publish a dataset from it."
             )
         rules.check_right(caller.principal())
 

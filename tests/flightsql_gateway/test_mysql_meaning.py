@@ -76,7 +76,7 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("s REGEXP '[:alpha:]'", "[:"),
         ("FIELD('1.0', '1', 5)", "both strings and numbers"),
         ("(SELECT 1 FROM (u a, u b RIGHT JOIN t ON 1))", "CROSS JOIN"),
-        ("x DIV 2", "FLOOR"),
+        ("x DIV 2", "TRUNCATE"),
         ("ts + INTERVAL 1.5 SECOND", "an integer"),
         ("ts + INTERVAL '1:2' HOUR_MINUTE", "MINUTE, HOUR"),
         ("DATE_FORMAT(d, '%Q')", "%Q"),

@@ -252,7 +252,7 @@ class BlockReader:
             if scan is None:
                 raise NotMergeable(f"the query reads the CTE {table.name}")
             if scan is not spread and id(table) not in self._everywhere:
-                raise NotMergeable(f"{table.name} is also spread over executors")
+                raise NotMergeable(f"a second table, {table.name}, is spread over executors")
             if scan is not spread:
                 yield scan
 
@@ -293,14 +293,16 @@ class BlockReader:
                 for word in _WORDS.findall(self._text.text[slice(*span_of(node, self._text))])
             }
             if unrepeatable := words & UNREPEATABLE:
-                raise NotMergeable(f"{min(unrepeatable)} might differ between executors")
+                raise NotMergeable(
+                    f"the value of {min(unrepeatable)} might differ between executors"
+                )
 
     def _check_functions(self, *parts: exp.Expr) -> None:
         for node in (node for part in parts for node in own_nodes(part)):
             if isinstance(node, _NOT_DISTRIBUTABLE) and not is_joined_list(node):
                 raise NotMergeable(f"the query uses {type(node).__name__.upper()}")
             if isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
-                raise NotMergeable("the query calls a function with dot syntax")
+                raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
             if isinstance(node, exp.Func) and not is_aggregate(node) and not is_grouping(node):
                 span = self._text.span(node)
                 name = call_name(self._text.text[slice(*span)]) if span else ""

@@ -189,7 +189,7 @@ class SourceWriter:
                 raise NotMergeable("the query selects all columns with *")
             elif isinstance(node, exp.Dot) and isinstance(node.expression, exp.Func):
                 # In `name.upper()`, `name` is not parsed as a column, so it cannot be replaced.
-                raise NotMergeable("the query calls a function with dot syntax")
+                raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
             elif isinstance(node, exp.Column):
                 key = scope.resolve(node)
                 is_alias = not node.table and folded(node.name) in scope.aliases

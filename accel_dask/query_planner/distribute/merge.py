@@ -138,7 +138,9 @@ def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
         NotMergeable: If a name or expression cannot be preserved.
     """
     if "accel_" in text.text.lower():
-        raise NotMergeable("the query contains the reserved prefix accel_")
+        raise NotMergeable(
+            "the query contains the reserved prefix accel_, which marks internal names"
+        )
     writer = _Writer(block, text, names)
     write = {
         BlockKind.ROWS: writer.rows,
@@ -322,7 +324,7 @@ class _Writer:
             if is_star(item):
                 names += star_names(self._block)
             elif isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
-                raise NotMergeable("the query uses a qualified *")
+                raise NotMergeable("the query uses a qualified *, such as t.*")
             else:
                 names.append(item_name(item, self._block, self._text))
         merge.columns += [PartColumn(f"{_ITEM}{n}", "") for n in range(len(names))]

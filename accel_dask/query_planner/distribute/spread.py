@@ -464,10 +464,10 @@ class _Splitter:
         )
         raise ScanLimit(
             f"The query must gather {rows:,} rows (at least {size:,} bytes) from several "
-            f"executors. The limits of tenant {self._tenant} are {limits.max_gather_rows:,} "
-            f"rows (max_gather_rows) and {limits.max_gather_bytes:,} bytes (max_gather_bytes). "
-            f"The rows of {scan.reference.table} are gathered because {why}. Filter that table, "
-            "or aggregate it in a subquery."
+            f"executors onto one, which exceeds a limit. The limits of tenant {self._tenant} are "
+            f"{limits.max_gather_rows:,} rows (max_gather_rows) and {limits.max_gather_bytes:,} "
+            f"bytes (max_gather_bytes). The rows of {scan.reference.table} are gathered because "
+            f"{why}. Filter that table, or aggregate it in a subquery."
         )
 
 

@@ -125,5 +125,6 @@ def check_columns(
         if not (is_promoted or accepts(column.type, name.lower())):
             raise EngineDisagrees(
                 f"Dataset {scan.dataset}: column {column.name} is {column.type} in memory but "
-                f"{name} in the fallback engine's table {table}, so the results could differ."
+                f"{name} in the fallback engine's table {table}, so the results could differ. "
+                "Give the column the same type in both places."
             )

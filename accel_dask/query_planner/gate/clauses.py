@@ -74,7 +74,8 @@ def check_sample(sample: exp.TableSample) -> None:
         )
     if not isinstance(sample.parent, exp.Select | exp.Table | exp.Subquery):
         raise UnsupportedQuery(
-            "A sample clause is not supported in this position. Use FROM (...) USING SAMPLE 100."
+            "A sample clause can apply only to a table, a subquery or a single SELECT. Put the "
+            "query in a subquery, as in FROM (...) USING SAMPLE 100."
         )
 
 

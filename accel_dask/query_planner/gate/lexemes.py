@@ -163,7 +163,8 @@ def _check_is_name(token: Token) -> None:
     """
     if token.token_type is not TokenType.VAR:
         raise UnsupportedQuery(
-            f"The name {token.text[:40]!r} resembles a keyword. Put it in double quotes."
+            f"The name {token.text[:40]!r} has non-ASCII letters that make it look like a keyword "
+            "to the parser. Put it in double quotes."
         )
 
 
@@ -253,7 +254,8 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
             or _SHARD_DATABASE.fullmatch(name)
         ):
             raise UnsupportedQuery(
-                f"The name {name!r} is reserved for DuckDB's system objects and cannot be used."
+                f"The name {name!r} is reserved for DuckDB's system objects and cannot be used. "
+                "If it is an alias, choose another one."
             )
         following = lexemes[index + 1] if index + 1 < len(lexemes) else None
         if following is None:

@@ -74,7 +74,8 @@ def check_sized_call(call: exp.Anonymous) -> None:
         return
     if not arguments or any(_moves_arguments(argument) for argument in arguments):
         raise InvalidQuery(
-            f"{name}() requires positional arguments. List them individually, without names."
+            f"{name}() requires positional arguments. Do not use name := value or *COLUMNS(...) "
+            "in the call."
         )
     if name in SERIES:
         _check_series(call)
@@ -99,7 +100,7 @@ def _check_series(call: exp.Anonymous) -> None:
     ):
         raise UnsupportedQuery(
             "The bounds of range() and generate_series() can use only constants, parameters, "
-            "current_date and now(). These functions also cannot be used inside a lambda. If the "
+            "current_date and now(). A series also cannot be generated inside a lambda. If the "
             "bounds depend on the data, generate a series that is long enough and filter it: "
             "WHERE d BETWEEN (SELECT min(day) FROM t) AND (SELECT max(day) FROM t)."
         )
@@ -110,8 +111,8 @@ def _format_width(name: str, pattern: exp.Expr) -> float:
     from_argument = "{" if name == "format" else "*"
     if not pattern.is_string or from_argument in fields:
         raise UnsupportedQuery(
-            f"{name}() requires a literal format string. Write any field widths in that string, "
-            "not in separate arguments, as in "
+            f"{name}() requires a literal format string, and cannot take a field width from "
+            "another argument. Write the width in the string, as in "
             "format('{:8.2f}', x) or printf('%8.2f', x)."
         )
     return sum(map(float, _NUMBER.findall(fields)))
@@ -144,9 +145,10 @@ def check_lambda(node: exp.Lambda) -> None:
         node.find(exp.Column) and not _is_short_list(call.this)
     ):
         raise UnsupportedQuery(
-            "A lambda can refer to table columns only if it is applied to a series, such as "
-            "range(10), or to a list literal, such as [a, b]. Use only the lambda's parameters "
-            "and constants, or unnest the list instead: FROM t, unnest(t.items) AS u(item)."
+            "A lambda cannot contain a subquery, * or another lambda. It can refer to table "
+            "columns only if it is applied to a series, such as range(10), or to a list literal, "
+            "such as [a, b]. Use only the lambda's parameters and constants, or unnest the list "
+            "instead: FROM t, unnest(t.items) AS u(item)."
         )
     size = sum(1 for _ in node.walk())
     if size > MAX_LAMBDA_SIZE:

@@ -148,8 +148,8 @@ def _check_first_word(first: Lexeme) -> None:
         return
     if word in {"describe", "show"}:
         raise UnsupportedQuery(
-            f"{word.upper()} has no query plan, so it cannot be used here. Send it as a "
-            "separate statement."
+            f"{word.upper()} has no query plan, so it cannot be used where a query is expected. "
+            "Send it as a separate statement."
         )
     if word in UNSUPPORTED_STATEMENTS:
         raise UnsupportedQuery(f"{word.upper()} is not supported; {UNSUPPORTED_STATEMENTS[word]}.")

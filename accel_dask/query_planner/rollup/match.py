@@ -191,7 +191,7 @@ class RollupMatch:
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
-            raise NoMatch("the query uses dot syntax for something other than a column")
+            raise NoMatch("the query uses dot syntax, as in x.lower() or f(x).field")
         if isinstance(node, exp.Func) and not is_aggregate(node) and not is_grouping(node):
             span = self._text.span(node)
             name = call_name(self._text.text[slice(*span)]) if span else ""
@@ -260,7 +260,10 @@ class RollupMatch:
         if dimension is None:
             raise NoMatch(f"{column.name} is not a dimension of the rollup")
         if dimension.grain and not self.times.allows(column, dimension.grain):
-            raise NoMatch(f"{column.name} is used at a finer grain than {dimension.grain}")
+            raise NoMatch(
+                f"{column.name} is used at a finer grain than {dimension.grain}, which is the "
+                "grain of the rollup"
+            )
 
     # Aggregates
 

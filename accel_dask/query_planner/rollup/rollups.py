@@ -286,7 +286,9 @@ def _smallest(
         rows = sum(route.shards[index].rows or 0 for index in scan.shards) if route else 0
         try:
             if route is None:
-                raise NoMatch("the rollup is missing from a shard or is not smaller than the table")
+                raise NoMatch(
+                    "the rollup is not loaded for every shard, or is not smaller than the table"
+                )
             if context.avoid and not is_resident(replace(scan, route=route), context):
                 raise NoMatch("not all of its shards are in memory")
             edits = match.edits(table)

@@ -144,9 +144,9 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
     if ledger.cold_hosts:
         return
     raise QuotaExceeded(
-        f"Cannot serve the cold shards of {dataset.dataset_id}, which are the shards that queries "
-        "read from the source instead of memory. No host has "
-        f"{mib(ledger.quota.cold_memory_bytes)} free for a cold executor of tenant "
+        f"Some shards of {dataset.dataset_id} would be cold: queries would read them from the "
+        "source instead of memory. This needs a cold executor, but no host has "
+        f"{mib(ledger.quota.cold_memory_bytes)} free for the cold executor of tenant "
         f"{dataset.tenant}. Add a host or memory, or lower cold_memory_bytes. The shards would be "
         f"cold because {because.rstrip('.')}."
     )

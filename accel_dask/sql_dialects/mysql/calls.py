@@ -93,7 +93,10 @@ def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
 
 def _extreme_string(operator: str, left: Value, right: Value) -> Value:
     if len(left.sql) > MAX_TEXT_BYTES:
-        raise TextLimit("GREATEST or LEAST has too many string arguments. Use MAX or MIN instead.")
+        raise TextLimit(
+            "GREATEST or LEAST has too many string arguments. Put the values in rows, and use "
+            "MAX or MIN instead."
+        )
     test = f"{left.lowercase} {operator} {right.lowercase}"
     return Value(f"CASE {test} WHEN TRUE THEN {left} WHEN FALSE THEN {right} END", TEXT)
 
@@ -305,7 +308,7 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
         inner, keys = inner.this, _sort_keys(inner, scope)
     is_distinct = isinstance(inner, exp.Distinct)
     if is_distinct and isinstance(inner.expressions[0], exp.Concat):
-        raise refused("GROUP_CONCAT(DISTINCT a, b)", "use DISTINCT CONCAT(a, b)")
+        raise refused("GROUP_CONCAT(DISTINCT a, b)", "use GROUP_CONCAT(DISTINCT CONCAT(a, b))")
     value = as_shown(scope.value(inner.expressions[0] if is_distinct else inner))
     text = as_text(value)
     separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
@@ -375,7 +378,8 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     name = node.this.name.upper()
     if not isinstance(node.this, exp.Anonymous) or name not in aggregates.FUNCTIONS:
         raise refused(
-            "this function with OVER", "compute it in a subquery with GROUP BY, and join the result"
+            "this function as a window function (with OVER)",
+            "compute it in a subquery with GROUP BY, and join the result",
         )
     parts = {key: part for key, part in node.args.items() if part}
     if node.alias:

@@ -343,7 +343,7 @@ def comparable(*values: Value, is_ordered: bool = False) -> list[Value]:
         if values[0] in strings and strings[1:] and not all(text.is_constant for text in strings):
             raise refused(
                 "a mix of strings and dates, as in x IN ('2026-01-01', CURDATE())",
-                "use CAST(x AS DATETIME)",
+                "convert the strings to dates with CAST(x AS DATETIME)",
             )
         if _are_compared_as_digits(values):
             return [as_number(value) for value in values]

@@ -171,7 +171,7 @@ def divide_whole(left: Value, right: Value) -> Value:
     """Translate `DIV`."""
     a, b = as_number(left), as_number(right)
     if Kind.DOUBLE in {a.kind, b.kind}:
-        raise refused("DIV with a floating-point operand", "use FLOOR(x / y)")
+        raise refused("DIV with a floating-point operand", "use TRUNCATE(x / y, 0)")
     upper = _unscaled(a)
     if isinstance(b.constant, int) and 0 < (divisor := b.constant * 10**a.type.carried) < 2**63:
         return Value(f"CAST({upper} // {divisor} AS BIGINT)", INTEGER)

@@ -70,7 +70,9 @@ class _Parser(MySQLParser):
 
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
         if this.is_string and any(map(str.isalpha, this.name)):  # MySQL ignores a quoted unit
-            raise refused("an interval unit inside quotes", "use INTERVAL 1 DAY")
+            raise refused(
+                "an interval unit inside quotes", "remove the quotes, as in INTERVAL 1 DAY"
+            )
         return super()._parse_interval_span(this, *args, **kwargs)
 
     def _parse_group(self, *args: Any, **kwargs: Any) -> exp.Group | None:

@@ -129,7 +129,8 @@ class QueryTranslator:
         random_calls = value.sql.count("random()")
         if random_calls > 1 and random_calls > clauses.count_calls(node, "RAND"):
             raise refused(
-                "RAND() in an expression whose translation would evaluate it more than once",
+                "RAND() in this expression, because the translated query would draw several "
+                "random values instead of one",
                 "compute the random value in a subquery",
             )
         return value
@@ -425,7 +426,9 @@ class QueryTranslator:
             )
         joins = node.args.get("joins") or ()
         if any(map(_is_comma, joins)) and not all(map(_is_comma, joins)):
-            raise refused("mixing commas and JOIN inside parentheses", "use CROSS JOIN")
+            raise refused(
+                "mixing commas and JOIN inside parentheses", "replace the commas with CROSS JOIN"
+            )
         for join in joins:
             source = self._join(source, join, scope)
         return source._replace(sql=f"({source.sql})") if joins else source
@@ -621,7 +624,8 @@ def _assigned(value: Value, column: Value) -> Value:
     if is_compatible and column.kind not in {Kind.NULL, Kind.TEXT}:
         return value.cast(column.type)
     raise refused(
-        f"a recursive CTE whose column starts as {column.kind} and continues as {value.kind}",
+        f"a recursive CTE in which a column is {column.kind} in the first SELECT but {value.kind} "
+        "in the recursive SELECT",
         "CAST the column to its final type in the first SELECT",
     )
 
@@ -636,7 +640,7 @@ def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
     if kind.kind is Kind.TEXT and any(as_shown(value) != value for value in values):
         raise refused(
             "a set operation that combines strings with the result of a division or AVG",
-            "apply ROUND or CAST(x AS CHAR)",
+            "apply ROUND or CAST(x AS CHAR) to the number",
         )
     if kind.kind is not Kind.DECIMAL or kind.carried == kind.places:
         return converted, kind

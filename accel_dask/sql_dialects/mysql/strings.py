@@ -71,7 +71,10 @@ def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
     )
     # With BINARY, the wildcards `_` and `.` would match one byte instead of one character.
     if (value.decoded or pattern.decoded) and set(str(wanted.constant or "_")) & set("_."):
-        raise refused("BINARY with this pattern", "use COLLATE utf8mb4_bin")
+        raise refused(
+            "BINARY with a pattern that contains _ or a dot, or is not a constant",
+            "for a case-sensitive match, use COLLATE utf8mb4_bin instead of BINARY",
+        )
     return text, wanted
 
 
@@ -162,7 +165,7 @@ def trim(side: str, value: Value, removed: Value = _SPACE) -> Value:
         is_padded = " OR ".join(f"{test}_with({text}, {removed})" for test in tests)
         return Value(f"CASE WHEN {is_padded} THEN {trimmed} ELSE {text} END", TEXT)
     if not piece or _overlaps_itself(piece):
-        raise refused(f"TRIM of {piece[:20]!r}", "use REPLACE or SUBSTRING")
+        raise refused(f"removing the string {piece[:20]!r} with TRIM", "use REPLACE or SUBSTRING")
     run = "(?:" + "".join(rf"\x{{{ord(letter):x}}}" for letter in piece) + ")+"
     pattern = {"LEADING": f"^{run}", "TRAILING": f"{run}$"}.get(side, f"^{run}|{run}$")
     return Value(f"regexp_replace({text}, '{pattern}', '', 'g')", TEXT)

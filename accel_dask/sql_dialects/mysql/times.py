@@ -274,7 +274,10 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
     moment = as_datetime(value)
     before, after = (_minutes_east(constant_text(zone, "a time zone")) for zone in (source, target))
     if before is None:  # MySQL and DuckDB resolve a repeated hour differently
-        raise refused("CONVERT_TZ from a named time zone", "convert from 'UTC', or from an offset")
+        raise refused(
+            "CONVERT_TZ from a named time zone",
+            "convert from 'UTC', or from an offset such as '+01:00'",
+        )
     if before == after:
         return moment
     utc = shifted(moment, "-", literal(before), "MINUTE") if before else moment
@@ -299,7 +302,8 @@ def _time_difference(left: Value, right: Value) -> Value:
     )
     if a.kind is not b.kind or a.kind is Kind.DATE:
         raise refused(
-            f"TIMEDIFF of {a.kind} and {b.kind}", "use TIMESTAMPDIFF(SECOND, a, b) or DATEDIFF"
+            f"TIMEDIFF of {a.kind} and {b.kind}",
+            "instead of TIMEDIFF(a, b), use TIMESTAMPDIFF(SECOND, b, a) or DATEDIFF(a, b)",
         )
     return duration(f"(epoch_us({a}) - epoch_us({b}))", max(a.type.places, b.type.places))
 

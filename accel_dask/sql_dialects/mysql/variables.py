@@ -220,7 +220,7 @@ class Variables:
                 continue
             what = f"SET {name} = {str(value)[:60]}"
             if name not in _SETTABLE and not _HARMLESS.fullmatch(name):
-                raise refused(what, f"the value is always {_default(name)!s}")
+                raise refused(what, f"this variable always has the value {_default(name)!s}")
             try:
                 checked[name] = _SETTABLE.get(name, _ignored)(value)
             except ValueError as error:

@@ -276,7 +276,8 @@ class HostLoads:
         merge = found.record if found else None
         if found is None or not isinstance(merge, Merge) or merge.shard_id != order.task.shard_id:
             raise LoadError(
-                f"The load of {order} was skipped. The shard is no longer needed for a merge."
+                f"The load of {order} was skipped, because the shard was requested for a merge "
+                "and is no longer needed."
             )
         return Unchanged(path, found.mod_revision)
 

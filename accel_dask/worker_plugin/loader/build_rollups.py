@@ -48,9 +48,9 @@ def _check_types(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
         (found,) = connection.sql(f"SELECT {measure.argument_sql} FROM main.data").types
         if found != connection.sqltype(argument.type):
             raise ValidationFailed(
-                f"Rollup {table.name} cannot be built, because the argument of its measure "
-                f"{number} has the type {found} instead of {argument.type}. Cast the argument to "
-                "the type that you need."
+                f"Rollup {table.name} cannot be built, because the argument of measure number "
+                f"{number} has the type {found} in DuckDB, but the planner expected "
+                f"{argument.type}. Add an explicit CAST to that argument."
             )
 
 

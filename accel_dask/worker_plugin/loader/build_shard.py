@@ -422,7 +422,7 @@ def _raise_io_error(order: LoadOrder, where: str, error: duckdb.IOException) -> 
     text = str(error)
     if "No space left" in text:
         raise QuotaExceeded(
-            f"{where}: {order.shard_dir} or {order.spill_dir} is full: {error}"
+            f"{where}: the disk of {order.shard_dir} or of {order.spill_dir} is full: {error}"
         ) from error
     if "No such file" in text or "No files found" in text:
         raise SnapshotGone(

@@ -118,9 +118,9 @@ class TenantEngine:
                 self._metrics.refused()
                 raise EngineUnavailable(
                     f"Queries of tenant {self.tenant} to the fallback engine "
-                    f"{self.engine.settings} are suspended. The engine has failed "
-                    f"{breaker.failures} times in a row. The circuit breaker is open; retry "
-                    f"after {round(breaker.retry_after(now) * 1000)} ms. The last failure was: "
+                    f"{self.engine.settings} are suspended, because the engine has failed "
+                    f"{breaker.failures} times in a row. The circuit breaker is open; retry after "
+                    f"{round(breaker.retry_after(now) * 1000)} ms. The last failure was: "
                     f"{breaker.because}"
                 )
             self._breaker = breaker.began(now, seconds)

@@ -37,7 +37,9 @@ def with_zone(
     parameters = _parameter_kinds(query.parameters)
     if flavor_of(query) is not None:
         if system_statement(query) or mentions_zones(query.sql) or TimeKind.INSTANT in parameters:
-            raise not_in_zone("A catalog query that can read times or settings", zone)
+            raise not_in_zone(
+                "A catalog query that involves timestamps or time zone settings", zone
+            )
         return query
     statement = explained(query.sql) or query.sql
     parsed = planner.statement(replace(query, sql=statement), is_cancelled)

@@ -47,7 +47,8 @@ def history(body: bytes, call: FlightCall) -> bytes:
     del body
     if not call.principal.is_admin:
         raise PermissionDenied(
-            "The query history contains other users' statements, and requires the role admin."
+            "Reading the query history requires the role admin, because the history contains "
+            "other users' statements."
         )
     return encode(call.receipts.history.shapes(call.principal.tenant))
 

@@ -17,8 +17,8 @@ def refuse_update(sql: str) -> NoReturn:
     """
     if re.match(r"\s*(SELECT|WITH|FROM)\b", sql, re.IGNORECASE):
         raise UnsupportedQuery(
-            "A query was sent as an update, which cannot return rows. A driver's executemany "
-            "method can cause this. Call execute in a loop instead, once for each row of "
-            "parameters."
+            "The client sent a query as an update request, but an update cannot return rows. "
+            "This can happen when you call the driver's executemany method. Call execute in a "
+            "loop instead, once for each row of parameters."
         )
     raise ReadOnly("Updates are not allowed, because accel-dask is read-only.")

@@ -110,9 +110,9 @@ class Publisher:
         epoch, held_at = published.checked().epoch, _held_at(view, dataset)
         if options.snapshot not in {None, held_at}:
             raise LoadError(
-                f"{dataset} is not held at snapshot {options.snapshot}, although this request "
-                "asked for the hold. Either the snapshot failed to load, or another request "
-                "changed the hold in the meantime."
+                f"This request asked to keep {dataset} at snapshot {options.snapshot}, but the "
+                "dataset is not held at that snapshot. Either the snapshot failed to load, or "
+                "another request changed or released the hold in the meantime."
             )
         await self._switched(call, view, dataset, epoch.number)
         outcome = PublishOutcome(

@@ -94,8 +94,8 @@ class SignIn:
             )
         if self._pending[issuer] >= MAX_PENDING:
             raise ResourceExhausted(
-                f"The gateway is at the limit of {MAX_PENDING} concurrent sign-ins at {issuer}. "
-                "Wait, and retry after 1000 ms."
+                f"The gateway is at the limit of {MAX_PENDING} concurrent sign-ins with the "
+                f"provider {issuer}. Wait, and retry after 1000 ms."
             )
         self._pending[issuer] += 1
         try:

@@ -111,7 +111,7 @@ class Responder:
             self._prepared.clear()
         elif command != Commands.COM_PING:
             name = next((known.name for known in Commands if known == command), command)
-            raise refused(f"the command {name}", "send SQL, or open a new connection")
+            raise refused(f"the protocol command {name}", "send SQL, or open a new connection")
 
     def _query(self, fields: Fields, packet: bytes) -> None:
         session, channel = self._session, self._channel

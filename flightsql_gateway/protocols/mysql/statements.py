@@ -280,7 +280,10 @@ class Statements:
         if not isinstance(target, exp.Column | exp.SessionParameter) or not (
             {kind, target.text("kind").upper()} <= {"", "SESSION", "LOCAL"}
         ):
-            raise refused("this form of SET", "use SET SESSION with a system variable")
+            raise refused(
+                "this form of SET",
+                "only system variables of the session can be set, as in SET SESSION name = value",
+            )
         name, node = target.name.lower(), item.this.expression
         if isinstance(node, exp.Var):
             is_default = node.name.upper() == "DEFAULT"

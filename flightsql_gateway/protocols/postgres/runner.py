@@ -283,8 +283,8 @@ class Runner:
         if command.count == 0 or cursor.rows is None or cursor.command is not None:
             raise not_supported(
                 "this form of FETCH",
-                "use FETCH FORWARD with a count of at least 1, on a cursor from DECLARE name "
-                "CURSOR FOR SELECT",
+                "use FETCH FORWARD with a count of at least 1. The cursor must be created with "
+                "DECLARE name CURSOR FOR SELECT",
             )
         yield from cursor.rows.take(command.count)
 

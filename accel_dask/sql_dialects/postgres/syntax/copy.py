@@ -61,7 +61,7 @@ def _table(tokens: Tokens) -> QueryText:
     name = ".".join(map(quoted, tokens.dotted()))
     columns = tokens.enclosed(tokens.name) if tokens.key() == "(" else ()
     if len(set(columns)) < len(columns):
-        raise State.DUPLICATE_COLUMN.error("A column of COPY is specified more than once.")
+        raise State.DUPLICATE_COLUMN.error("The column list of COPY names a column more than once.")
     return QueryText(f"SELECT {', '.join(map(quoted, columns)) or '*'} FROM {name}")
 
 

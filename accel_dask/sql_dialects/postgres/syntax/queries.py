@@ -188,7 +188,7 @@ class QueryParser:
             table = replace(table, sample=tokens.closed(self._expression()))
             if tokens.take("repeatable"):
                 raise not_supported(
-                    "REPEATABLE",
+                    "TABLESAMPLE with REPEATABLE",
                     "for a repeatable sample, filter by a hash, as in md5(id::text) < '1a'",
                 )
         return table

@@ -122,7 +122,8 @@ def invoke(
     if any(clauses) and name not in OVER_ROWS:
         raise not_supported(
             f"{name} as an aggregate or window function",
-            "use array_agg, string_agg or another common aggregate",
+            "if it is an ordinary function, remove DISTINCT, ORDER BY, FILTER and OVER from the "
+            "call. Otherwise, use another aggregate, such as array_agg or string_agg",
         )
     if found := system_call(context, name, arguments) or _variadic(context, name, arguments):
         return found

@@ -119,7 +119,8 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
     kind = common_type(value.type for value in values)
     if kind == types.JSON or (kind.element or kind) == types.JSONB:
         raise State.UNDEFINED_FUNCTION.error(
-            f"Values of type {kind} cannot be compared. Extract a string with the ->> operator."
+            f"Values of type {kind} cannot be compared. Extract a field as text with the ->> "
+            "operator, and compare that text."
         )
     if kind == types.FLOAT4 and any(value.type not in (kind, types.UNKNOWN) for value in values):
         kind = types.FLOAT8

@@ -96,8 +96,8 @@ class WithClause:
         if self._unfinished[-1] != name:
             raise not_supported(
                 f'mutual recursion between "{name}" and "{self._unfinished[-1]}"',
-                "if you meant a table that has the same name as one of these WITH queries, rename "
-                "that WITH query",
+                "these WITH queries refer to each other. If one of the references is meant for a "
+                "table of the same name, rename the WITH query that hides the table",
             )
         is_in_first_term = self._unfinished.count(name) > 1
         if is_in_first_term or not (isinstance(body, SetOperation) and "UNION" in body.operator):

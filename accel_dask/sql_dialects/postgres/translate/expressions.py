@@ -189,7 +189,8 @@ class Expressions:
         value = self.value(node)
         if any(one.sql not in value.sql for one in self._unnested):
             raise not_supported(
-                "a set-returning function whose result does not affect the output column",
+                "a set-returning function, such as unnest, in a select-list expression that "
+                "ignores its value",
                 "call the function in FROM",
             )
         return value
@@ -297,7 +298,8 @@ class Expressions:
             return constant(None if count.text is None else count.text + unit, types.INTERVAL)
         if count.type not in (*types.INTEGERS, types.NUMERIC) or count.type.scale:
             raise not_supported(
-                "a cast of this string to interval", "multiply instead, as in n * INTERVAL '1 day'"
+                "a cast such as (n || ' days')::interval where n is not an integer",
+                "multiply instead, as in n * INTERVAL '1 day'",
             )
         return operate(self._context, "*", (count, constant(f"1{unit}", types.INTERVAL)))
 
@@ -543,7 +545,8 @@ class Expressions:
         ) != (1, 1):
             raise not_supported(
                 f"{node.name} WITHIN GROUP",
-                "use the window function, as in rank() OVER (ORDER BY x)",
+                "only mode, percentile_cont and percentile_disc are supported, with one sort "
+                "key. For a rank, use a window function, as in rank() OVER (ORDER BY x)",
             )
         key = node.within_group[0]
         if isinstance(fractions := node.arguments[0], Operation) and fractions.operator == "array":

@@ -202,7 +202,7 @@ class SelectWriter:
             if (at := self._position(key)) and first.setdefault(self._group(key), at) != at:
                 raise not_supported(
                     "grouping sets in which two keys have the same expression",
-                    "compute both keys in a subquery",
+                    "compute the keys as two columns of a subquery, and group by those columns",
                 )
 
     def _distinct(self) -> str:

@@ -31,7 +31,10 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
     is_instant = start.type == types.TIMESTAMPTZ
     text = (step.known("this step") if is_instant else step.text) if step else "1"
     if is_instant and text and text.count(" ") > 1:
-        raise not_supported("a timestamptz series with this step", "cast the bounds to timestamp")
+        raise not_supported(
+            "a timestamptz series whose step mixes units, such as '1 day 2 hours'",
+            "cast the bounds to timestamp",
+        )
     is_local = is_instant and context.zone != "UTC" and bool(re.search("month|day", text or ""))
     # Catalog queries bypass the planner, so its restriction on series does not apply to them.
     reads_data = not context.reads_catalog and _READS_DATA.search(listed(bounds))

@@ -82,8 +82,9 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
         pattern, uses_match = flags + opening + longest_first + closing, False
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_supported(
-            "extracting or replacing the match of a pattern that contains | or *?",
-            "instead of |, use a separate call for each alternative. Instead of .*?x, write [^x]*x",
+            "extracting or replacing text with a pattern that has alternatives (a|b) or a "
+            "non-greedy quantifier (such as *?)",
+            "use a separate call for each alternative. Instead of .*?x, write [^x]*x",
         )
     pieces, in_class = [], False
     for piece in _PIECE.findall(pattern):
@@ -211,7 +212,9 @@ def _similar_to_regex(_: Context, pattern: Value) -> Value:
     if known is None:
         return null(types.TEXT)
     if re.search(r'\\"|\\$|\[\^?\]|\[[^]]*\[', known):
-        raise not_supported("this pattern of SIMILAR TO", "use ~ '^(...)$'")
+        raise not_supported(
+            "this pattern of SIMILAR TO", "use a regular expression, as in x ~ '^(...)$'"
+        )
     special = {"%": ".*", "_": ".", "(": "(?:", ".": r"\.", "^": r"\^", "$": r"\$"}
     pieces = re.findall(r"(?s)\\.|\[(?:\\.|[^]\\])*\]|.", known)
     return constant(f"^(?:{''.join(special.get(one, one) for one in pieces)})$", types.TEXT)

@@ -148,7 +148,8 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
     for at, text in enumerate(fragments):
         if "random()" in text and template.count(f"{{{at}}}") > 1:
             raise not_supported(
-                "random() in an expression whose translation would evaluate it more than once",
+                "random() in this expression, because the translated query would draw several "
+                "random values instead of one",
                 "compute the random value in a subquery",
             )
     if (

@@ -267,8 +267,8 @@ class Feed:
         has_share = self._table.providers.of_user(self._tenant, user) is not None
         if has_share and self._user_bytes[user] + size > share:
             raise ResourceExhausted(
-                f"The subscriptions of one user exceed the limit of {share:,} bytes. Use fewer or "
-                "smaller tiles, or raise gateway.subscription_bytes_per_tenant."
+                f"The subscriptions of this user exceed the per-user limit of {share:,} bytes. "
+                "Use fewer or smaller tiles, or raise gateway.subscription_bytes_per_tenant."
             )
         if retained + size > limit:
             for member in self.members:

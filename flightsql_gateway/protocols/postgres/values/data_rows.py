@@ -85,7 +85,8 @@ def conformed(column: pa.Array, field: types.Field) -> pa.Array:
         return _cast(column, kind)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
         raise not_supported(
-            f"sending column {name} of type {column.type} as {kind}", f"cast it with ::{kind}"
+            f"sending column {name} of type {column.type} as {kind}",
+            f"cast the column in the query, with ::{kind}",
         ) from error
 
 
