@@ -375,7 +375,7 @@ def _check_grant(role: Role, checked: Grant) -> None:
     for mask in checked.masks:
         if masks[folded(mask.column)] > 1 or not mask.expression.strip():
             raise ConfigError(
-                f"{subject} must have exactly one expression to mask column {mask.column}, but it "
-                "has several or an empty one. To hide the values entirely, use the expression "
+                f"{subject} has an empty mask or more than one mask for column {mask.column}. "
+                "Give exactly one expression. To hide the values entirely, use the expression "
                 "`null`."
             )

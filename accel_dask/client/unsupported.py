@@ -32,7 +32,7 @@ _ALTERNATIVES: Final = {
     "to_sql": "Use .compute().to_sql(...) to write the rows, or .sql to see the query.",
     "unstack": "Use pivot_table.",
 }
-"""Advice for common methods whose work another method can do in SQL, even on a large frame."""
+"""Alternatives to common methods that have no SQL form."""
 
 _OWNERS: Final = {
     "DataFrame": lambda pd: pd.DataFrame,

@@ -41,7 +41,7 @@ _GREETING_SECONDS: Final = 2.0
 `scheduler_plugin.candidacy`.
 """
 _GREETERS: Final = 50
-"""In a cluster with more hosts than this, each host greets proportionally less often."""
+"""Above this number of hosts, each host contacts the masters less often, to limit their load."""
 _TIMEOUT_SECONDS: Final = 10.0
 _OPEN: Final = frozenset({Status.init, Status.starting, Status.running})
 

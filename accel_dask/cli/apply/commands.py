@@ -98,7 +98,7 @@ def apply(
     ] = None,
     token_hashes: Annotated[
         Path | None,
-        typer.Option(help="File from `export --token-hashes`. New users keep their saved tokens."),
+        typer.Option(help="File from `export --token-hashes`. Re-created users keep their tokens."),
     ] = None,
     keep_old: Annotated[
         str, typer.Option(help="How long a replaced token stays valid, such as 30m, 24h or 7d.")

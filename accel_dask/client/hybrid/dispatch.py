@@ -298,7 +298,7 @@ def _in_pandas(call: Call) -> Any:
     if session.pandas_steps == 1:
         display.notice(
             f"The step {call.name!r} runs in pandas, on {sum(one.size.rows for one in fetched):,} "
-            "fetched rows, because SQL cannot give the same result. This notice is shown once. "
+            "fetched rows, so that its result is exactly as in pandas. This notice is shown once. "
             "Use .explain() for details, or set session.options.strict = True to run only SQL."
         )
     if call.name in {"eval", "query"} and "local_dict" not in kwargs:

@@ -50,7 +50,7 @@ class Size:
     counted_at: float = 0.0
     pins: object = None
     uploads: int = 0
-    """How many times the session had published or dropped a dataset when the rows were counted."""
+    """The session's number of publishes and drops so far. If it changes, the count is outdated."""
 
 
 @dataclass(slots=True, eq=False)

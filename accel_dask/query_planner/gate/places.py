@@ -204,9 +204,9 @@ def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
 def is_value(literal: exp.Expr) -> bool:
     """Return whether the value of `literal` can be changed without parsing the statement again.
 
-    Return True for an operand in a condition. Return False inside a function call or a similar
-    construct, where the value could affect parsing or validation. As an exception, return True for
-    a date or timestamp in a time function such as `date_trunc`.
+    A literal can be changed if it is an operand of a condition, as in `x > 5`. A date or timestamp
+    in a condition can also be the argument of a time function such as `date_trunc`. The arguments
+    of other functions cannot be changed, because their values could affect parsing or validation.
     """
     node: exp.Expr = literal
     cast = literal.parent

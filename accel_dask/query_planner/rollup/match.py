@@ -69,7 +69,7 @@ class NoMatch(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """The table that a rollup would replace, together with the rollup's dimensions and measures."""
+    """A rollup's dimensions and measures, and the table that the rollup would replace."""
 
     name: str
     """The lowercase name or alias of the table in the SELECT."""

@@ -87,8 +87,8 @@ class _Open(NamedTuple):
     def cost_ms(self, fraction: float, edge_ms: float) -> float:
         """Return the cost of these queries if they read a rollup.
 
-        `fraction` is the rollup's size relative to the dataset. `edge_ms` is the cost of reading
-        the edges of one query.
+        `fraction` is the rollup's size relative to the dataset. `edge_ms` is the cost, per query,
+        of reading the partial time buckets at the start and end of the query's time range.
         """
         return min(self.full_ms, self.full_ms * fraction + self.queries * edge_ms)
 

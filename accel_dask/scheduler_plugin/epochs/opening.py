@@ -156,9 +156,8 @@ def can_start(view: ClusterView, request: PublishRequest) -> bool:
 def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
     """Return a commit that completes a publish request without loading anything, if possible.
 
-    This is possible if the requested snapshot is already being served and a reload would change
-    nothing. The snapshot must be named explicitly, by the request or by a hold. Return None in all
-    other cases.
+    Return None unless three conditions are true: the request or the dataset's hold names a specific
+    snapshot, that snapshot is already being served, and a reload would change nothing.
 
     The source is not contacted, so this works even if the source has deleted the snapshot.
     """
