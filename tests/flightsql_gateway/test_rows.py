@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 
 import duckdb
@@ -11,7 +10,6 @@ import pyarrow as pa
 import pytest
 
 from accel_dask.errors import UnsupportedQuery
-from flightsql_gateway.protocols.postgres.values.framing import Padded, cell_list, with_lengths
 from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed, slices
 from flightsql_gateway.protocols.rows.text import as_text, without_nanoseconds
 
@@ -88,21 +86,3 @@ def test_large_batch_is_sliced_without_losing_rows():
 def test_slices_of_booleans_have_a_bounded_number_of_cells():
     batch = pa.record_batch({f"c{n}": np.ones(60_000, bool) for n in range(100)})
     assert max(len(part) * part.num_columns for part in slices(batch)) <= 1 << 18
-
-
-def test_every_sequence_of_cell_layouts_is_framed():
-    valid, offsets = pa.py_buffer(b"\x0b"), pa.py_buffer(np.array([0, 2, 5, 9, 9], np.int32))
-    null_with_bytes = [valid, offsets, pa.py_buffer(b"..abcLEAK")]
-    layouts = [
-        (pa.Array.from_buffers(pa.string(), 4, null_with_bytes)[1:], [b"abc", None, b""]),
-        (pa.nulls(3, pa.binary()), [None] * 3),
-        (Padded(np.array([1, 2, 256], ">i2")), [b"\0\1", b"\0\2", b"\1\0"]),
-        (Padded(np.frombuffer(b"a..b\0\0...", "V3"), np.array([1, 3, -1])), [b"a", b"b\0\0", None]),
-    ]
-    assert all(cell_list(cells) == values for cells, values in layouts)
-    for head, chosen in itertools.product((b"", b"D"), itertools.product(layouts, repeat=3)):
-        columns, values = zip(*chosen, strict=True)
-        assert with_lengths(columns, head).to_pylist() == [
-            head + b"".join(b"\xff" * 4 if v is None else len(v).to_bytes(4) + v for v in row)
-            for row in zip(*values, strict=True)
-        ]

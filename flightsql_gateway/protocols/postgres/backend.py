@@ -267,13 +267,11 @@ class Backend:
         return count
 
     def _send(self, data: bytes | memoryview) -> None:
-        if self._output or len(data) < _FLUSH_BYTES:
-            self._output += data
-            if len(self._output) < _FLUSH_BYTES:
-                return
-            data, self._output = memoryview(self._output), bytearray()
-        self._is_repeatable = False
-        self._key.link.write_rows(data)
+        self._output += data
+        if len(self._output) >= _FLUSH_BYTES:
+            output, self._output = self._output, bytearray()
+            self._is_repeatable = False
+            self._key.link.write_rows(output)
 
 
 def _client_error(error: Exception) -> AccelError:

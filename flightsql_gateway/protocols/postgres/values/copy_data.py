@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -16,7 +17,6 @@ from accel_dask.sql_dialects.postgres.syntax.tree import CopyOptions
 from accel_dask.sql_dialects.postgres.types import Field
 from flightsql_gateway.protocols.postgres.messages import message
 from flightsql_gateway.protocols.postgres.values.data_rows import conformed, data_rows
-from flightsql_gateway.protocols.postgres.values.framing import with_message_lengths
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells
 from flightsql_gateway.protocols.rows.cells import contiguous, joined
 
@@ -98,7 +98,13 @@ class CopyEncoder:
         lines = pc.binary_join_element_wise(
             *cells, options.delimiter, null_handling="replace", null_replacement=options.null
         )
-        return with_message_lengths(joined(b"d\0\0\0\0", lines, b"\n"))
+        rows = joined(b"d\0\0\0\0", lines, b"\n")
+        data = contiguous(rows)
+        starts = np.frombuffer(rows.buffers()[1], np.int32, len(rows) + 1)
+        np.ndarray((len(data) - 3,), ">i4", data, strides=(1,))[starts[:-1] + 1] = (
+            np.diff(starts) - 1
+        )
+        return data
 
     def _escaped(self, column: pa.Array) -> pa.Array:
         delimiter = self._options.delimiter

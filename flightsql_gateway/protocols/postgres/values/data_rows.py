@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres.values.binary_format import binary_cells
-from flightsql_gateway.protocols.postgres.values.framing import (
-    cell_list,
-    with_lengths,
-    with_message_lengths,
-)
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells
-from flightsql_gateway.protocols.rows.cells import is_small, python_text
+from flightsql_gateway.protocols.rows.cells import contiguous, is_small, python_text
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
 _NULL: Final = (-1).to_bytes(4, signed=True)
+_GAP: Final = pa.scalar(bytes(4))
 _ARROW: Final = {
     types.BOOL: pa.bool_(),
     types.BYTEA: pa.binary(),
@@ -48,9 +46,8 @@ def data_rows(
 
     Raises:
         UnsupportedQuery: If a value cannot be converted to the declared type of its column.
-        LimitExceeded: If the rows are too large to encode.
     """
-    cells: list[Any] = []
+    cells: list[pa.Array | list[bytes | None]] = []
     is_by_value = is_small(batch)
     for values, field in zip(batch.columns, columns, strict=True):
         column, (_, kind, is_binary) = conformed(values, field), field
@@ -58,10 +55,8 @@ def data_rows(
             cells.append(strings)
             continue
         encoded = binary_cells(column, kind) if is_binary else text_cells(column, kind, zone)
-        cells.append(cell_list(encoded) if is_by_value else encoded)
-    if is_by_value:
-        return _framed_by_value(cells, tag)
-    return with_message_lengths(with_lengths(cells, tag + bytes(4) + len(cells).to_bytes(2)))
+        cells.append(encoded.view(pa.binary()).to_pylist() if is_by_value else encoded)
+    return _framed_by_value(cells, tag) if is_by_value else _framed(cells, tag)
 
 
 def _framed_by_value(columns: Sequence[Sequence[bytes | None]], tag: bytes) -> bytes:
@@ -70,6 +65,31 @@ def _framed_by_value(columns: Sequence[Sequence[bytes | None]], tag: bytes) -> b
         body = b"".join([_NULL if cell is None else len(cell).to_bytes(4) + cell for cell in row])
         rows.append(tag + (len(body) + 6).to_bytes(4) + count + body)
     return b"".join(rows)
+
+
+def _framed(cells: Sequence[pa.Array], tag: bytes) -> memoryview:
+    """Build the DataRow messages from the encoded cells.
+
+    Each cell must be preceded by its length. The cells are joined with four-byte gaps, and the
+    lengths are then written into the gaps. This halves the number of pieces that must be joined.
+    """
+    head = pa.scalar(tag + bytes(4) + len(cells).to_bytes(2), pa.binary())
+    columns = (column.view(pa.binary()) for column in cells)
+    rows = pc.binary_join_element_wise(head, *columns, _GAP, null_handling="replace")
+    data = contiguous(rows)
+    starts = np.frombuffer(rows.buffers()[1], np.int32, len(rows) + 1).astype(np.intp)
+    at_byte = np.ndarray((len(data) - 3,), ">i4", data, strides=(1,))
+    at_byte[starts[:-1] + 1] = np.diff(starts) - 1
+    gaps = starts[:-1] + 7
+    for column in cells:
+        size = np.diff(
+            np.frombuffer(column.buffers()[1], np.int32, len(rows) + 1, column.offset * 4)
+        )
+        if column.null_count:
+            size[np.asarray(column.is_null())] = -1
+        at_byte[gaps] = size
+        gaps += np.maximum(size, 0) + 4
+    return data
 
 
 def conformed(column: pa.Array, field: types.Field) -> pa.Array:
