@@ -313,6 +313,27 @@ def test_no_error_depends_on_a_hidden_row(site: AccessSite, protocol: str) -> No
     assert site.rows(site.grantee(on_orders("id * 2 < 200")), sql, protocol) == [(14,)]
 
 
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize(
+    ("sql", "hidden"),
+    [
+        ("SELECT emial FROM orders", "email"),
+        ("SELECT o.emial FROM orders AS o", "email"),
+        ("SELECT id FROM orders WHERE emial = 'a'", "email"),
+        ("SELECT count(*) FROM orders GROUP BY emial", "email"),
+        ("SELECT id FROM orders ORDER BY emial", "email"),
+        ("SELECT * FROM membres", "members"),
+    ],
+)
+def test_no_error_suggests_a_hidden_name(
+    site: AccessSite, protocol: str, sql: str, hidden: str
+) -> None:
+    for where in (None, "id < 5"):
+        with pytest.raises(FAILURES) as raised:
+            site.rows(site.grantee(on_orders(where, columns=("id", "amount"))), sql, protocol)
+        assert hidden not in str(raised.value)
+
+
 def test_policy_stays_case_sensitive_over_mysql(site: AccessSite) -> None:
     user = site.grantee(on_orders("id < 5 OR code || 'a' = code || 'A'"))
     sql = f"{COUNT} WHERE CONCAT(code, 'a') = CONCAT(code, 'A')"
