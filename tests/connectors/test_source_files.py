@@ -140,6 +140,15 @@ def test_late_value_decides_the_type(site: Site, monkeypatch: pytest.MonkeyPatch
     assert "line 6" in planned.notices[0]
 
 
+@pytest.mark.parametrize("name", ["a.csv", ""])
+def test_error_for_a_bad_row_names_the_path_once(site: Site, name: str) -> None:
+    site.write("a.csv", "a,b\n1,2,3\n")
+    with pytest.raises(NotAcceleratable, match=r"a\.csv, line 2") as error:
+        site.publish("csv", name)
+    assert str(error.value).count(str(site.data)) == 1
+    assert str(site.dataset("csv").dataset_id) in str(error.value)
+
+
 def test_refresh_keeps_types(site: Site) -> None:
     site.write("a.csv", "n,code\n1,x\n")
     site.publish("csv")

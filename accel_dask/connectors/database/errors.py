@@ -59,13 +59,19 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
 
 @contextmanager
 def translated(where: str) -> Iterator[None]:
-    """Convert any exception to a `LoadError` or `ConfigError` whose message starts with `where`."""
+    """Convert any exception to a `LoadError` or `ConfigError` whose message starts with `where`.
+
+    `where` has the form `dataset (source)`. A source is omitted if it is a path that the message
+    already contains.
+    """
     try:
         yield
     except (LoadError, ConfigError) as error:
-        if isinstance(error, MissingPart) or where.split(" ", 1)[0] in str(error):
+        dataset, _, source = where.partition(" ")
+        if isinstance(error, MissingPart) or dataset in str(error):
             raise
-        raise type(error)(f"{where}: {error}") from error
+        is_repeated = "/" in source and source[1:-1] in str(error)
+        raise type(error)(f"{dataset if is_repeated else where}: {error}") from error
     except Exception as error:
         raise _load_error(where, error) from error
 
