@@ -57,6 +57,7 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("s + INTERVAL 1 MICROSECOND", "AS DATETIME"),
         ("YEAR(k)", "YYYYMMDD"),
         ("ts > d + 1", "AS DATETIME"),
+        ("(SELECT MAX(a > 20240201) FROM (SELECT TIMESTAMP(ts) AS a FROM t) q)", "as a string"),
         ("CONCAT(IFNULL(f, 0))", "AS DECIMAL"),
         ("ST_Distance_Sphere(POINT(x, x), POINT(0, 0))", "spatial functions"),
         ("STR_TO_DATE('1.1.2020 3', '%d.%m.%Y %h')", "%H"),

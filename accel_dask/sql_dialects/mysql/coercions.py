@@ -391,7 +391,14 @@ def _are_compared_as_digits(values: Sequence[Value]) -> bool:
     if not all(_date_literal(value.sql) for value in integers):
         return fits
     # MySQL reads the constants as dates only for a column. This matters if the lengths differ.
-    return not fits and not any(_COLUMN.fullmatch(x.sql) or x.is_table_column for x in values)
+    others = [value for value in values if not value.is_function_result]
+    if not fits and any(_COLUMN.fullmatch(value.sql) for value in others):
+        # The result depends on whether MySQL merges the subquery into the outer query.
+        raise refused(
+            f"comparing a date or datetime column of a subquery with the integer {integers[0]}",
+            "write the date as a string, as in '2026-01-31'",
+        )
+    return not fits and not any(value.is_table_column for value in others)
 
 
 def _fits_float(value: Value) -> bool:

@@ -120,6 +120,8 @@ class QueryTranslator:
                 return value
         counts = scope.reference_counts() if scope.rounding.stores_operands else None
         value = self._collated(node, scope)
+        if value.kind in MOMENTS and isinstance(node, exp.Func):
+            value = replace(value, is_function_result=True)
         if scope.parses_formatted_dates:
             value = replace(value, formatted=None)
         if counts and as_shown(value) != value and any(scope.referenced_since(counts)):

@@ -314,9 +314,12 @@ def _locate(part: Value, value: Value, start: Value | None = None) -> Value:
     rest = replace(_substring(text, first), collation=text.collation)
     found = _position(rest, part)
     is_inside = f"{first} BETWEEN 1 AND length({text}) + 1"
-    return Value(
-        f"(({found} + {first} - 1) * CAST({found} > 0 AND {is_inside} AS BIGINT))", INTEGER
-    )
+    skipped, wanted = f"{first} - 1", as_text(part)
+    if not wanted.constant:
+        # MySQL counts bytes, not characters, for the position of an empty string.
+        size = f"strlen({_substring(text, literal(1), Value(f'({skipped})', INTEGER))})"
+        skipped = f"CASE WHEN length({wanted}) = 0 THEN {size} ELSE {skipped} END"
+    return Value(f"(({found} + {skipped}) * CAST({found} > 0 AND {is_inside} AS BIGINT))", INTEGER)
 
 
 def _sha2(value: Value, bits: Value) -> Value:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import IntEnum, StrEnum
 from fractions import Fraction
@@ -157,6 +157,11 @@ class Value:
     """The original string, if this binary string is the result of `BINARY x`."""
     microseconds: str = ""
     """SQL for a TIME value in microseconds. Unlike `sql`, it can be negative or exceed 24 hours."""
+    is_function_result: bool = field(default=False, compare=False)
+    """Whether a function or a cast returns this date or datetime.
+
+    `sql` does not always show this, because the translation omits calls that change nothing.
+    """
 
     @property
     def kind(self) -> Kind:
