@@ -81,11 +81,8 @@ def test_large_batch_is_sliced_without_losing_rows():
     parts = list(slices(batch))
     assert len(parts) == 3
     assert pa.concat_batches(parts) == batch
-<<<<<<< Updated upstream
 
 
 def test_slices_of_booleans_have_a_bounded_number_of_cells():
     batch = pa.record_batch({f"c{n}": np.ones(60_000, bool) for n in range(100)})
     assert max(len(part) * part.num_columns for part in slices(batch)) <= 1 << 18
-=======
->>>>>>> Stashed changes
