@@ -28,7 +28,12 @@ NUMBERS = """(SELECT CASE WHEN n % 7 > 0 THEN n END, CASE WHEN n % 5 > 0 THEN v 
     FROM (SELECT n, ((n % 4 - 1) * 101 * power(10, n % 11)::bigint)::numeric(15, 0) * 0.01 AS v
         FROM generate_series(0, 131) n) s ORDER BY n)"""
 """Numerics with leading and trailing zeros, between columns with different patterns of NULLs."""
+LARGE_FLOATS = """(SELECT v::real, -v::real, v * 1e10, -v * 1e12, n * 1e23::float8
+    FROM (SELECT n, (n * 1000003::bigint * n)::float8 AS v FROM generate_series(1, 500) n) s
+    ORDER BY n)"""
+"""The shortest digits of some of these values are exactly halfway between two floats."""
 SAME = [
+    f"COPY {LARGE_FLOATS} TO STDOUT",
     f"COPY {NUMBERS} TO STDOUT BINARY",
     *(
         f"COPY {source} TO STDOUT {options}"

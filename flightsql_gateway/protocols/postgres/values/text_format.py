@@ -50,10 +50,31 @@ def _floats(column: pa.Array) -> pa.Array:
     needs_reformat = ~((size >= 1e-4) & (size < min(exponent_threshold, 1e10)) | (size == 0))
     if not needs_reformat.any():
         return text
+    values = column.filter(needs_reformat).to_numpy()
+    with np.errstate(all="ignore"):  # The largest float has no finite successor.
+        below, above = (
+            np.abs(np.nextafter(values, toward) - values) / 2 for toward in (-np.inf, np.inf)
+        )
+    shortest = text.filter(needs_reformat).to_pylist()
     reformatted = [
-        _float(digits, exponent_threshold) for digits in text.filter(needs_reformat).to_pylist()
+        _float(_without_tie(*one), exponent_threshold)
+        for one in zip(shortest, values.tolist(), below.tolist(), above.tolist(), strict=True)
     ]
     return pc.replace_with_mask(text, pa.array(needs_reformat), pa.array(reformatted))
+
+
+def _without_tie(digits: str, value: float, below: float, above: float) -> str:
+    """Add digits if `digits` is exactly halfway between `value` and the next float.
+
+    Arrow accepts such a tie as the shortest form, but PostgreSQL does not. `below` and `above` are
+    the distances from `value` to the two halfway points. Only large integers can have a tie.
+    """
+    while below >= 1 and int(Decimal(digits)) - int(value) in {-below, above}:
+        precision = len(Decimal(digits).normalize().as_tuple().digits)
+        while Decimal(longer := f"{value:.{precision}e}") == Decimal(digits):
+            precision += 1
+        digits = longer
+    return digits
 
 
 def plain_digits(column: pa.Array) -> pa.Array:
