@@ -206,10 +206,10 @@ def _rounded_moment(value: Value, places: int) -> Value:
     """
     unit, half = ("millisecond", 500) if places else ("second", 500_000)
     if value.type == types.TIME:
-        moment = f"DATE '2000-01-01' + {{0}} + to_microseconds({half})"
+        rounded = f"(epoch_us({{0}}) + {half}) // {2 * half} * {2 * half}"
         template = (
             f"CASE WHEN epoch_us({{0}}) >= {86_400_000_000 - half} THEN CAST('24:00:00' AS TIME) "
-            f"ELSE CAST(date_trunc('{unit}', {moment}) AS TIME) END"
+            f"ELSE CAST('00:00:00' AS TIME) + to_microseconds({rounded}) END"
         )
         return composed(template, value.type, value)
     is_instant = value.type == types.TIMESTAMPTZ
