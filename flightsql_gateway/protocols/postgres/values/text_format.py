@@ -5,6 +5,7 @@ The output corresponds to the settings `DateStyle = ISO` and `IntervalStyle = po
 
 from __future__ import annotations
 
+import math
 from decimal import Decimal
 from typing import Any, Final
 
@@ -69,7 +70,8 @@ def _without_tie(digits: str, value: float, below: float, above: float) -> str:
     Arrow accepts such a tie as the shortest form, but PostgreSQL does not. `below` and `above` are
     the distances from `value` to the two halfway points. Only large integers can have a tie.
     """
-    while below >= 1 and int(Decimal(digits)) - int(value) in {-below, above}:
+    is_large = below >= 1 and math.isfinite(value)
+    while is_large and int(Decimal(digits)) - int(value) in {-below, above}:
         precision = len(Decimal(digits).normalize().as_tuple().digits)
         while Decimal(longer := f"{value:.{precision}e}") == Decimal(digits):
             precision += 1
