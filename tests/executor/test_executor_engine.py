@@ -244,7 +244,7 @@ def test_enums_are_sent_as_plain_values(world: World) -> None:
 
 
 def test_row_limit_fails_before_the_first_batch(world: World) -> None:
-    with pytest.raises(RowLimit, match=r" 10 rows.*acme.*max_result_rows"):
+    with pytest.raises(RowLimit, match=r" 10 rows.*max_result_rows.*acme"):
         world.engine.run(make_ticket(f"SELECT id FROM {world.table}", max_result_rows=10))
     assert len(world.rows(f"SELECT id FROM {world.table} LIMIT 10", max_result_rows=10)) == 10
 
