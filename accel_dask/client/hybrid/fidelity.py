@@ -88,7 +88,9 @@ def is_faithful(name: str, inputs: list[View], options: Mapping[str, Any]) -> bo
 def is_exact_reduction(name: str, view: View) -> bool:
     """Return whether the reduction `name` of a faithful `view` gives the same value as pandas."""
     read = () if name in _ROW_COUNTS else tuple(item.expr for item in view.columns)
-    reduced = Aggregation(FLOAT, name, read)  # The result's type is irrelevant here.
+    if name != "count" and any(_changes_dtype(expr, if_unknown=False) for expr in read):
+        return False
+    reduced = Aggregation(FLOAT, name, read)  # A scalar's width does not matter.
     return not _depends_on_ties(view) and has_ordinary_expressions(view.rows, [reduced])
 
 
@@ -141,10 +143,12 @@ def _is_ordinary(expr: Expr) -> bool:
         return True
     if name == "case" or expr.dtype.kind is Kind.NULL:
         return False
+    # A comparison or a float is the same whichever type pandas uses for an integer operand.
+    keeps_type = name not in _TESTS and expr.dtype.kind is not Kind.FLOAT
     return not any(
         operand.dtype.has_na
         or operand.dtype.sql == "FLOAT"
-        or (name not in _TESTS and (_is_narrow(operand) or _changes_dtype(operand)))
+        or (keeps_type and (_is_narrow(operand) or _changes_dtype(operand)))
         for operand in expr.args
     )
 
@@ -153,23 +157,25 @@ def _is_narrow(expr: Expr) -> bool:
     return expr.dtype.kind is Kind.INT and expr.dtype.sql != "BIGINT"
 
 
-def _changes_dtype(expr: Expr) -> bool:
+def _changes_dtype(expr: Expr, *, if_unknown: bool = True) -> bool:
     """Return whether `expr` has integers or booleans, and missing values in any source row.
 
     pandas then uses floats or objects, even after a filter has removed the missing values.
+    `if_unknown` is the assumption for a column without statistics, such as a column of a view.
     """
     if expr.dtype.kind not in {Kind.INT, Kind.BOOL} or expr.dtype.has_na:
         return False
-    return _has_missing(expr)
+    return _has_missing(expr, if_unknown)
 
 
-def _has_missing(expr: Expr) -> bool:
+def _has_missing(expr: Expr, if_unknown: bool) -> bool:
     if isinstance(expr, Aggregation) or not expr.may_null:
         return False
     if isinstance(expr, Column) and isinstance(expr.source, Scan):
         fields = expr.source.fields
-        return next(one for one in fields if one.name == expr.name).has_missing is not False
-    return any(map(_has_missing, expr.args))
+        known = next(one for one in fields if one.name == expr.name).has_missing
+        return if_unknown if known is None else known
+    return any(_has_missing(operand, if_unknown) for operand in expr.args)
 
 
 def _depends_on_ties(view: View) -> bool:
