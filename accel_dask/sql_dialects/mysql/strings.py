@@ -157,13 +157,7 @@ def trim(side: str, value: Value, removed: Value = _SPACE) -> Value:
     text, piece = as_text(value), constant_text(removed, "a TRIM string")
     if len(piece) == 1:
         name = {"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim")
-        trimmed = f"{name}({text}, {removed})"
-        if not text.is_repeatable or text.is_constant or text.type.engine != TEXT.engine:
-            return Value(trimmed, TEXT)
-        # DuckDB trims given characters slowly, and most strings have nothing to remove.
-        tests = {"ltrim": ["starts"], "rtrim": ["ends"]}.get(name, ["starts", "ends"])
-        is_padded = " OR ".join(f"{test}_with({text}, {removed})" for test in tests)
-        return Value(f"CASE WHEN {is_padded} THEN {trimmed} ELSE {text} END", TEXT)
+        return Value(f"{name}({text}, {removed})", TEXT)
     if not piece or _overlaps_itself(piece):
         raise refused(f"removing the string {piece[:20]!r} with TRIM", "use REPLACE or SUBSTRING")
     run = "(?:" + "".join(rf"\x{{{ord(letter):x}}}" for letter in piece) + ")+"

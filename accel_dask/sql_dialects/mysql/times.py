@@ -280,13 +280,13 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
         )
     if before == after:
         return moment
-    utc = shifted(moment, "-", literal(before), "MINUTE") if before else moment
+    utc = shifted(moment, "-", literal(before), "MINUTE")
     if after is None:
         local = f"timezone({target}, timezone('UTC', {utc}))"
     else:
-        local = shifted(moment, "+", literal(after - before), "MINUTE").sql
-    first, last = (from_unixtime(literal(seconds)) for seconds in (1, _LAST_SECOND))
-    inside = f"{utc} BETWEEN {first} AND {last}"
+        local = shifted(utc, "+", literal(after), "MINUTE").sql
+    # The planner needs this form to match a rollup.
+    inside = f"epoch({utc}) BETWEEN 1 AND {_LAST_SECOND}"
     return Value(f"CASE WHEN {inside} THEN {local} ELSE {moment} END", moment.type)
 
 

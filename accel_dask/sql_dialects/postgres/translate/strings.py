@@ -46,24 +46,12 @@ _REPEAT: Final = (
     )
     + "), 'x', {0})"
 )
-_IS_ASCII: Final = "strlen({0}) = length({0})"
-_UNCHANGED: Final = "CAST({0} AS VARCHAR)"  # the column can be an ENUM
-_TRANSFORMS: Final = {
-    "upper": ("replace(upper({0}), 'ẞ', 'ß')", {_IS_ASCII: "upper({0})"}),
-    "reverse": (
-        "array_to_string(list_reverse(string_split({0}, '')), '')",
-        {_IS_ASCII: "reverse({0})"},
-    ),
-    "ltrim": ("ltrim({0}, ' ')", {"{0} NOT LIKE ' %'": _UNCHANGED}),
-    "rtrim": ("rtrim({0}, ' ')", {"{0} NOT LIKE '% '": _UNCHANGED}),
-    "btrim": ("trim({0}, ' ')", {"{0} NOT LIKE ' %' AND {0} NOT LIKE '% '": _UNCHANGED}),
-}
-"""The general template and the fast paths of some functions from one string to another."""
 
 
-def _transformed(name: str, _: Context, text: Value) -> Value:
-    template, paths = _TRANSFORMS[name]
-    return with_fast_paths(composed(template, types.TEXT, text), text, paths)
+def _reversed(_: Context, text: Value) -> Value:
+    """Reverse the code points. DuckDB's `reverse` would keep combining characters together."""
+    general = composed("array_to_string(list_reverse(string_split({0}, '')), '')", types.TEXT, text)
+    return with_fast_paths(general, text, {"strlen({0}) = length({0})": "reverse({0})"})
 
 
 def _regex(pattern: str, *, uses_match: bool = False) -> str:
@@ -378,7 +366,10 @@ STRING_FUNCTIONS: Final = (
     *declare("||", "bytea bytea > bytea", "({0} || {1})"),
     *declare("|| array_cat", "array array", _joined_arrays),
     *declare("lower md5", "text > text"),
-    *(one for name in _TRANSFORMS for one in declare(name, "text", partial(_transformed, name))),
+    *declare("upper", "text > text", "replace({call}, 'ẞ', 'ß')"),
+    *declare("reverse", "text", _reversed),
+    *declare("ltrim rtrim", "text > text", "{name}({0}, ' ')"),
+    *declare("btrim", "text > text", "trim({0}, ' ')"),
     *declare("ltrim rtrim", "text text > text"),
     *declare("btrim", "text text > text", "trim({0}, {1})"),
     *declare("length char_length character_length", "text > int4", "length({0})"),
