@@ -114,8 +114,8 @@ def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
     for requirement in commit.requirements:
         if not holds(view, requirement):
             raise CommitConflict(
-                f"The commit was rejected because requirement {requirement} does not hold. The "
-                f"commit's purpose was: {commit.because}."
+                f"A change to the cluster's metadata ({commit.because}) was rejected, because "
+                f"this precondition is not met: {requirement}."
             )
     revision = Revision(view.revision + 1)
     entries: dict[Path, Versioned[Record] | None] = {}

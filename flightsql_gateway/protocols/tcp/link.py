@@ -221,7 +221,10 @@ class Link:
         self._check_not_draining()
 
     def drain(self) -> None:
-        """End the session as soon as the connection is idle or the client stops reading."""
+        """End the session after its current command, or now if no command is running.
+
+        The session also ends if the client stops reading a response that is being sent.
+        """
         self._is_draining = True
         if self._is_stalled:
             self.hang_up()

@@ -15,7 +15,10 @@ Versions = Mapping[DatasetId, Hashable]
 
 
 class Snapshot:
-    """The state on which all tiles of one update are based. Use `pinned` only on the event loop."""
+    """The epochs and definitions that are used to compute all tiles of one dashboard update.
+
+    The method `pinned` must be called from the event loop's thread.
+    """
 
     def __init__(self, tenant: TenantId, table: RoutingTable, previous: Snapshot | None) -> None:
         routes = table.datasets.of(tenant)
