@@ -643,3 +643,25 @@ def test_uhugeint_is_never_returned_as_a_negative_number(world: World) -> None:
     assert world.rows("SELECT NULL::UHUGEINT AS u") == [{"u": None}]
     with pytest.raises(UnsupportedQuery, match="UHUGEINT"):
         world.rows(f"SELECT '{2**128 - 1}'::UHUGEINT AS u")
+
+
+@pytest.mark.parametrize(
+    "nested",
+    [
+        "[NULL, u]",
+        "[u]::UHUGEINT[1]",
+        "{'negative': -1::HUGEINT, 'u': u}",
+        "(-1::HUGEINT, u)",
+        "map([u], [-1::HUGEINT])",
+        "map([-1::HUGEINT], [u])",
+        "union_value(u := u)::UNION(s VARCHAR, u UHUGEINT)",
+        "[NULL, {'negative': -1::HUGEINT, 'list': [[u], NULL]}]",
+    ],
+)
+def test_nested_uhugeint_is_never_returned_as_a_negative_number(world: World, nested: str) -> None:
+    def rows(value: int) -> object:
+        return world.rows(f"SELECT -1 AS i, {nested} AS n FROM (SELECT '{value}'::UHUGEINT AS u)")
+
+    assert str(2**100) in str(rows(2**100))
+    with pytest.raises(UnsupportedQuery, match="UHUGEINT"):
+        rows(2**127)

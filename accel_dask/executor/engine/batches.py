@@ -8,12 +8,14 @@ fit are rejected.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import reduce
 from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute
+from duckdb.sqltypes import DuckDBPyType
 
 from accel_dask.errors import UnsupportedQuery, integer_too_wide
 
@@ -31,6 +33,7 @@ _MAX_CACHED_BYTES: Final = 4096
 """The maximum serialized size of a cached schema."""
 _MAX_DEPTH: Final = 32
 """The maximum nesting depth. Arrow readers fail at 64 levels, and recursion uses stack space."""
+_NESTED: Final = frozenset({"array", "list", "map", "struct", "tuple", "union"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +47,10 @@ class SentSchema:
     """Whether DuckDB's batches already match the schema and need no conversion."""
     intervals: tuple[int, ...] = ()
     """The position of each column that contains intervals, directly or inside a nested type."""
-    unsigned: tuple[int, ...] = ()
-    """The position of each UHUGEINT column.
+    unsigned: tuple[tuple[int, ...], ...] = ()
+    """The path to each UHUGEINT in the schema, as returned by `unsigned_paths`.
 
-    These columns must be checked, because DuckDB exports a value of 2^127 or more as a negative
+    These values must be checked, because DuckDB exports a value of 2^127 or more as a negative
     number.
     """
 
@@ -119,8 +122,9 @@ def read_some(
                     f"Column {sent.schema.names[index]!r} contains an interval whose time part "
                     "exceeds Arrow's limit of 292 years. Convert it to seconds with epoch()."
                 )
-        for index in sent.unsigned:
-            if (pa.compute.min(batch.column(index)).as_py() or 0) < 0:
+        for index, *path in sent.unsigned:
+            values = reduce(_child_values, path, batch.column(index))
+            if (pa.compute.min(values).as_py() or 0) < 0:
                 raise UnsupportedQuery(
                     f"Column {sent.schema.names[index]!r} contains a UHUGEINT of 2^127 or more, "
                     "which Arrow cannot represent. Cast the column to VARCHAR."
@@ -129,6 +133,32 @@ def read_some(
         rows += batch.num_rows
         size += batch.nbytes
     return *_joined(batches, size), False
+
+
+def unsigned_paths(types: Sequence[DuckDBPyType]) -> Iterator[tuple[int, ...]]:
+    """Yield the path to each UHUGEINT in `types`, including those inside nested types.
+
+    A path is a position in `types`, followed by the position of a child at each nesting level.
+    """
+    for position, kind in enumerate(types):
+        if kind.id == "uhugeint":
+            yield (position,)
+        elif kind.id in _NESTED:
+            children = [child for _, child in kind.children if isinstance(child, DuckDBPyType)]
+            if kind.id == "union":
+                del children[0]  # DuckDB lists the tag as a child, but Arrow does not.
+            yield from ((position, *path) for path in unsigned_paths(children))
+
+
+def _child_values(column: pa.Array, position: int) -> pa.Array:
+    """Return the values of one child of a nested column, such as a struct's field."""
+    if pa.types.is_struct(column.type):
+        return column.flatten()[position]
+    if pa.types.is_union(column.type):
+        return column.field(position)
+    if pa.types.is_map(column.type):
+        return column.values.field(position)
+    return column.flatten()
 
 
 def _has_interval(kind: pa.DataType) -> bool:

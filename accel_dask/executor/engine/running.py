@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 import duckdb
 import pyarrow as pa
-from duckdb.sqltypes import HUGEINT, UHUGEINT
+from duckdb.sqltypes import HUGEINT, DuckDBPyType
 
 from accel_dask.errors import (
     AccelError,
@@ -30,6 +30,7 @@ from accel_dask.executor.engine.batches import (
     SentSchemas,
     read_some,
     slices,
+    unsigned_paths,
 )
 from accel_dask.executor.engine.connections import ConnectionPool, PooledConnection
 from accel_dask.executor.engine.counting import enable_profiling, read_profile
@@ -404,12 +405,12 @@ class RunningQuery:
         self._sent = self._sent_schema(self._reader.schema, types)
         self._compute()
 
-    def _sent_schema(self, schema: pa.Schema, types: Sequence[object]) -> SentSchema:
+    def _sent_schema(self, schema: pa.Schema, types: Sequence[DuckDBPyType]) -> SentSchema:
         """Return the schema to send. `types` lists the DuckDB type of each column."""
         if not self._ticket.is_part:
             wide = tuple(at for at, kind in enumerate(types) if kind == HUGEINT)
             sent = self._engine.sent_schemas.of(schema, wide)
-            unsigned = tuple(at for at, kind in enumerate(types) if kind == UHUGEINT)
+            unsigned = tuple(unsigned_paths(types))
             return replace(sent, unsigned=unsigned) if unsigned else sent
         sent = self._engine.sent_schemas.of(schema)
         typed = with_types(sent.schema, types)

@@ -11,6 +11,7 @@ from typing import Any
 
 import duckdb
 import pyarrow as pa
+from duckdb.sqltypes import DuckDBPyType
 
 
 def open_stream(
@@ -18,7 +19,7 @@ def open_stream(
     sql: str,
     values: list[Any] | None,
     batch_rows: int,
-) -> tuple[pa.RecordBatchReader, Sequence[object]]:
+) -> tuple[pa.RecordBatchReader, Sequence[DuckDBPyType]]:
     """Start running `sql`, and return a reader for its result and the DuckDB column types.
 
     Raises:
