@@ -243,6 +243,14 @@ def test_default_chart_suits_the_result(page: Any) -> None:
         assert chart.locator(f"[aria-label={mark}] > *").count() == count
 
 
+def test_chart_reports_the_rows_that_it_cannot_draw(page: Any) -> None:
+    sign_in(page)
+    rows = "(DATE '2024-01-01', 1), (NULL, 2), ('2024-01-03', NULL), ('2024-01-04', 4)"
+    run(page, f"SELECT * FROM (VALUES {rows}) AS t(d, n)")
+    button(page, "Chart").click()
+    page.get_by_text("The chart omits 2 rows").wait_for()
+
+
 def test_history_belongs_to_one_user(page: Any) -> None:
     sign_in(page)
     run(page, "SELECT 'mine'")

@@ -81,6 +81,11 @@ function ChartView(props: { result: Result; spec: ChartSpec; setSpec(spec: Chart
           filter in SQL to see all the data.
         </p>
       )}
+      {data.omitted > 0 && (
+        <p class="notice warning">
+          The chart omits {formatCount(data.omitted, "row")} with a missing or infinite value.
+        </p>
+      )}
       {hasFailed && (
         <p class="notice danger" role="alert">
           The chart could not be drawn. Reload the page, and try again.

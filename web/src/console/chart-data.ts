@@ -31,6 +31,8 @@ export interface ChartData {
   /** The values of X in the order of the result, or null if the axis is continuous. */
   categories: string[] | null;
   legend: { label: string; color: string }[];
+  /** The number of points that cannot be drawn, because X or Y is NULL or not finite. */
+  omitted: number;
 }
 
 /** Return the chart that suits `result`, or null if it has no numeric column. */
@@ -65,6 +67,9 @@ function toDate(value: Value): Date {
   return new Date(/T[\d:.]+$/.test(text) ? `${text}Z` : text);
 }
 
+const isDrawable = ({ x, y }: Point) =>
+  Number.isFinite(y) && (typeof x === "string" || Number.isFinite(Number(x)));
+
 export function chartData({ columns, rows }: Result, spec: ChartSpec): ChartData {
   const family = spec.kind === "Bar" ? "text" : familyOf(columns[spec.x]!.type);
   const toX = family === "number" ? toNumber : family === "time" ? toDate : formatValue;
@@ -95,5 +100,6 @@ export function chartData({ columns, rows }: Result, spec: ChartSpec): ChartData
     points,
     categories: toX === formatValue ? [...categories] : null,
     legend: spec.color === NO_COLUMN ? [] : legend,
+    omitted: points.filter((point) => !isDrawable(point)).length,
   };
 }
