@@ -172,9 +172,8 @@ class _Expression:
         has_star = any(isinstance(node, exp.Star) for node in own_nodes(self._root))
         if not bindings.is_complete or has_star or self._root.find(exp.Columns, exp.Lambda):
             raise InvalidQuery(
-                "Cannot determine which columns the expression reads. Do not use *, COLUMNS, "
-                "lambda functions, or a column as the unit of a date function, as in "
-                "date_trunc(unit_column, ts)."
+                "Cannot determine which columns the expression reads. Do not use *, COLUMNS or "
+                "lambda functions."
             )
 
     def _column_edits(self) -> Iterator[Edit]:

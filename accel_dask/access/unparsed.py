@@ -1,8 +1,8 @@
 """Detects column references that sqlglot misses but DuckDB reads.
 
-For example, sqlglot mistakes `x` in `date_trunc(x, day)` for a unit. It also drops unexpected
-arguments, such as the second argument of `decode`. DuckDB would read a missed column from the
-unmasked table, so this module checks the tokens as well as the syntax tree.
+For example, sqlglot drops the arguments that it does not expect in some function calls. DuckDB
+would read a missed column from the unmasked table, so this module checks the tokens as well as the
+syntax tree.
 """
 
 from __future__ import annotations

@@ -89,7 +89,7 @@ def _find_replaceable(parsed: ParsedQuery) -> Iterator[str]:
 
 
 def _unit(call: exp.Expr) -> str:
-    return str(call.args["unit"].name).lower() if call.args.get("unit") else ""
+    return call.text("unit").lower()
 
 
 def _is_replaceable(call: exp.Expr, compared: Set[str]) -> bool:

@@ -262,11 +262,14 @@ def test_error_for_an_unknown_column_suggests_no_hidden_column(
 @pytest.mark.parametrize(
     "expression",
     [
-        "date_trunc(email, day)",
-        'date_diff("Email", day, day)',
+        "extract(email, day)",
+        "extract(orders, day)",
+        "extract(emails, day)",
         "date_trunc(orders, day)",
         "date_trunc(emails, day)",
-        "decode('a'::BLOB, email || '')",
+        "date_trunc('day', day, email || '')",
+        "date_trunc('day', day, COLUMNS('Email'))",
+        "date_trunc('day', day, (SELECT DISTINCT ON (1) email))",
         "decode('a'::BLOB, COLUMNS('Email'))",
         "decode('a'::BLOB, (SELECT DISTINCT ON (1) email))",
     ],
@@ -274,6 +277,17 @@ def test_error_for_an_unknown_column_suggests_no_hidden_column(
 def test_column_that_the_parser_drops_is_not_read_from_the_source(expression: str) -> None:
     sql = rewritten(f"SELECT {expression} AS x FROM orders", schema_for(on_orders(masks=NO_EMAIL)))
     assert "policy_source" in sql
+
+
+@pytest.mark.parametrize(
+    "call",
+    ["date_trunc({}, day)", "date_diff({}, day, day)", "decode('a'::BLOB, {} || '')"],
+)
+@pytest.mark.parametrize("column", ["email", '"Email"'])
+def test_column_that_is_passed_as_a_unit_or_option_is_masked(call: str, column: str) -> None:
+    statement = f"SELECT {call.format(column)} AS x FROM orders"
+    sql = rewritten(statement, schema_for(on_orders(masks=NO_EMAIL)))
+    assert call.format("CAST(NULL AS VARCHAR)") in sql
 
 
 def test_cte_cannot_read_a_column_of_the_select_that_uses_it(

@@ -7,7 +7,7 @@ from olap_world import EngineWorld, Worlds, compile_sql
 from portable_queries import EDGE_QUERIES, QUERIES, WIDE_QUERIES
 from query_results import QueryResult, difference, plain_result, same_row
 
-from accel_dask.errors import UnsupportedQuery
+from accel_dask.errors import NotPortable, UnsupportedQuery
 from accel_dask.executor.engine.batches import SentSchemas, plain_batch
 
 pytestmark = pytest.mark.contract
@@ -45,3 +45,20 @@ def test_fallback_engine_rejects_wide_integers_like_duckdb(
     with pytest.raises(UnsupportedQuery) as refused:
         engine_world.ask(compile_sql(sql, worlds.tables))
     assert str(refused.value) == str(memory.value)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "date_trunc(day, d)",
+        "date_trunc(t.day, d)",
+        "date_trunc(CAST(day AS VARCHAR), d)",
+        "date_trunc(replace('day', 'day', 'year'), d)",
+        "date_diff(day, d, d)",
+    ],
+)
+def test_only_a_literal_is_read_as_a_time_unit(call: str, worlds: Worlds) -> None:
+    source = "FROM (SELECT d, 'year' AS day FROM fact) AS t"
+    compile_sql(f"SELECT date_trunc('day', d) AS n {source}", worlds.tables)
+    with pytest.raises(NotPortable):
+        compile_sql(f"SELECT {call} AS n {source}", worlds.tables)

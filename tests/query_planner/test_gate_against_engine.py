@@ -17,6 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from routes import executor_route
+from sqlglot import exp
 
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.epoch import ShardSummary
@@ -31,8 +32,9 @@ from accel_dask.query_planner.gate.functions import (
     SIZED,
     TYPES_WITH_ARGUMENTS,
 )
+from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.pipeline import plan_query
-from accel_dask.query_planner.plan import PlanContext
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
 
 ACME, EPOCH = TenantId("acme"), EpochNumber(1)
 SHARDS = {"flights": ["a" * 32, "b" * 32], "airlines": ["c" * 32]}
@@ -273,3 +275,20 @@ def test_oracle_detects_violations(sql: str) -> None:
 def test_no_keyword_names_a_forbidden_function() -> None:
     functions = ENGINE.execute("SELECT DISTINCT lower(function_name) FROM duckdb_functions()")
     assert {name for (name,) in functions.fetchall()} & WORDS_BEFORE_PARENTHESIS <= FUNCTIONS
+
+
+def test_syntax_tree_keeps_every_column_that_is_passed_to_a_function() -> None:
+    """The planner would treat a column that is missing from the tree as unused or as a constant."""
+    calls = ENGINE.sql("SELECT DISTINCT function_name, len(parameters) FROM duckdb_functions()")
+    checked = 0
+    for name, count in calls.fetchall():
+        columns = [f"c{position}" for position in range(count)]
+        sql = f"SELECT {name}({', '.join(columns)}) FROM flights"
+        try:
+            parsed = parse(QueryDraft(sql=sql), CONTEXT).parsed
+        except AccelError:
+            continue
+        assert parsed is not None
+        assert {column.name for column in parsed.find_all(exp.Column)} >= set(columns), sql
+        checked += 1
+    assert checked > 400

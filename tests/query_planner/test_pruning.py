@@ -19,7 +19,9 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.bind import binder
 from accel_dask.query_planner.gate.ctes import find_ctes
+from accel_dask.query_planner.gate.lexemes import tokenize
 from accel_dask.query_planner.gate.parse import parse
+from accel_dask.query_planner.gate.statement import parse_statement
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
@@ -114,7 +116,7 @@ DATASETS = {"flights": FLIGHTS, "days": DAYS, "planes": PLANES}
 def kept(sql: str, datasets: dict[str, DatasetRoute] | None = None) -> list[list[int]]:
     """Return the remaining shards of each table of `sql`, in order of appearance."""
     datasets = datasets or DATASETS
-    tree = sqlglot.parse_one(sql, dialect="duckdb")
+    tree, _ = parse_statement(sql, *tokenize(sql)[:2])
     find_ctes(tree)
     nodes = [node for node in tree.find_all(exp.Table) if node.name.lower() in datasets]
     nodes.sort(key=lambda node: node.this.meta["start"])
@@ -220,6 +222,15 @@ def test_a_condition_keeps_exactly_the_shards_that_can_match(
 )
 def test_struct_field_conditions_prune_shards(sql: str, expected: list[int]) -> None:
     assert kept(f"SELECT count(*) {sql}", {"nested": NESTED}) == [expected]
+
+
+@pytest.mark.parametrize(("unit", "expected"), [("'month'", [0]), ("month", [0, 1])])
+def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: list[int]) -> None:
+    """The column `month` can contain `year`, and then both shards match."""
+    shards = [[stats("day", (day(number), day(number)))] for number in (0, 40)]
+    periods = dataset("periods", {"day": "DATE", "month": "VARCHAR"}, shards)
+    sql = f"SELECT count(*) FROM periods WHERE date_trunc({unit}, day) = '2013-01-01'"
+    assert kept(sql, {"periods": periods}) == [expected]
 
 
 @pytest.mark.parametrize(

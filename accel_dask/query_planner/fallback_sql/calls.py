@@ -46,9 +46,9 @@ def _date_or_timestamp(node: exp.Expr, read: Read) -> Node:
 
 def _truncated(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this", "unit")
-    unit = node.args["unit"].name.upper()
+    unit = node.text("unit").upper()
     if unit not in _TRUNCATIONS:
-        refuse(f"date_trunc to {unit}")
+        refuse(f"date_trunc to {unit or 'a unit that is not a literal'}")
     value = _date_or_timestamp(node.this, read)
     if value.type == DATE:
         value = Node("cast", TIMESTAMP, (value,))

@@ -7,6 +7,8 @@ text.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any, ClassVar, Final, TypeVar
 
 from sqlglot import exp
@@ -37,6 +39,30 @@ SUMMARIZE and that subquery, so the planner must insert the keyword too.
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 
+_UNIT_POSITIONS: Final = {
+    "DATE_DIFF": 0, "DATE_TRUNC": 0, "DATEDIFF": 0, "DATETRUNC": 0, "TIME_BUCKET": 2,
+}  # fmt: skip
+"""For each function, the position of the argument that sqlglot treats as a time unit.
+
+For `time_bucket`, this argument is really the origin of the buckets.
+"""
+
+
+def _keeping_column(
+    build: Callable[[list[exp.Expr]], exp.Expr], position: int, arguments: list[exp.Expr]
+) -> exp.Expr:
+    """Build the node of a call, and keep the argument at `position` even if it is a column.
+
+    sqlglot reads `date_trunc(month, d)` as `date_trunc('month', d)`, but for DuckDB `month` is a
+    column. Parentheses around the column prevent this conversion.
+    """
+    return build(
+        [
+            exp.Paren(this=one) if at == position and isinstance(one, exp.Column) else one
+            for at, one in enumerate(arguments)
+        ]
+    )
+
 
 class Parser(LookaheadParser):
     """A parser that records the first and last token of every expression and clause."""
@@ -47,9 +73,13 @@ class Parser(LookaheadParser):
     }
 
     # Parse the functions in `SIZED` as generic calls. The gate checks their arguments as written,
-    # and sqlglot's dedicated nodes would add or drop some.
+    # and sqlglot's dedicated nodes would add or drop some. The node for `decode` drops one too.
     FUNCTIONS: ClassVar = {
-        name: build for name, build in DuckDBParser.FUNCTIONS.items() if name.lower() not in SIZED
+        name: partial(_keeping_column, build, _UNIT_POSITIONS[name])
+        if name in _UNIT_POSITIONS
+        else build
+        for name, build in DuckDBParser.FUNCTIONS.items()
+        if name.lower() not in {*SIZED, "decode"}
     }
 
     _pivot_width = 1
