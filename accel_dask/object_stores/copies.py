@@ -101,10 +101,10 @@ class Copies:
         self.fill({}, copies)
         return {copy.wanted.location: copy.path for copy in copies}
 
-    def fill(self, without: Mapping[str, Iterable[Part]], copies: Iterable[Copy]) -> None:
-        """Download the missing bytes of `copies`.
+    def fill(self, skipped: Mapping[str, Iterable[Part]], copies: Iterable[Copy]) -> None:
+        """Download the bytes that are still missing from `copies`.
 
-        `without` maps an object's location to the byte ranges that need not be downloaded.
+        `skipped` lists the byte ranges that are not needed. Its keys are the objects' locations.
 
         Raises:
             SnapshotGone, ConfigError, SourceUnavailable: See `footers`.
@@ -112,7 +112,7 @@ class Copies:
         pieces = [
             (copy, piece)
             for copy in copies
-            for part in _needed(copy.filled_from, without.get(copy.wanted.location, ()))
+            for part in _needed(copy.filled_from, skipped.get(copy.wanted.location, ()))
             for piece in _pieces(part)
         ]
         self._map_concurrently(lambda piece: self._fetch(*piece), pieces)
@@ -189,10 +189,10 @@ def _joined(parts: Iterable[Part]) -> Sequence[Part]:
     return joined
 
 
-def _needed(end: int, without: Iterable[Part]) -> Iterable[Part]:
-    """Yield the byte ranges to download: from 0 to `end`, except for the ranges in `without`."""
+def _needed(end: int, skipped: Iterable[Part]) -> Iterable[Part]:
+    """Yield the byte ranges to download: from 0 to `end`, except for the ranges in `skipped`."""
     at = 0
-    for start, stop in _joined(without):
+    for start, stop in _joined(skipped):
         if start >= end:
             break
         if stop - start < _SMALL_HOLE_BYTES:

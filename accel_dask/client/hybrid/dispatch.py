@@ -393,7 +393,8 @@ def _needs_pandas(frame: Lazy) -> bool:
 
 
 def _replayed(frame: Lazy) -> Any:
-    call = Call(step_of(frame).name, lambda value: value, (frame,), {})
+    step = step_of(frame)
+    call = Call("compute" if step.function is None else step.name, lambda same: same, (frame,), {})
     call.is_mutating = False  # The name is that of the frame's last step.
     return _in_pandas(call)
 

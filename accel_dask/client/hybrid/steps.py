@@ -50,7 +50,10 @@ class Size:
     counted_at: float = 0.0
     pins: object = None
     uploads: int = 0
-    """The session's number of publishes and drops so far. If it changes, the count is outdated."""
+    """How many publishes and drops the session had made when the rows were counted.
+
+    If the session has made more since then, `rows` is outdated.
+    """
 
 
 @dataclass(slots=True, eq=False)

@@ -144,11 +144,11 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
     if ledger.cold_hosts:
         return
     raise QuotaExceeded(
-        f"Some shards of {dataset.dataset_id} would be cold: queries would read them from the "
-        "source instead of memory. This needs a cold executor, but no host has "
-        f"{mib(ledger.quota.cold_memory_bytes)} free for the cold executor of tenant "
-        f"{dataset.tenant}. Add a host or memory, or lower cold_memory_bytes. The shards would be "
-        f"cold because {because.rstrip('.')}."
+        f"Cannot serve {dataset.dataset_id}. Some of its shards must be read from the source, "
+        f"because {because.rstrip('.')}. To read them, tenant {dataset.tenant} needs a separate "
+        "process (a cold executor), but no host has "
+        f"{mib(ledger.quota.cold_memory_bytes)} free for it. Add a host or memory, or lower "
+        "cold_memory_bytes."
     )
 
 
