@@ -50,8 +50,8 @@ ClaimsOption = Annotated[
     typer.Option(
         "--claim",
         metavar="NAME=VALUE",
-        help="A value that row policies can read with claim('NAME'). Can be repeated, and "
-        "repeating a name makes a list.",
+        help="A value that row policies can read with claim('NAME'). Use the option once for "
+        "each claim. If you give the same NAME several times, the claim is a list of those values.",
     ),
 ]
 ExpiresOption = Annotated[

@@ -128,7 +128,7 @@ class Operators:
     def __rfloordiv__(self, other: Any) -> Self:
         """Return `other // self` for each value.
 
-        The result is a float, because a value of `self` could be zero. As in pandas,
+        The result is a float, because the divisor `self` could contain zeros. As in pandas,
         dividing by zero gives infinity, which an integer cannot hold.
 
         Examples:

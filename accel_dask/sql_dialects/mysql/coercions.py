@@ -248,7 +248,11 @@ def as_moment(value: Value) -> Value:
             return moment
     elif has_date_format(value):
         return checked(value, MOMENT).cast(datetime(0) if ":" in value.example else DATE)
-    raise _mismatch(value, "a date", "use '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
+    raise _mismatch(
+        value,
+        "a date",
+        "write a literal such as '2026-01-31 12:00:00', or use CAST(x AS DATETIME)",
+    )
 
 
 def _date_literal(text: str) -> Value | None:
@@ -312,7 +316,11 @@ def as_time(value: Value) -> Value:
             kind = Type(Kind.TIME, "TIME", len(value.constant.partition(".")[2]))
             padding = "0" * (value.constant[1] == ":")
             return replace(literal(dt.time.fromisoformat(padding + value.constant)), type=kind)
-    raise _mismatch(value, "a time of day", "use '12:00:00', or TIME(x)")
+    raise _mismatch(
+        value,
+        "a time of day",
+        "write a literal such as '12:00:00', or convert the value with TIME(x)",
+    )
 
 
 def checked(text: Value, pattern: str, *, is_strict: bool = True) -> Value:
