@@ -381,8 +381,8 @@ class GatewaySettings:
     token_seconds: float = 0.0
     """Lifetime of a Flight SQL session token. The token is renewed while the session is in use. If
     a connection is idle for longer than this lifetime, its token expires. The connection must then
-    be reopened, because drivers do not log in again. With 0, a session lasts as long as the token
-    with which the user logged in.
+    be reopened, because drivers do not log in again. If this setting is 0, a session has no
+    lifetime of its own. It ends when the user's login token expires.
     """
     shutdown_delay_seconds: float = 0.0
     """How long a gateway keeps accepting connections after SIGTERM. During this time, it reports

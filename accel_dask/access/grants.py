@@ -90,7 +90,7 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
         if lexeme.word != "claim" or not call or call[0].text != "(":
             continue
         if len(call) < 3 or call[1].kind is not LexemeKind.TEXT or call[2].text != ")":
-            raise InvalidQuery("The argument of claim must be a string, as in claim('customer').")
+            raise InvalidQuery("The argument of claim() must be a string, as in claim('customer').")
         claims.append(call[1].text[1:-1].replace("''", "'"))
         edits.append(Edit(start=lexeme.start, end=call[2].end, replacement=f"${len(claims)}"))
     if not lexemes:

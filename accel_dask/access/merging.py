@@ -278,7 +278,7 @@ def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
 
 
 def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
-    """Return whether a merge preserves the meaning of `node`. Child nodes are not checked."""
+    """Return whether `node` keeps its meaning when `table` is inlined. Children are not checked."""
     if isinstance(node, exp.Identifier):
         return folded(node.name) not in table.changed_names or (
             node.arg_key == "table" and folded(node.name) not in table.selection.names

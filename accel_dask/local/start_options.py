@@ -89,8 +89,8 @@ def load_options(directory: Path) -> StartOptions:
 def save_options(directory: Path, options: StartOptions) -> None:
     """Save `options` in the cluster's directory for the next start.
 
-    Port 0 means any free port, and is not saved. The next start therefore reuses the port that was
-    chosen for this start.
+    Port 0 means any free port. The next start reuses the port that was actually chosen, so the
+    value 0 is not saved.
     """
     saved = replace(
         options,

@@ -1,7 +1,7 @@
 """Records of the rollups that queries need, and of the rollups that the master has chosen.
 
-Gateways report the needs, and the master accumulates them in a ledger for each dataset. Like the
-records in `heat`, these are not part of `ClusterView`.
+Gateways report which rollups their queries need. The master accumulates these reports in a ledger
+for each dataset. The records in this module are not part of `ClusterView`.
 
 A measure can contain constants from a user's query, as in `sum(x) FILTER (WHERE city = 'Oslo')`.
 Measures must therefore never appear in logs, metrics or status.

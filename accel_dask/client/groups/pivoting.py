@@ -63,7 +63,7 @@ def pivot_table(
             raise refuse(
                 f"Computing the {one.func} of the {item.expr.dtype.kind} column {one.label!r} "
                 "in pivot_table()",
-                "Name the columns to aggregate: values=[...].",
+                "Use values=[...] to list only the columns that you want to aggregate.",
             )
     labels = [item.label for item in keys.items]
     pivot = Pivot(

@@ -42,7 +42,8 @@ class DatabaseConnector(Connector):
         Option("query", "A SELECT statement in the database's own dialect, instead of `table`."),
         Option(
             "partition_by",
-            "A column that separates old rows from new ones, such as a date. Timestamps are "
+            "The column by which rows are partitioned. Choose one, such as a date, that puts new "
+            "rows in different partitions from existing rows. Timestamps are "
             "truncated to days. When rows change, only their partitions are reloaded.",
         ),
         Option("user", "The user name."),

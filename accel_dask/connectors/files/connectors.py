@@ -63,7 +63,8 @@ _TYPES: Final = (
 _EXTRACTION: Final = (
     Option(
         "partition_by",
-        "A column that separates old rows from new ones, such as a date. Timestamps are truncated "
+        "The column by which rows are partitioned. Choose one, such as a date, that puts new rows "
+        "in different partitions from existing rows. Timestamps are truncated "
         "to days. When rows change, the hosts reload only their partitions.",
     ),
     Option("seconds", "The timeout for reading the source, in seconds. The default is 3600."),

@@ -82,7 +82,10 @@ class KnownMatch:
 
 
 class _CachedMatches(dict[int, list[KnownMatch]]):
-    """Maps the node ID of each table in a statement form to the table's latest matches."""
+    """The rollups that last matched each table, for all statements of one form.
+
+    The key is the `id` of the table's node in the syntax tree.
+    """
 
 
 def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft) -> KnownMatch:

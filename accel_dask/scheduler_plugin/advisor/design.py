@@ -55,7 +55,7 @@ class Limits:
     ones.
     """
     spare_bytes: float = 0.0
-    """A rollup up to this size can also store extra measures that future queries might need."""
+    """The size up to which a rollup may include extra measures that future queries might need."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -72,7 +72,7 @@ def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
     # With BINARY, the wildcards `_` and `.` would match one byte instead of one character.
     if (value.decoded or pattern.decoded) and set(str(wanted.constant or "_")) & set("_."):
         raise refused(
-            "BINARY with a pattern that contains _ or a dot, or is not a constant",
+            "BINARY with a LIKE or REGEXP pattern that is not a constant or contains '_' or '.'",
             "for a case-sensitive match, use COLLATE utf8mb4_bin instead of BINARY",
         )
     return text, wanted

@@ -173,7 +173,7 @@ class _Parser:
             argument = self._expression()
         self._expect(")")
         if argument is None and function != "count":
-            raise UnsupportedExpression("only count accepts *")
+            raise UnsupportedExpression("* is allowed only in count(*)")
         if self._skip("filter"):
             self._expect("(")
             self._skip("where")

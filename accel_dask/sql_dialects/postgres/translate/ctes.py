@@ -83,8 +83,9 @@ class WithClause:
                 return rows
             self._recursive[name] = rows
         raise not_supported(
-            f'a numeric that gains decimal places in each step of the recursive query "{name}"',
-            "round it, as in round(x * 1.05, 2), or cast it to double precision",
+            "a numeric value whose number of decimal places grows with each iteration of the "
+            f'recursive query "{name}"',
+            "round the value, as in round(x * 1.05, 2), or cast it to double precision",
         )
 
     def _self_reference(self, cte: Table, query: QueryTree) -> Relation:

@@ -140,7 +140,10 @@ def list_datasets(call: HttpCall, arguments: ListArguments) -> DatasetList:
 
 
 def describe_dataset(call: HttpCall, arguments: DescribeArguments) -> Description:
-    """Return the freshness of one dataset or view, and as many of its columns as fit."""
+    """Return the freshness and the columns of one dataset or view.
+
+    The list of columns is truncated if the result would exceed the size limit.
+    """
     try:
         found = datasets.describe_dataset(call.parts, call.principal, arguments.name)
     except UnknownTable as error:  # Its message refers to a URL, which a model cannot open.
