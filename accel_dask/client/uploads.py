@@ -7,17 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
+from datetime import datetime
 from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
 
 from accel_dask.client.frames.lazy import Lazy
-from accel_dask.errors import UnsupportedOperation
+from accel_dask.errors import SchemaUnsupported, UnsupportedOperation
 
 _SLICE_ROWS: Final = 65_536
 _BATCH_BYTES: Final = 4 * 1024 * 1024
-_CONVERSION_ERRORS: Final = (pa.ArrowException, OverflowError)
+_CONVERSION_ERRORS: Final = (pa.ArrowException, OverflowError, TypeError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,7 @@ def rows_of(frame: Any) -> Rows:
     Raises:
         UnsupportedOperation: If `frame` has another type, or a column has no Arrow type. Reading
             the batches can raise this error too.
+        SchemaUnsupported: If a column's categories are intervals or periods.
     """
     if isinstance(frame, Lazy):
         frame = frame.compute()
@@ -147,9 +149,17 @@ def _flat(frame: Any, *, has_index: bool) -> Any:
 
 def _schema(frame: Any) -> pa.Schema:
     try:
-        return pa.Schema.from_pandas(frame, preserve_index=False)
+        schema = pa.Schema.from_pandas(frame, preserve_index=False)
     except _CONVERSION_ERRORS as error:
         raise _not_convertible(error) from error
+    for field in schema:
+        # Arrow cannot send such a column, so the gateway would not get to reject it.
+        if pa.types.is_dictionary(field.type) and hasattr(field.type.value_type, "extension_name"):
+            raise SchemaUnsupported(
+                f"Column {field.name!r} has categories of type {field.type.value_type}, which are "
+                "not supported. Convert them to strings with cat.rename_categories(str)."
+            )
+    return schema
 
 
 def _converted(frames: Iterable[Any], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
@@ -161,9 +171,44 @@ def _converted(frames: Iterable[Any], schema: pa.Schema) -> Iterator[pa.RecordBa
             )
         try:
             table = pa.Table.from_pandas(frame, schema, preserve_index=False)
+            for name in schema.names:
+                _check_unchanged(frame[name], table[name])
         except _CONVERSION_ERRORS as error:
             raise _not_convertible(error) from error
         yield from _small(table.to_batches())
+
+
+def _check_unchanged(column: Any, stored: pa.ChunkedArray) -> None:
+    """Raise `UnsupportedOperation` if the conversion of `column` to `stored` has changed a value.
+
+    Arrow takes a column's type from its first values, and silently converts other values to that
+    type. For example, it drops the time of a timestamp that follows a date.
+    """
+    kind = stored.type
+    if "string" in str(kind) and not pa.types.is_nested(kind):
+        return  # Arrow converts no other values to strings.
+    if column.dtype != object and pa.array(column.iloc[:0]).type == kind:
+        return
+    if pa.types.is_nested(kind):
+        own = pa.array(column, from_pandas=True).type
+        both = [pa.schema({column.name: one}) for one in (kind, own)]
+        common = pa.unify_schemas(both, promote_options="permissive").types[0]
+        changes: Iterable[str] = [f"values of the type {own}"] if common != kind else []
+    else:
+        pairs = zip(column, stored.to_pylist(), strict=True)
+        changes = (f"the value {old!r}" for old, new in pairs if not _is_same(old, new))
+    for what in changes:
+        raise UnsupportedOperation(
+            f"Column {column.name!r} has {what}, which cannot be stored unchanged as {kind}. "
+            "That type was inferred from the first rows. Give the column a single type, for "
+            "example with astype() or pd.to_datetime()."
+        )
+
+
+def _is_same(old: Any, new: Any) -> bool:
+    if all(isinstance(one, datetime) and one.tzinfo for one in (old, new)):
+        return not old - new  # In a repeated hour, `==` is false for times in different zones.
+    return new is None or bool(old == new)
 
 
 def _not_convertible(error: Exception) -> UnsupportedOperation:

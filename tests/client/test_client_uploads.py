@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import dask
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
@@ -221,12 +222,56 @@ def test_limits(site: UploadSite, monkeypatch: pytest.MonkeyPatch, setting: str)
 
 
 def test_columns_that_would_change_their_meaning_are_rejected(site: UploadSite) -> None:
-    for column in (pd.period_range("2025", periods=2), pd.Categorical([2, 1], [2, 1], True)):
+    periods, bins = pd.period_range("2025", periods=2), pd.cut([1, 5], [0, 2, 9])
+    for column in (periods, pd.Categorical([2, 1], [2, 1], True), bins, bins.as_unordered()):
         with pytest.raises(SchemaUnsupported):
             site.session.publish("odd", pd.DataFrame({"a": column}))
     for frame in (pd.DataFrame({"a": [1, "x"]}), pd.DataFrame([[1, 2]], columns=[1, "1"]), [1]):
         with pytest.raises(UnsupportedOperation):
             site.session.publish("odd", frame)
+
+
+NOON = dt.datetime(2025, 10, 26, 12)  # noqa: DTZ001
+
+
+def uploaded(*parts: Any) -> list[Any]:
+    """Convert a column whose partitions are `parts`, and return the values that would be sent."""
+    frames = [pd.DataFrame({"a": part}) for part in parts]
+    with dask.config.set({"dataframe.convert-string": False, "scheduler": "sync"}):
+        partitioned = dd.from_map(lambda n: frames[n], range(len(frames)), meta=frames[0][:0])
+        rows = rows_of(partitioned if len(frames) > 1 else frames[0])
+        return list(pa.Table.from_batches(rows.batches, rows.schema)["a"].to_pylist())
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        [[NOON.date(), NOON]],
+        [[NOON, 45000]],
+        [[NOON, NOON.replace(tzinfo=dt.UTC)]],
+        [[dt.time(12, tzinfo=dt.UTC)]],
+        [["a", b"b"]],
+        [pd.arrays.SparseArray([0, 1])],
+        [[1], pd.Series([1.5], dtype=object)],
+        [[True], [5]],
+        [np.float32([1]), [0.1]],
+        [[NOON.date()], [NOON]],
+        [[{"x": 1}], [{"x": 1, "y": 2}]],
+        [[[1]], [[1.5]]],
+    ],
+)
+def test_values_that_arrow_would_change_are_rejected(parts: list[Any]) -> None:
+    with pytest.raises(UnsupportedOperation, match="single type"):
+        uploaded(*parts)
+
+
+def test_values_of_compatible_types_are_uploaded() -> None:
+    assert uploaded([1], [2.0, np.nan]) == [1, 2, None]
+    assert uploaded([{"x": 1, "y": 2}], [{"y": 3}], [None])[1:] == [{"x": None, "y": 3}, None]
+    assert uploaded([Decimal("1.5"), Decimal("NaN"), pd.NA]) == [Decimal("1.5"), None, None]
+    repeated = pd.Timestamp("2025-10-26 01:30Z").tz_convert("Europe/Berlin").to_pydatetime()
+    first = NOON.replace(tzinfo=dt.UTC)
+    assert uploaded([first, repeated, pd.NaT]) == [first, first.replace(hour=1, minute=30), None]
 
 
 def test_sweep_spares_running_uploads_and_other_files(site: UploadSite, tmp_path: Path) -> None:
