@@ -14,7 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from accel_dask.cli.terminal import console
-from accel_dask.errors import LimitExceeded
+from accel_dask.errors import LimitExceeded, UnsupportedOperation
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -29,6 +29,7 @@ _TOKEN: Final = re.compile(
     r"""--[^\n]*|/\*.*?\*/|'(?:[^']|'')*'|"(?:[^"]|"")*"|\w+|\S""", re.DOTALL
 )
 """Matches one token of a statement: a comment, string, name or symbol."""
+_HOUR_MICROSECONDS: Final = 3600 * 10**6
 _BOUNDED_BY: Final = frozenset(["limit", "fetch", "offset", "sample"])
 
 
@@ -130,23 +131,74 @@ def write_csv(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
     import pyarrow as pa
     from pyarrow import csv
 
-    plain = pa.schema(
-        [pa.field(f.name, pa.string()) if pa.types.is_nested(f.type) else f for f in schema]
-    )
-    with csv.CSVWriter(sys.stdout.buffer, plain) as writer:
-        for batch in batches:
-            columns = [_as_json(c) if pa.types.is_nested(c.type) else c for c in batch.columns]
-            writer.write_batch(pa.record_batch(columns, schema=plain))
+    csv.write_csv(pa.table([[]] * len(schema), names=schema.names), sys.stdout.buffer)
+    options = csv.WriteOptions(include_header=False)
+    for batch in batches:
+        plain = pa.record_batch(list(map(_printable, batch.columns)), names=schema.names)
+        csv.write_csv(plain, sys.stdout.buffer, options)
+
+
+def _printable(column: pa.Array) -> pa.Array:
+    """Convert `column` to strings if it has values that Arrow cannot format."""
+    import pyarrow as pa
+
+    kind = column.type
+    if pa.types.is_nested(kind):
+        return _as_json(column)
+    if pa.types.is_interval(kind) or pa.types.is_binary(kind) or pa.types.is_large_binary(kind):
+        return pa.array([_for_json(value, kind) for value in column.to_pylist()], pa.string())
+    if pa.types.is_timestamp(kind) or pa.types.is_date(kind) or pa.types.is_time(kind):
+        return _with_extremes(column)
+    return column
+
+
+def _with_extremes(column: pa.Array) -> pa.Array:
+    """Convert dates or times to strings if one of them is infinite, or is the time 24:00."""
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    largest = 2 ** (column.type.bit_width - 1) - 1  # DuckDB stores infinity as this number.
+    names = {largest: "infinity", -largest: "-infinity"}
+    if column.type == pa.time64("us"):
+        names = {24 * _HOUR_MICROSECONDS: "24:00:00"}
+    ticks = column.view(pa.int32() if pa.types.is_date32(column.type) else pa.int64())
+    places = pc.index_in(ticks, pa.array(list(names), pa.int64()))
+    if places.null_count == len(places):
+        return column
+    others = pc.if_else(places.is_null(), column, None).cast(pa.string())
+    return pc.coalesce(pa.array(list(names.values())).take(places), others)
+
+
+def _interval(months: int, days: int, nanoseconds: int) -> str:
+    """Format an interval so that DuckDB and PostgreSQL can read it."""
+    hours, rest = divmod(abs(nanoseconds) // 1000, _HOUR_MICROSECONDS)
+    minutes, rest = divmod(rest, 60 * 10**6)
+    seconds = f"{rest / 10**6:09f}".rstrip("0").rstrip(".")
+    parts = [
+        f"{count} {unit}{'s' * (abs(count) != 1)}"
+        for count, unit in ((months, "month"), (days, "day"))
+        if count
+    ]
+    if nanoseconds or not parts:
+        parts.append(f"{'-' * (nanoseconds < 0)}{hours:02}:{minutes:02}:{seconds}")
+    return " ".join(parts)
 
 
 def _as_json(column: pa.Array) -> pa.Array:
     import pyarrow as pa
 
+    try:
+        values = column.to_pylist()
+    except OverflowError as error:
+        raise UnsupportedOperation(
+            "A list, struct or map cannot be printed, because it contains a date outside of the "
+            "years 1 to 9999. Cast the column to VARCHAR."
+        ) from error
     strings = [
         None
         if value is None
         else json.dumps(_for_json(value, column.type), default=str, ensure_ascii=False)
-        for value in column.to_pylist()
+        for value in values
     ]
     return pa.array(strings, pa.string())
 
@@ -164,6 +216,8 @@ def _for_json(value: object, kind: pa.DataType) -> object:
             return {str(key): _for_json(one, kind.item_type) for key, one in pairs}
         case list():
             return [_for_json(one, kind.value_type) for one in value]
+        case tuple() if hasattr(value, "months"):
+            return _interval(*value)
         case bytes():
             return value.decode(errors="backslashreplace")
         case Decimal() if len(value.as_tuple().digits) <= sys.float_info.dig:
@@ -180,10 +234,11 @@ def _cells(column: pa.Array) -> list[str | Text]:
     """Format a column's values for display. NULL is dimmed to distinguish it from a string."""
     import pyarrow as pa
 
-    if pa.types.is_timestamp(column.type) or pa.types.is_time(column.type):
+    column = _printable(column)
+    if pa.types.is_temporal(column.type):
         column = column.cast(pa.string())  # Python's datetime would drop nanoseconds.
-    elif pa.types.is_nested(column.type):
-        column = _as_json(column)
+    elif pa.types.is_float32(column.type):  # Python would print 0.1 as 0.10000000149011612.
+        column = column.cast(pa.string()).cast(pa.float64())
     null = Text("NULL", "dim")
     return [null if value is None else str(value) for value in column.to_pylist()]
 

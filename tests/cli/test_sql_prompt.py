@@ -61,7 +61,9 @@ def test_completion_depends_on_the_position(text, first):
 
 
 def test_script_stops_at_its_first_error(world, tmp_path):
-    script = "BEGIN; \\format csv\n\\d\nSELECT count(*) AS n\nFROM flights; FROM nope; SELECT 77;"
+    script = (
+        "\ufeffBEGIN; \\format csv\n\\d\nSELECT count(*) AS n\nFROM flights; FROM nope; SELECT 77;"
+    )
     environ = {"ACCEL_HOME": str(tmp_path), "ACCEL_TOKEN": "secret-of-acme"}
     arguments = ["sql", "--gateway", world.url, "--user", "acme"]
     result = CliRunner().invoke(app, arguments, input=script, env=environ)

@@ -63,7 +63,8 @@ def sql(
             interact(shell, keeps_history=not no_history)
             return
         try:
-            shell.run(sys.stdin.read())
+            # Editors on Windows can start a file with a byte order mark.
+            shell.run(sys.stdin.read().removeprefix("\ufeff"))
         except KeyboardInterrupt:
             raise typer.Exit(INTERRUPTED) from None
         except EOFError:
