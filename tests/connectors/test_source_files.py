@@ -289,6 +289,17 @@ def test_json_lines(site: Site) -> None:
             site.publish("jsonl")
 
 
+def test_json_number_with_an_exponent_is_a_float(site: Site) -> None:
+    site.write("a.jsonl", '{"x": 1e21, "code": "12E3"}\n{"x": 2E3}\n{"x": 1}\n{}\n')
+    assert rows(site.publish("jsonl")) == [(1e21, "12E3"), (2e3, None), (1, None), (None, None)]
+
+
+def test_key_without_a_name_is_omitted_with_a_notice(site: Site) -> None:
+    site.write("a.jsonl", '{"": 1, "id": 2}\n')
+    (notice,) = site.publish("jsonl").notices
+    assert "omitted because it has no name" in notice
+
+
 def test_sqlite_file(site: Site) -> None:
     with closing(sqlite3.connect(site.data / "a #1.db", isolation_level=None)) as database:
         database.executescript("""

@@ -9,6 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from accel_dask.connectors.projection import NAMELESS
 from accel_dask.errors import SchemaUnsupported
 
 MAX_DECIMAL_DIGITS: Final = 38
@@ -69,11 +70,12 @@ class OpenTable:
     @property
     def refused(self) -> Mapping[str, str]:
         """The unsupported columns, each with the reason."""
-        return {column.name: column.refusal for column in self.columns if column.refusal}
+        reasons = ((one.name, one.refusal if one.name else NAMELESS) for one in self.columns)
+        return {name: why for name, why in reasons if why}
 
     @property
     def supported(self) -> Mapping[str, ReadColumn]:
-        return {column.name: column for column in self.columns if not column.refusal}
+        return {one.name: one for one in self.columns if one.name and not one.refusal}
 
 
 def decimal_type(precision: int, scale: int) -> pa.DataType | None:

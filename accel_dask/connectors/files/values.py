@@ -175,7 +175,7 @@ class Converter:
         elif pattern:
             matches = pc.match_substring_regex(values.strings, f"^(?:{pattern})$")
             if kind == "DOUBLE":
-                matches = pc.or_(matches, _has_form(values, [Form.FLOAT]))
+                matches = pc.or_(matches, _is_written_as_float(values))
             fits = pc.and_(fits, matches)
         strings = pc.if_else(fits, values.strings, None)
         if kind == "VARCHAR" or is_stored_as_string(kind):
@@ -205,6 +205,13 @@ class Converter:
 
 def _has_form(values: Values, forms: Iterable[Form]) -> pa.Array:
     return pc.is_in(values.forms, pa.array(list(forms), pa.int8()))
+
+
+def _is_written_as_float(values: Values) -> pa.Array:
+    """Find the floats of SQLite, and the JSON numbers with an exponent, which cannot be codes."""
+    has_exponent = pc.match_substring_regex(values.strings, "[0-9][eE]")
+    is_json = pc.and_(_has_form(values, [Form.LITERAL]), has_exponent)
+    return pc.or_(_has_form(values, [Form.FLOAT]), is_json)
 
 
 def _pattern(kind: str, *, is_declared: bool) -> str | None:
