@@ -10,6 +10,7 @@ import sys
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex
 
+from accel_dask.client.user_lines import UserLine
 from accel_dask.errors import UnsupportedOperation
 
 if TYPE_CHECKING:
@@ -84,12 +85,25 @@ class _StepPickler(pickle.Pickler):
             state = [(name, own[name]) for name in sorted(own.keys() - _CACHES)]
             state = [item for item in state if item[1] is not None]
             return tuple, ((type(obj), state),)
+        if isinstance(obj, UserLine):  # The line affects only warnings.
+            return tuple, ()
+        if _is_own_closure(obj):  # A summary keeps its steps in such functions.
+            captured = [cell.cell_contents for cell in obj.__closure__ or ()]
+            code = obj.__module__, obj.__qualname__, obj.__code__.co_firstlineno
+            return tuple, ((code, obj.__defaults__, captured),)
         if isinstance(obj, FunctionType | type) and obj.__module__ == "__main__":
             # Pickle stores only the name, but the code and its global variables can change.
             raise pickle.PicklingError(
                 f"{obj.__name__} is defined in the script or notebook, not in an imported module"
             )
         return NotImplemented
+
+
+def _is_own_closure(obj: Any) -> bool:
+    """Return whether `obj` is a nested function of the client. Pickle rejects such functions."""
+    if not isinstance(obj, FunctionType):
+        return False
+    return f"{obj.__module__}".startswith("accel_dask.client.") and "<" in obj.__qualname__
 
 
 def _version_of(session: Session) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import fields as dataclass_fields
 from dataclasses import replace
+from operator import attrgetter
 from typing import Any, Final, Self
 from weakref import ref
 
@@ -55,6 +56,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, is_jwt
 from accel_dask.model.type_names import abbreviated, enum_labels, enum_type
+from accel_dask.sql_text.tokens import without_terminator
 from accel_dask.wire.flight_client import trusted_certificates
 
 _URL: Final = "ACCEL_URL"
@@ -319,7 +321,7 @@ class Session:
             >>> len(session.sql("SELECT * FROM orders WHERE city = $city", {"city": "Oslo"}))
             3
         """
-        text = bind_any_style(text.strip().rstrip(";"), () if parameters is None else parameters)
+        text = bind_any_style(without_terminator(text), () if parameters is None else parameters)
         pins = self._snapshots.current()
         schema = retry_on_overload(lambda _: self._transport.describe(text, pins), self.options)
         return self._frame(Text(text, _fields(schema), sort_by=_sort_by(schema)))
@@ -719,9 +721,9 @@ def _sort_by(schema: pa.Schema) -> tuple[str, ...]:
 
 def _is_same(one: Scan, other: Scan) -> bool:
     """Return whether two scans have the same columns and the same `sort_by`."""
-    return one.sort_by == other.sort_by and [
-        (field.name, field.dtype, field.may_nan, field.may_null) for field in one.fields
-    ] == [(field.name, field.dtype, field.may_nan, field.may_null) for field in other.fields]
+    describe = attrgetter("name", "dtype", "may_nan", "may_null", "has_missing")
+    ours, theirs = (list(map(describe, scan.fields)) for scan in (one, other))
+    return one.sort_by == other.sort_by and ours == theirs
 
 
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:

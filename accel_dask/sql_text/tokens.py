@@ -49,6 +49,15 @@ def unterminated_span(sql: str) -> tuple[int, int] | None:
     return None if last == ";" else (len(sql) + 2 - len(last), len(sql))
 
 
+def without_terminator(sql: str) -> str:
+    """Remove the final semicolons and comments from `sql`, so that it can be used as a subquery."""
+    pieces = list(tokens(sql.strip()))
+    if unterminated_span(sql) is None:  # Otherwise, the parser must see the mistake.
+        while pieces and (pieces[-1][0] == "space" or pieces[-1][1] == ";"):
+            pieces.pop()
+    return "".join(text for _, text in pieces)
+
+
 def outline(sql: str, max_bytes: int) -> str:
     """Return the start of `sql` on one line, without comments.
 

@@ -20,7 +20,13 @@ import accel_dask.client.pandas as apd
 from accel_dask.client import Session, connect
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid import steps
-from accel_dask.errors import AlignmentError, OrderRequired, ResultTooLarge, UnknownColumn
+from accel_dask.errors import (
+    AlignmentError,
+    InvalidQuery,
+    OrderRequired,
+    ResultTooLarge,
+    UnknownColumn,
+)
 
 pytestmark = pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
 
@@ -99,6 +105,14 @@ def outcome(script: str, df: Any, module: Any) -> Any:
         "df.pop('k'); df.tail(2)",
         "n = 2; x = df.assign(y=lambda d: d.i * n); n = 3; x.tail()",
         "n = 3; x = df.query('i > @n'); n = 8; x",
+        "df.query('i > 3')",
+        "df[df.i.isin(iter([3, 5]))]",
+        "df[reversed(df.columns)]",
+        "keys = {'a': 1}; x = df[df.k.isin(keys.keys())]; keys['b'] = 2; x",
+        "df.pipe(lambda d: d.insert(0, 'x', 1)); df",
+        "df.index.name = 'row'; df.pipe(lambda d: d.tail(1))",
+        "df.assign(x=1, inplace=True); df",
+        "df.loc[:, 'i'] = df.i * 2.0; df",
         "keys = ['a']; x = df[df.k.isin(keys)]; keys.append('b'); x",
         "x = pd.DataFrame({'a': range(8)}); x['i'] = df.sort_values('i').i; x",
         "x = pd.Series(range(8)); x[df.i > 3]",
@@ -134,6 +148,7 @@ def test_small_dataset_behaves_like_pandas(small: Session, script: str) -> None:
         "df.set_index('t').sort_index().loc['2031'].shape",
         "(df.sort_values('i').i == df.i).sum()",
         "df.loc[df.i > 3, 'i'] = 0.5; df.head()",
+        "df.head(2, inplace=True)",
     ],
 )
 def test_small_dataset_fails_like_pandas(small: Session, script: str) -> None:
@@ -268,6 +283,61 @@ def test_pandas_results_of_separate_queries_are_not_aligned(large: Any, script: 
         outcome(given + script, large, apd)
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        "a.drop(a.sample(2).index)",
+        "n = 7; a.loc[a.query('i > @n').index, 'i'] = 0; a",
+        "a.i.apply(int).drop(df[df.i > 7].index)",
+    ],
+)
+def test_row_numbers_of_another_query_are_not_used_as_labels(large: Any, script: str) -> None:
+    with pytest.raises(AlignmentError):
+        outcome(f"a = df[df.i > 3]; {script}", large, apd)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "a.drop(a[a.i > 7].index).i",
+        "a.drop(a[a.i.isin(df[df.i > 7].i)].index).i",
+        "a.i + np.zeros(4, int)",
+        "pd.DataFrame({'k': ['a', 'b']}).merge(a).i",
+        "df.loc[:, 'f'] = 1; df.f",
+    ],
+)
+def test_small_part_gives_the_values_of_pandas(large: Any, script: str) -> None:
+    script = f"a = df[df.i > 3]; {script}"
+    ours, theirs = outcome(script, large, apd), outcome(script, ROWS.copy(), pd)
+    assert (ours.dtype, sorted(ours)) == (theirs.dtype, sorted(theirs))
+
+
+def test_reused_rows_keep_their_provenance(small: Session) -> None:
+    df = small.table("t")
+    fetched = df[df.i > 3].compute().attrs["accel"]["sql"]
+    df.i.sum()
+    assert df[df.i > 3].compute().attrs["accel"]["sql"] == fetched
+
+
+def test_summary_has_a_cache_key(small: Session) -> None:
+    def key(name: str, digits: int) -> str:
+        return str(small.table("t").pivot_table("i", "k", aggfunc=name).round(digits).cache_key())
+
+    assert key("sum", 1) == key("sum", 1)
+    assert len({key("sum", 1), key("sum", 2), key("max", 1)}) == 3
+
+
+@pytest.mark.parametrize("end", [" -- note", "; -- note", " ;\n ; /* note */"])
+def test_sql_can_end_with_a_comment(small: Session, end: str) -> None:
+    assert small.sql(f"SELECT ';--' AS a{end}").compute().a.tolist() == [";--"]
+
+
+def test_numpy_parameters_keep_their_meaning(small: Session) -> None:
+    assert small.sql("SELECT ? AS a", [np.True_]).compute().a.tolist() == [True]
+    with pytest.raises(InvalidQuery, match="timedelta64"):
+        small.sql("SELECT ?", [np.timedelta64(1, "ns")])
+
+
 def test_pandas_results_align_by_query_or_after_reset_index(large: Any) -> None:
     one, other = large[large.i > 3].i.apply(int), large[large.i < 5].i.apply(int)
     assert (one + large[large.i > 3].i).tolist() == [14, 16, 18, 10]
@@ -344,3 +414,20 @@ def test_fetched_rows_follow_a_publish_and_are_not_pickled(
         renamed = pa.table({"carrier": ["C0", "C1", "C2"], "name": ["Dan", "Eve", "Fay"]})
         world.serve("acme", {"carriers": (2, [renamed])}, generation=2)
         assert carriers["name"].tolist() == ["Dan", "Eve", "Fay"]
+
+
+def test_size_and_dtypes_follow_a_publish(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(steps, "RECOUNT_SECONDS", 0)
+    session, transport = local_session(strict=False, max_local_rows=2)
+
+    def publish(values: list[int | None], nulls: str) -> Any:
+        transport.put("t", pa.table({"n": values}))
+        field = pa.field("n", pa.int64(), metadata={"accel:nulls": nulls})
+        transport.schemas["t"] = pa.schema([field])
+        return session.table("t")
+
+    with session:
+        with pytest.raises(OrderRequired, match="3 rows"):
+            publish([1, 2, 3], "0").tail()
+        assert publish([1, 2], "0").tail().n.tolist() == [1, 2]
+        assert publish([1, None], "some").n.dtype == "float64"

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from functools import singledispatch
 from numbers import Integral, Real
+from typing import Any
 from uuid import UUID
 
 from accel_dask.errors import InvalidQuery
@@ -78,7 +79,19 @@ def literal(value: object) -> str:
     """
     if value is None:
         return "NULL"
-    raise InvalidQuery(
+    if _numpy_kind(value) == "b":
+        return literal(bool(value))
+    raise _unsupported(value)
+
+
+def _numpy_kind(value: Any) -> str:
+    """Return the kind of dtype of a NumPy scalar, or an empty string for any other value."""
+    is_scalar = type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0
+    return str(value.dtype.kind) if is_scalar else ""
+
+
+def _unsupported(value: object) -> InvalidQuery:
+    return InvalidQuery(
         f"A value of type {type(value).__name__} cannot be used as a parameter. Pass a number, "
         "string, bytes, date, time, timedelta or UUID, or a list of these."
     )
@@ -98,6 +111,8 @@ def _boolean(value: bool) -> str:
 
 @literal.register
 def _integer(value: Integral) -> str:
+    if _numpy_kind(value) == "m":  # NumPy declares `timedelta64` to be an integer type.
+        raise _unsupported(value)
     return _signed(str(int(value)))
 
 

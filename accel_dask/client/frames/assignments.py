@@ -39,8 +39,11 @@ def assign_rows(series: Any, rows: Any, value: Any) -> None:
 def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> None:
     """Perform `frame.loc[rows, label] = value`."""
     if is_whole_slice(rows):
-        frame._view = frame._with_column(label, value)
-        return
+        if label not in frame:
+            frame._view = frame._with_column(label, value)
+            return
+        # Unlike `frame[label] = value`, this assignment keeps the column's dtype.
+        rows = frame[label]._with(Literal(dtypes.BOOL, True))
     if not isinstance(rows, Series):
         raise refused_selection(frame)
     missing = Literal(dtypes.NULL, None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator
+from copy import copy
 from typing import TYPE_CHECKING, Any, Self
 
 import pyarrow as pa
@@ -237,7 +238,7 @@ class Lazy(DaskCollection, Cacheable):
                id  city  amount              placed
             0   4  Rome    40.0 2025-02-01 12:00:00
         """
-        return piped(self, func, args, kwargs)
+        return piped(copy(self), func, args, kwargs)  # pandas also passes a copy.
 
     def __copy__(self) -> Self:
         return self._like(self._view)

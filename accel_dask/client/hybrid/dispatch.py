@@ -7,12 +7,13 @@ into calls of `run`. In strict mode, nothing is intercepted.
 from __future__ import annotations
 
 import inspect
+import itertools
 import operator
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, KeysView, ValuesView
 from copy import copy
 from functools import cache, partial, wraps
-from types import FunctionType, GeneratorType, MethodType
+from types import FunctionType, MethodType
 from typing import Any, Final, TypeVar
 
 from accel_dask.client import display
@@ -111,12 +112,15 @@ class Call:
 
 
 def _listed(value: Any) -> Any:
-    """Turn an iterator into a list, and return any other value unchanged.
+    """Turn an iterator or a view of a dict into a list, and return any other value unchanged.
 
-    A call can run twice, first in SQL and then in pandas. The first run would exhaust an iterator.
+    A call can run twice, first in SQL and then in pandas. The first run would exhaust an iterator,
+    and the dict can change between the runs. Files are iterators too, but they are not converted.
     """
-    is_consumed = isinstance(value, GeneratorType | map | zip | filter)
-    return list(value) if is_consumed or type(value) is type({}.values()) else value
+    is_standard = type(value).__module__ in {"builtins", "collections", "itertools"}
+    if not is_standard or isinstance(value, itertools.count | itertools.cycle | itertools.repeat):
+        return value
+    return list(value) if isinstance(value, Iterator | KeysView | ValuesView) else value
 
 
 def run(call: Call) -> Any:
@@ -253,6 +257,9 @@ def _after_failure(call: Call, error: Exception) -> Any:
             pass  # The error below also gives the size.
         else:
             return _as_local(result)
+    # A publish can have made the input smaller since it was counted.
+    if all(steps.fits(step, recount=True) for step in call.inputs):
+        return _in_pandas(call)
     largest = max(_sized(call.inputs), key=lambda step: step.size.rows)
     reason = str(error).removesuffix(f" {COMPUTE_FIRST}")  # The advice below replaces this one.
     message = (
@@ -285,10 +292,14 @@ def _as_local(value: Any) -> Any:
     return as_local(value)
 
 
-def _in_pandas(call: Call) -> Any:
-    """Fetch the inputs of `call`, and run the call in pandas."""
+def _in_pandas(call: Call, shown_name: str = "") -> Any:
+    """Fetch the inputs of `call`, and run the call in pandas.
+
+    If `shown_name` is given, the notice and `explain` use it instead of the call's name.
+    """
     from accel_dask.client.hybrid.local import set_origin
 
+    name = shown_name or call.name
     plan = steps.replay_plan(call.inputs)
     fetched = [step for step, is_fetched in plan.items() if is_fetched]
     numbering = _checked_numbering(call, fetched)
@@ -297,14 +308,14 @@ def _in_pandas(call: Call) -> Any:
     session.pandas_steps += 1
     if session.pandas_steps == 1:
         display.notice(
-            f"The step {call.name!r} runs in pandas, on {sum(one.size.rows for one in fetched):,} "
+            f"The step {name!r} runs in pandas, on {sum(one.size.rows for one in fetched):,} "
             "fetched rows, so that its result is exactly as in pandas. This notice is shown once. "
             "Use .explain() for details, or set session.options.strict = True to run only SQL."
         )
     if call.name in {"eval", "query"} and "local_dict" not in kwargs:
         kwargs["local_dict"] = user_variables()
     result = _as_local(call.function(*args, **kwargs))
-    origin = _describe(call.name, fetched)
+    origin = _describe(name, fetched)
     if call.is_mutating and isinstance(call.args[0], Lazy):
         _become(call.args[0], args[0])
         set_origin(call.args[0], origin, numbering)
@@ -394,9 +405,8 @@ def _needs_pandas(frame: Lazy) -> bool:
 
 def _replayed(frame: Lazy) -> Any:
     step = step_of(frame)
-    call = Call("compute" if step.function is None else step.name, lambda same: same, (frame,), {})
-    call.is_mutating = False  # The name is that of the frame's last step.
-    return _in_pandas(call)
+    name = "compute" if step.function is None else step.name
+    return _in_pandas(Call("replay", lambda same: same, (frame,), {}), name)
 
 
 def _compute(frame: Any, *, dtype_backend: str = "numpy") -> Any:
@@ -468,6 +478,9 @@ def _narwhals(frame: Any) -> Any:
 
 
 def _copy(frame: Any, _memo: object = None) -> Any:
+    _apply_axis_changes(frame)
+    if not isinstance(frame, Lazy):
+        return copy(frame)
     copied = steps.private_copy(frame)
     vars(copied)["_step"] = step_of(frame)
     return copied
@@ -500,11 +513,16 @@ def _method(name: str) -> Callable[..., Any]:
 
 
 def _call_method(owner: Any, name: str, /, *args: Any, **kwargs: Any) -> Any:
-    if isinstance(owner, Lazy) and kwargs.get("inplace") is True:
+    if isinstance(owner, Lazy) and kwargs.get("inplace") is True and _has_inplace(owner, name):
         del kwargs["inplace"]
         _become(owner, _call_method(owner, name, *args, **kwargs))
         return owner if name in _RETURN_SELF else None
     return run(Call(name.strip("_"), _method(name), (owner, *args), kwargs))
+
+
+def _has_inplace(frame: Lazy, name: str) -> bool:
+    method = getattr(_pandas_class(frame), name, None)
+    return method is not None and "inplace" in inspect.signature(method).parameters
 
 
 def _bound(owner: Any, name: str, documented: Any) -> Callable[..., Any]:
@@ -538,11 +556,12 @@ def _attribute(frame: Any, name: str) -> Any:
     step_name = name if own or theirs else "getattr"
     result = run(Call(step_name, operator.attrgetter(name), (frame,), {}, sql))
     if name in {"columns", "index"} and isinstance(result, pandas_owner("module").Index):
-        lent = vars(frame).get("_lent") or {}
+        lent, numbering = vars(frame).get("_lent") or {}, vars(result).get("_numbering")
         # Return the same object again, because Plotly recognizes an index by its identity.
         result = (
             lent[name][0] if name in lent and lent[name][0].identical(result) else result.view()
         )
+        vars(result)["_numbering"] = numbering if name == "index" else None
         vars(frame)["_lent"] = {**lent, name: (result, list(result.names))}
     return result
 
@@ -590,8 +609,6 @@ def _missing_attribute(frame: Any, name: str) -> Any:
         raise AttributeError(name)
     if isinstance(theirs, str | int):
         return theirs
-    if isinstance(theirs, FunctionType):
-        return _bound(frame, name, theirs)
     return run(Call("pandas' own code", operator.attrgetter(name), (frame,), {}, _refused))
 
 

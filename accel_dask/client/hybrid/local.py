@@ -27,8 +27,8 @@ _ALIGNING: Final = (
     *(f"{prefix}{name}" for name in (*_ARITHMETIC, "div") for prefix in ("", "r")),
     *_COMPARISONS, "__array_ufunc__", "__getitem__", "__setitem__", "align", "assign", "between",
     "case_when", "clip", "combine", "combine_first", "compare", "corr", "corrwith", "cov", "divide",
-    "dot", "fillna", "groupby", "insert", "join", "mask", "multiply", "reindex_like", "subtract",
-    "update", "where",
+    "dot", "drop", "fillna", "groupby", "insert", "join", "mask", "multiply", "reindex",
+    "reindex_like", "subtract", "update", "where",
 )  # fmt: skip
 """The methods in which pandas matches the rows of the operands by their labels."""
 _RENUMBERING: Final = (
@@ -109,7 +109,9 @@ class NumberedSeries(Series):
 
 
 def set_origin(value: Any, origin: str, numbering: frozenset[str]) -> None:
-    """Record where the rows of `value` come from, if `value` is a `Local` object."""
+    """Record where the rows of `value` come from, if it is a `Local` object or row numbers."""
+    if isinstance(value, pd.Index) and _is_row_numbers(value):
+        vars(value)["_numbering"] = numbering
     if not isinstance(value, Local):
         return
     vars(value).update(_origin=origin, _numbering=numbering)
@@ -123,21 +125,26 @@ def numbering_of(value: Any) -> frozenset[str]:
 
     The result is empty unless `value` is a `Local` object whose index consists of row numbers.
     """
-    is_numbered = isinstance(value, Local) and _has_row_numbers(value)
+    is_numbered = isinstance(value, DataFrame | Series) and _is_row_numbers(value.index)
     return value._numbering if is_numbered else frozenset()
 
 
-def _has_row_numbers(value: Any) -> bool:
-    return bool(value.index.names == [None] and value.index.dtype.kind == "i")
+def _is_row_numbers(index: Any) -> bool:
+    return bool(index.names == [None] and index.dtype.kind == "i")
 
 
 def check_numbering(name: str, operands: list[Any], known: frozenset[str] = frozenset()) -> None:
     """Raise `AlignmentError` unless the same queries numbered the rows of all `operands`.
 
     pandas would match the rows by their numbers, and would thus combine unrelated rows. `known`
-    lists the queries that numbered any further operands.
+    lists the queries that numbered any further operands. An operand can also be the index of a
+    lazy frame, as in `a.drop(b.index)`.
     """
-    if len({known, *map(numbering_of, operands)} - {frozenset()}) > 1:
+    numberings = {known, *map(numbering_of, operands)} - {frozenset()}
+    indexes = [vars(one).get("_numbering") for one in operands if isinstance(one, pd.Index)]
+    if len(numberings) > 1 or any(
+        index.isdisjoint(rows) for index in filter(None, indexes) for rows in numberings
+    ):
         raise misaligned(name)
 
 

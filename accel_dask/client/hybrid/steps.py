@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from accel_dask.client.frames.lazy import Lazy
@@ -20,6 +20,7 @@ from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.dtypes import WITHOUT_ORDER
 from accel_dask.client.lowering.expressions import InRows, Key, walk
 from accel_dask.client.lowering.nodes import Limit, Scan, Text, order_of, source_of
+from accel_dask.client.results.provenance import Provenance
 from accel_dask.errors import FallbackForbidden, InvalidQuery, ScanLimit, UnsupportedQuery
 
 RECOUNT_SECONDS = 0.1
@@ -75,6 +76,8 @@ class Step:
     size: Size = field(default_factory=Size)
     cached: tuple[frozenset[object], Any] | None = None
     """A pair: the version of the input data, and the pandas value that was computed from it."""
+    provenance: Provenance | None = None
+    """The provenance of the query that last fetched the rows of this step."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the step as None, so that a pickled frame never contains fetched rows."""
@@ -121,15 +124,19 @@ def substitute(value: Any, change: Callable[[Any], Any]) -> Any:
     return change(value)
 
 
-def fits(step: Step) -> bool:
-    """Return whether the rows of `step` can be fetched. This can run a query that counts them."""
+def fits(step: Step, *, recount: bool = False) -> bool:
+    """Return whether the rows of `step` can be fetched. This can run a query that counts them.
+
+    A large frame is counted again only if `recount` is true, so that its later queries have no
+    extra cost.
+    """
     if step.frame is None:
-        return all(map(fits, step.inputs))
+        return all(fits(one, recount=recount) for one in step.inputs)
     session, size = step.frame._session, step.size
     limit, pins = _row_limit(step.frame), session._snapshots.current()
     is_recent = time.monotonic() - size.counted_at < RECOUNT_SECONDS and size.pins == pins
-    # A large frame is not counted again, so that its later queries have no extra cost.
-    if size.rows < 0 or size.uploads != session._uploads or (size.rows <= limit and not is_recent):
+    is_outdated = (recount or size.rows <= limit) and not is_recent
+    if size.rows < 0 or size.uploads != session._uploads or is_outdated:
         before, uploads = session.last_query, session._uploads
         with in_sql():
             size.rows = int(step.frame._scalar(count_rows(), step.frame._view.rows))
@@ -232,6 +239,8 @@ def replay(plan: dict[Step, bool]) -> Callable[[Any], Any]:
                 args, kwargs = substitute(step.arguments, value_of)
                 value = step.function(*args, **kwargs)
             cached = step.cached = version, as_local(value)
+        elif is_fetched and step.provenance is not None:
+            step.frame._session.last_query = replace(step.provenance, is_cached=True, total_ms=0.0)
         values[step] = cached
     return value_of
 
@@ -276,5 +285,6 @@ def fetched_frame(step: Step) -> Any:
 def _fetch(step: Step) -> Any:
     with in_sql():
         value = fetched_frame(step).compute()
+    step.provenance = step.frame._session.last_query
     value.attrs.clear()
     return value

@@ -222,7 +222,7 @@ def plain(value: Any) -> Any:
     if name in {"NAType", "NaTType"}:
         return None
     module = type(value).__module__
-    if module.partition(".")[0] == "numpy" and hasattr(value, "item"):
+    if module.partition(".")[0] == "numpy" and getattr(value, "ndim", None) == 0:
         if name in {"datetime64", "timedelta64"}:
             return _instant(value)
         value = value.item()
