@@ -257,6 +257,18 @@ def test_renumbered_rows_are_never_aligned(large: Any) -> None:
         part["x"] = part.sort_values("i").compute().i
 
 
+@pytest.mark.parametrize("rows", ["a", "a.iloc", "a.i", "a.i.iloc"])
+def test_two_slices_split_a_part_of_a_large_dataset(large: Any, rows: str) -> None:
+    parts = [outcome(f"a = df[df.i > 3]; {rows}[{key}]", large, apd) for key in (":2", "2:")]
+    joined = pd.DataFrame(pd.concat(parts))
+    assert sorted(joined.i) == [5, 7, 8, 9]
+
+
+def test_slice_of_a_frame_that_is_too_large_runs_in_sql(large: Any) -> None:
+    assert isinstance(large[:2], Lazy)
+    assert len(large[:2].compute()) == 2
+
+
 def test_pandas_result_of_another_query_is_not_aligned(large: Any) -> None:
     part, other = large[large.i > 3], large[large.i > 7].i.apply(str)
     with pytest.raises(AlignmentError):

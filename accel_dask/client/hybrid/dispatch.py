@@ -20,6 +20,7 @@ from accel_dask.client import display
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid import fidelity, pushdowns, steps
 from accel_dask.client.hybrid.steps import IN_SQL, Step, in_sql, is_small, step_of, substitute
+from accel_dask.client.lowering.nodes import Limit, order_of
 from accel_dask.client.unsupported import COMPUTE_FIRST, pandas_owner, refuse, unsupported_attribute
 from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_variables, warn_if_chained
 from accel_dask.errors import (
@@ -158,9 +159,21 @@ def _after_success(call: Call, result: Any) -> Any:
         _attach(call, call.args[0], partial(_on_copy, call.function))
         is_new = isinstance(result, Lazy) and result is not call.args[0]
         return _attach(call, result, call.function) if is_new else result
+    if _is_arbitrary_slice(call, result) and steps.can_fetch(call.inputs[0]):
+        return _in_pandas(call)  # Otherwise, `df[:n]` could overlap `df[n:]`, which needs pandas.
     if isinstance(result, Lazy) or _is_intermediate(result):
         return _attach(call, result, call.function)
     return result if _is_exact_value(call) or not is_small(call.inputs) else _in_pandas(call)
+
+
+def _is_arbitrary_slice(call: Call, result: Any) -> bool:
+    """Return whether `call` is a slice such as `df[:n]` for which SQL can return any `n` rows."""
+    owner = call.args[0] if call.name in {"getitem", "iloc"} else None
+    if not (isinstance(owner, Lazy) and isinstance(result, Lazy)):
+        return False
+    rows = result._view.rows
+    is_sliced = isinstance(rows, Limit) and rows is not owner._view.rows
+    return is_sliced and not order_of(rows) and not is_small(call.inputs)
 
 
 def _unwrapped(value: Any) -> Any:

@@ -153,6 +153,14 @@ def fits(step: Step, *, recount: bool = False) -> bool:
     return bool(size.rows <= limit)
 
 
+def can_fetch(step: Step) -> bool:
+    """Like `fits`, but return False if the tenant's limits do not allow counting the rows."""
+    try:
+        return fits(step)
+    except (ScanLimit, FallbackForbidden):
+        return False
+
+
 def _row_limit(frame: Lazy) -> int:
     """Return how many rows of `frame` can be fetched for a step in pandas.
 
