@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 from gateway_world import flights
 from mariadb_server import MariaDbServer
-from mysql_cases import TABLES, ask, cases, connect, differences, load
+from mysql_cases import TABLES, ask, cases, connect, differences_in_section, load
 from mysql_wire import RawClient, send_mutations
 from mysql_world import HIDDEN
 
@@ -53,14 +53,18 @@ def site(tmp_path_factory):
 
 
 def test_two_host_results_match_mariadb(site):
-    queries = [sql for section in list(cases().values())[:-1] for sql in section]
     with (
         closing(MariaDbServer()) as server,
         server.connect() as mariadb,
         connect(site.port, password=site.token) as client,
     ):
         load(mariadb, "utf8mb4_nopad_bin")
-        assert "\n".join(differences(client, mariadb, queries)) == ""
+        found = [
+            difference
+            for subject in list(cases())[:-1]
+            for difference in differences_in_section(client, mariadb, subject)
+        ]
+        assert "\n".join(found) == ""
 
 
 def test_corrupted_messages_cause_no_crash_or_leak(site):

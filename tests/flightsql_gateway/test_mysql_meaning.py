@@ -7,7 +7,7 @@ from contextlib import closing
 import pymysql
 import pytest
 from mariadb_server import MariaDbServer
-from mysql_cases import IGNORING_CASE, T, ask, cases, collate, connect, differences, load
+from mysql_cases import T, ask, cases, connect, differences, differences_in_section, load
 from mysql_world import client, gateway
 
 from accel_dask.metastore.records import put_record
@@ -28,9 +28,7 @@ def mariadb():
 
 @pytest.mark.parametrize("subject", list(cases())[:-1])
 def test_results_match_mariadb(client, mariadb, subject):
-    collation = "uca1400_nopad_as_ci" if subject == IGNORING_CASE else "nopad_bin"
-    collate(client, mariadb, f"utf8mb4_{collation}")
-    assert "\n".join(differences(client, mariadb, cases()[subject])) == ""
+    assert "\n".join(differences_in_section(client, mariadb, subject)) == ""
 
 
 @pytest.mark.parametrize(
