@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,7 @@ from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, adbc
 
 from accel_dask.local.cluster import LocalAccelCluster
+from accel_dask.metastore.keys import BLOBS, blob_of, path_of
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Worker
@@ -19,6 +21,12 @@ from accel_dask.model.serving.executor import Executor, ExecutorPlan
 
 _TOLERANCE: Final = 4
 """The tolerance for file descriptors and threads, which vary with calls in progress."""
+_SPARE_KEYS: Final = 1
+"""The tolerance for each kind of metastore key.
+
+Some keys, such as `polls` and a gateway's statistics, are first written by a timer, so they can
+appear between two measurements. A leak adds keys with every publish.
+"""
 _MIB_PER_PUBLISH: Final = 0.2
 _SPARE_MIB: Final = 20.0
 
@@ -33,7 +41,8 @@ class Footprint:
     resident_mib: dict[str, float]
     processes: int
     shard_files: int
-    keys: int
+    keys: Counter[str]
+    """The number of metastore keys of each kind."""
     tags: int
 
     def more_than(self, before: Footprint, spare_mib: float | None = None) -> dict[str, Any]:
@@ -50,7 +59,10 @@ class Footprint:
             for name in then.keys() & now.keys():
                 if now[name] > then[name] + allowed:
                     grown[f"{resource} of {name}"] = (then[name], now[name])
-        for resource in ("processes", "shard_files", "keys", "tags"):
+        for kind, count in self.keys.items():
+            if count > before.keys[kind] + _SPARE_KEYS:
+                grown[f"keys of kind {kind}"] = (before.keys[kind], count)
+        for resource in ("processes", "shard_files", "tags"):
             then, now = getattr(before, resource), getattr(self, resource)
             if now > then:
                 grown[resource] = (then, now)
@@ -101,9 +113,16 @@ def footprint_of(cluster: LocalAccelCluster, publishes: int, tags: int = 0) -> F
         resident_mib=resident,
         processes=processes,
         shard_files=shard_files(cluster),
-        keys=len(cluster.store.read(keys_only=True).items),
+        keys=_keys_by_kind(cluster),
         tags=tags,
     )
+
+
+def _keys_by_kind(cluster: LocalAccelCluster) -> Counter[str]:
+    """Count the keys of each kind. All chunks of a blob count as one key."""
+    stored = (item.key for item in cluster.store.read(keys_only=True).items)
+    keys = {BLOBS + blob_of(key) if key.startswith(BLOBS) else key for key in stored}
+    return Counter((path_of(key) or key.split("/"))[0] for key in keys)
 
 
 def _process_tree(process: psutil.Process) -> list[psutil.Process]:
