@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+import pyarrow as pa
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
@@ -294,6 +295,9 @@ class QueryLog(Collector):
             self._flushing_since = time.monotonic()
             self._attempt("write", self.flush)
             self._flushing_since = None
+            # Each flush rewrites a growing file, so its buffers never have the same size twice.
+            # Arrow's allocator would retain about 20 times the size of the file.
+            pa.default_memory_pool().release_unused()
 
     def _keep_up(self) -> None:
         sink, next_retention = self.sink, 0.0
