@@ -108,17 +108,14 @@ def found_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction
 
 
 def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary | None:
-    """Return `shard` with the statistics that one of its replicas measured.
+    """Return `shard` with the row count and the statistics that one of its replicas measured.
 
     Return None if no replica has reported statistics.
     """
     replica = next((one for one in replicas if one.stats), None)
     if replica is None:
         return None
-    # If the source did not report a row count, do not fill it in. A missing count marks the shard
-    # as one that cannot be trimmed, and merges keep such shards smaller.
-    rows = None if shard.rows is None and replica.rows else replica.rows
-    return replace(shard, rows=rows, stats=(*replica.stats, *replica.fields))
+    return replace(shard, rows=replica.rows, stats=(*replica.stats, *replica.fields))
 
 
 def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from simulated_world import World, make_dataset
+from simulated_world import World, make_dataset, shard_task
 
 from accel_dask.metastore.base import MAX_REQUEST_BYTES
 from accel_dask.model.codec import encode
@@ -102,6 +102,21 @@ def test_serving_epoch_stores_measured_field_statistics_that_fit() -> None:
     (placement,) = world.view.records(Placement)
     full = with_measurements(world.view, many, placement)
     assert len(encode(many)) < len(encode(full)) < len(encode(many)) + MAX_FIELDS_BYTES * 1.1
+
+
+def test_serving_epoch_stores_the_measured_count_of_an_uncounted_shard() -> None:
+    """The scan limit and the choice of automatic rollups both depend on this count."""
+    dataset, world = make_dataset(row_filter="delay > 0"), World().begin(hosts=1)
+    world.declare(dataset)
+    world.publish(dataset, [replace(shard_task("a"), rows=None)])
+    world.load_missing()
+    (loaded,) = world.view.records(Replica)
+    world.write(replace(loaded, rows=123_456, stats=(ColumnStats(name="delay", null_count=0),)))
+    world.settle()
+    epoch = world.view.serving_epoch(dataset.dataset_id)
+    assert epoch is not None
+    assert [shard.rows for shard in epoch.shards] == [123_456]
+    assert epoch.has_uncounted_shards
 
 
 def test_truncated_bounds_are_still_valid() -> None:

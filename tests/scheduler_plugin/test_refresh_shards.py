@@ -50,7 +50,10 @@ class History:
 
     def merge(self, quota: Quota = ROOMY, *, is_at_rest: bool = False) -> LoadTask | None:
         shards = shard_summaries(self.plan.tasks)
-        limits = merge_limits(self.dataset, quota, shards, hosts=2)
+        is_uncounted = any(task.rows is None for task in self.plan.tasks)
+        limits = merge_limits(
+            self.dataset, quota, shards, hosts=2, has_uncounted_shards=is_uncounted
+        )
         parts = choose_parts(shards, limits, is_at_rest=is_at_rest)
         return merged_task(self.plan, [part.shard_id for part in parts]) if parts else None
 

@@ -70,6 +70,7 @@ class ShardSummary:
 
     shard_id: ShardId
     rows: int | None
+    """The row count, or None if the source provides none and the shard has not been loaded yet."""
     source_bytes: int
     stats: tuple[ColumnStats, ...] = ()
     """The column statistics that let queries skip this shard.
@@ -106,6 +107,8 @@ class Epoch:
     replicas: int
     columns: tuple[Column, ...] = ()
     shards: tuple[ShardSummary, ...] = ()
+    has_uncounted_shards: bool = False
+    """Whether the source gave no row count for some shard, for example because of a row filter."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
     """The columns that were renamed or added after the snapshot. See `SourceSnapshot`."""
     declaration: str = ""

@@ -395,6 +395,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
         names_in_snapshot=snapshot.names_in_snapshot,
         shards=shard_summaries(tasks),
+        has_uncounted_shards=any(task.rows is None for task in tasks),
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
         declaration=declaration_digest(planned.dataset),

@@ -56,7 +56,12 @@ class MergeLimits:
 
 
 def merge_limits(
-    dataset: Dataset, quota: Quota, shards: Sequence[ShardSummary], hosts: int
+    dataset: Dataset,
+    quota: Quota,
+    shards: Sequence[ShardSummary],
+    hosts: int,
+    *,
+    has_uncounted_shards: bool,
 ) -> MergeLimits:
     """Return the maximum size and row count of a merged shard of `dataset`.
 
@@ -68,7 +73,8 @@ def merge_limits(
     if dataset.spread is Spread.SPREAD:
         total = sum(shard.source_bytes for shard in shards)
         max_bytes = min(max_bytes, max(target, total // (_SHARDS_PER_HOST * max(1, hosts))))
-    if dataset.spread is Spread.SPREAD or any(shard.rows is None for shard in shards):
+    # These shards cannot be trimmed, so a change to one file reloads the whole merged shard.
+    if dataset.spread is Spread.SPREAD or has_uncounted_shards:
         max_bytes = min(max_bytes, max(target, _RELOADED_BYTES))
     return MergeLimits(source_bytes=max_bytes, rows=quota.max_scan_rows // _SHARDS_PER_LIMIT)
 

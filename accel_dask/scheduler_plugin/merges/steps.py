@@ -84,7 +84,13 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
     merge = view.find(Merge, merge_path(key))
     if merge is None:
         hosts = len(view.workers) if dataset.spread is Spread.SPREAD else 1
-        limits = merge_limits(dataset, tenant.quota, serving.shards, hosts)
+        limits = merge_limits(
+            dataset,
+            tenant.quota,
+            serving.shards,
+            hosts,
+            has_uncounted_shards=serving.has_uncounted_shards,
+        )
         parts = choose_parts(serving.shards, limits, is_at_rest=is_at_rest)
         ids = tuple(part.shard_id for part in parts)
         return Begin(dataset, serving.plan_digest, ids) if ids else None
