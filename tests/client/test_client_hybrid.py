@@ -264,6 +264,38 @@ def test_two_slices_split_a_part_of_a_large_dataset(large: Any, rows: str) -> No
     assert sorted(joined.i) == [5, 7, 8, 9]
 
 
+@pytest.fixture(scope="module")
+def tied() -> Iterator[Any]:
+    """Yield a frame that is too large to fetch and has only three different values of `k`."""
+    rng = np.random.default_rng(0)
+    rows = {"k": rng.integers(0, 3, 3000), "id": rng.permutation(3000)}
+    session, transport = local_session(strict=False, max_local_rows=1000)
+    transport.put("t", pa.table(rows), loaded=True)
+    with session:
+        yield session.table("t")
+
+
+@pytest.mark.parametrize("rows", ["df", "df[df.id < 300]"])
+def test_adjacent_slices_share_no_tied_rows(tied: Any, rows: str) -> None:
+    pages = [
+        outcome(f"{rows}.sort_values('k')[{first}:{first + 50}]", tied, apd)
+        for first in (0, 50, 100)
+    ]
+    assert pd.concat(pages).id.nunique() == 150
+
+
+@pytest.mark.parametrize("rows", ["df[['k']]", "df.k", "df[df.id < 300].k"])
+def test_sample_of_one_column_is_not_a_run_of_equal_values(tied: Any, rows: str) -> None:
+    assert pd.DataFrame(outcome(f"{rows}.sample(60)", tied, apd)).k.nunique() == 3
+
+
+def test_narwhals_receives_the_rows_in_their_fetched_order(tied: Any) -> None:
+    import narwhals as nw
+
+    part = tied[tied.id < 300]
+    assert nw.from_native(part, eager_only=True)["id"].to_list() == part.id.to_numpy().tolist()
+
+
 def test_slice_of_a_frame_that_is_too_large_runs_in_sql(large: Any) -> None:
     assert isinstance(large[:2], Lazy)
     assert len(large[:2].compute()) == 2

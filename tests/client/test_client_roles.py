@@ -177,8 +177,10 @@ def test_declared_order_breaks_ties_at_the_cutoff(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
-    for frame in (df.nsmallest(3, "i"), df.sort_values("b").head(3), df.sort_values("k")[:3]):
-        assert re.search(r'ORDER BY t0\."[ibk]" [^,]*, t0\."row" ASC LIMIT 3$', frame.sql)
+    for frame in (df.nsmallest(3, "i"), df.sort_values("b").head(3)):
+        assert re.search(r'ORDER BY t0\."[ib]" [^,]*, t0\."row" ASC LIMIT 3$', frame.sql)
+    # A slice also sorts by the remaining columns, so that adjacent slices cannot overlap.
+    assert 'ORDER BY t0."k" ASC, t0."row" ASC, t0."i" ASC' in df.sort_values("k")[:3].sql
 
 
 def test_unordered_rows_support_only_head() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, KeysView
-from numbers import Integral
 from typing import TYPE_CHECKING, Any
 
 from accel_dask.client.frames.lazy import Lazy
@@ -43,11 +42,6 @@ def _without_last(view: View, n: int, keys: tuple[Key, ...]) -> View:
     return view.filtered(call("gt", dtypes.BOOL, from_end, literal(int(n)))).ordered("head")
 
 
-def is_positional(key: slice) -> bool:
-    """Return whether the bounds of `key` are row positions rather than labels."""
-    return all(one is None or isinstance(one, Integral) for one in (key.start, key.stop))
-
-
 def sliced(view: View, key: slice) -> View:
     """Return the rows `[start:stop]`.
 
@@ -62,6 +56,8 @@ def sliced(view: View, key: slice) -> View:
             "Omit the step. To reverse the order, use sort_values(). To skip rows, filter by a "
             "condition.",
         )
+    if (start or stop is not None) and nodes.order_of(view.rows):
+        view = view.fully_ordered()  # Otherwise, two adjacent slices could share tied rows.
     if start < 0:
         if stop is not None:
             raise refuse(

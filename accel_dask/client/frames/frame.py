@@ -15,7 +15,6 @@ from accel_dask.client.columns.selection import (
     duplicated,
     first_rows,
     is_mask,
-    is_positional,
     labels_in,
     last_rows,
     of_dtypes,
@@ -51,13 +50,14 @@ from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import function_name
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import Expr, Key, Literal, call, literal
-from accel_dask.client.lowering.nodes import Node, described
+from accel_dask.client.lowering.nodes import Node, described, identifying_columns
 from accel_dask.client.lowering.view import (
     Item,
     View,
     aligned_rows,
     are_separate_groupings,
     exploded,
+    is_positional,
     key_expr,
     not_aligned,
 )
@@ -821,7 +821,8 @@ class DataFrame(Aggregates, ColumnWise):
             3
         """
         view = self._sql_view("sample")
-        values = [item.expr for item in view.columns] + [literal(int(random_state or 0))]
+        # A hash of only the selected columns would put equal values next to each other.
+        values = [*identifying_columns(view.rows), literal(int(random_state or 0))]
         row_hash = call("function", dtypes.INT, *values, options=("hash",))
         return self._like(view.sorted([Key(row_hash)]).limited(row_count(n, "sample")))
 

@@ -20,7 +20,8 @@ from accel_dask.client import display
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid import fidelity, pushdowns, steps
 from accel_dask.client.hybrid.steps import IN_SQL, Step, in_sql, is_small, step_of, substitute
-from accel_dask.client.lowering.nodes import Limit, order_of
+from accel_dask.client.lowering.nodes import Aggregate, order_of, source_of
+from accel_dask.client.lowering.view import is_positional
 from accel_dask.client.unsupported import COMPUTE_FIRST, pandas_owner, refuse, unsupported_attribute
 from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_variables, warn_if_chained
 from accel_dask.errors import (
@@ -159,21 +160,35 @@ def _after_success(call: Call, result: Any) -> Any:
         _attach(call, call.args[0], partial(_on_copy, call.function))
         is_new = isinstance(result, Lazy) and result is not call.args[0]
         return _attach(call, result, call.function) if is_new else result
-    if _is_arbitrary_slice(call, result) and steps.can_fetch(call.inputs[0]):
-        return _in_pandas(call)  # Otherwise, `df[:n]` could overlap `df[n:]`, which needs pandas.
+    if _needs_fetched_order(call, result) and all(map(steps.can_fetch, call.inputs)):
+        return _in_pandas(call)
     if isinstance(result, Lazy) or _is_intermediate(result):
         return _attach(call, result, call.function)
     return result if _is_exact_value(call) or not is_small(call.inputs) else _in_pandas(call)
 
 
-def _is_arbitrary_slice(call: Call, result: Any) -> bool:
-    """Return whether `call` is a slice such as `df[:n]` for which SQL can return any `n` rows."""
-    owner = call.args[0] if call.name in {"getitem", "iloc"} else None
+def _needs_fetched_order(call: Call, result: Any) -> bool:
+    """Return whether the lazy `result` could disagree with the fetched rows of the call's input.
+
+    In SQL, `df[:n]` could overlap a `df[n:]` that pandas reads. A call that cannot be replayed is
+    fetched separately from its input, so its rows could arrive in another order.
+    """
+    owner = call.args[0] if call.args else None
     if not (isinstance(owner, Lazy) and isinstance(result, Lazy)):
         return False
-    rows = result._view.rows
-    is_sliced = isinstance(rows, Limit) and rows is not owner._view.rows
-    return is_sliced and not order_of(rows) and not is_small(call.inputs)
+    view = owner._view
+    if view.finish is not None or (
+        isinstance(source_of(view.rows), Aggregate) and order_of(view.rows)
+    ):
+        return False
+    if not call.is_repeatable:
+        return fidelity.is_rearranged(view)
+    key = call.args[1] if call.name in {"getitem", "iloc"} else None
+    rows = key[0] if isinstance(key, tuple) and key else key
+    is_sliced = (
+        isinstance(rows, slice) and is_positional(rows) and result._view.rows is not view.rows
+    )
+    return is_sliced and not is_small(call.inputs)
 
 
 def _unwrapped(value: Any) -> Any:
@@ -487,7 +502,11 @@ def _html(frame: Any) -> str:
 def _narwhals(frame: Any) -> Any:
     import narwhals as nw
 
-    return nw.from_native(_whole(frame), eager_only=True)._compliant_frame
+    # A library can pair these rows with a series that it reads in the order of the fetched rows.
+    step = step_of(frame)
+    is_ordered = fidelity.is_in_group_order(frame._view) or is_small([step])
+    rows = _whole(frame) if is_ordered or not steps.can_fetch(step) else _replayed(frame).compute()
+    return nw.from_native(rows, eager_only=True)._compliant_frame
 
 
 def _copy(frame: Any, _memo: object = None) -> Any:

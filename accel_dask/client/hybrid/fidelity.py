@@ -24,6 +24,7 @@ from accel_dask.client.lowering.nodes import (
     Node,
     Scan,
     Sort,
+    Union,
     input_of,
     source_of,
 )
@@ -191,6 +192,18 @@ def _has_unfaithful_aggregate(source: Node) -> bool:
     return any(
         isinstance(expr, Aggregation) and (expr.order or expr.func == "prod")
         for expr in walk(*values)
+    )
+
+
+def is_rearranged(view: View) -> bool:
+    """Return whether `view` sorts, limits or stacks rows, or selects them by a window function.
+
+    pandas and SQL can then choose or order the rows differently.
+    """
+    return any(
+        isinstance(node, Sort | Limit | Union)
+        or (isinstance(node, Filter) and node.predicate.has_window)
+        for node in _chain(view.rows)
     )
 
 

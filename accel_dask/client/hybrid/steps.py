@@ -17,8 +17,7 @@ from typing import Any, Final
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.hybrid.fidelity import is_in_group_order
 from accel_dask.client.lowering.aggregates import count_rows
-from accel_dask.client.lowering.dtypes import WITHOUT_ORDER
-from accel_dask.client.lowering.expressions import InRows, Key, walk
+from accel_dask.client.lowering.expressions import InRows, walk
 from accel_dask.client.lowering.nodes import Limit, Scan, Text, order_of, source_of
 from accel_dask.client.results.provenance import Provenance
 from accel_dask.errors import FallbackForbidden, InvalidQuery, ScanLimit, UnsupportedQuery
@@ -283,9 +282,7 @@ def fetched_frame(step: Step) -> Any:
     is_stored = step.is_dataset and step.size.shards <= 1
     has_own_order = view.finish or isinstance(source, Text) or isinstance(view.rows, Limit)
     if not (has_own_order or (is_stored and isinstance(source, Scan) and not source.sort_by)):
-        ties = [Key(one.expr) for one in view.items if one.expr.dtype.kind not in WITHOUT_ORDER]
-        if keys := [*order_of(view.rows), *ties]:
-            frame._view = view.sorted(keys)
+        frame._view = view.fully_ordered()
     frame._max_rows = _row_limit(frame)
     return frame
 

@@ -7,6 +7,7 @@ when a filter, sort or limit is added.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -254,3 +255,26 @@ def aggregate_columns(source: Aggregate) -> dict[str, Column]:
     named: list[tuple[str, Expr]] = [*source.keys, *source.values]
     return {name: column(source, name, expr.dtype, may_nan=expr.may_nan,
                          may_null=expr.may_null) for name, expr in named}  # fmt: skip
+
+
+def identifying_columns(node: Node) -> tuple[Column, ...]:
+    """Return the columns that tell the rows of `node` apart, whether or not a frame selects them.
+
+    These are all columns of the source node, or only the keys if the source is an aggregation.
+    """
+    source = source_of(node)
+    named: Iterable[tuple[str, Expr | None]]
+    if isinstance(source, Scan | Text):
+        return scan_columns(source)
+    if isinstance(source, Join):
+        named = [(one.name, one.left or one.right) for one in source.columns]
+    elif isinstance(source, Union):
+        named = zip(source.names, source.branches[0].columns, strict=True)
+    else:
+        assert isinstance(source, Aggregate | Derived)
+        named = source.keys if isinstance(source, Aggregate) else source.columns
+    return tuple(
+        column(source, name, expr.dtype, may_nan=True, may_null=True)
+        for name, expr in named
+        if expr is not None
+    )

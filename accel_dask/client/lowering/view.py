@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from numbers import Integral
 from typing import Any, Final
 
 from accel_dask.client.lowering import dtypes, nodes
@@ -162,6 +163,21 @@ class View:
         if all(_column_of(key.expr) in known for key in keys[len(explicit) :]):
             return self
         return self.sorted(keys)
+
+    def fully_ordered(self) -> View:
+        """Return the view with its ties ordered by all columns, including unselected ones.
+
+        Two views of the same rows thus get the same order, even if they select different columns.
+        """
+        exprs = [*nodes.identifying_columns(self.rows), *(item.expr for item in self.items)]
+        ties = [Key(expr) for expr in exprs if expr.dtype.kind not in WITHOUT_ORDER]
+        keys = [*nodes.order_of(self.rows), *ties]
+        return self.sorted(keys) if keys else self
+
+
+def is_positional(key: slice) -> bool:
+    """Return whether the bounds of `key` are row positions rather than labels."""
+    return all(one is None or isinstance(one, Integral) for one in (key.start, key.stop))
 
 
 def _column_of(expr: Expr) -> object:
