@@ -162,6 +162,15 @@ def test_plan_rereads_changed_footers(
         assert (found["n"].lower, found["n"].upper) == (str(low), str(low + 1))
 
 
+def test_reading_footers_leaves_nothing_in_the_shared_duckdb_instance(lake: Path) -> None:
+    """DuckDB keeps an entry in its eviction queues for each buffer of a finished hash join."""
+    sql = "SELECT sum(total_insertions) FROM duckdb_eviction_queues()"
+    with parquet_files._shared_engine().cursor() as cursor:
+        before = cursor.execute(sql).fetchall()
+        plan(dataset(lake))
+        assert cursor.execute(sql).fetchall() == before
+
+
 def test_footer_is_evicted_when_file_is_removed(
     lake: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,7 +37,9 @@ _ANNOTATION_KEYS: Final = (b"ARROW:schema", SPARK_SCHEMA, *CALENDAR_KEYS)
 _KEYS: Final = (b"pandas", b"iceberg.schema", *_ANNOTATION_KEYS)
 WRITERS_SQL: Final = (
     "SELECT file_name, key, coalesce(value, '') FROM parquet_kv_metadata($1) "  # noqa: S608
-    f"WHERE key IN {tuple(key.decode() for key in _KEYS)}"
+    # DuckDB runs `IN` and `list_contains` with this many keys as a hash join. Each such join leaves
+    # 3 KiB in the eviction queues of the master's long-lived DuckDB instance.
+    f"WHERE list_position({[key.decode() for key in _KEYS]}::BLOB[], key) IS NOT NULL"
 )
 """SQL that reads the key-value metadata of Parquet files. Its parameter is a list of glob patterns.
 """
