@@ -26,6 +26,8 @@ _TYPES: Final = {
     INSTANT: pa.timestamp("ms", "UTC"),
 }
 USAGE_TOTALS: Final = tuple(column.name for column in USAGE.stored if column.type != "VARCHAR")
+_FULL_GROUP_BYTES: Final = 256 * 1024
+"""The in-memory size at which a row group receives no more rows."""
 
 
 def schema_of(columns: Sequence[Column]) -> pa.Schema:
@@ -45,9 +47,22 @@ def storable(text: str) -> str:
     return text.replace("\0", "?")
 
 
-def to_parquet(table: pa.Table) -> bytes:
+def to_parquet(rows: pa.Table, after: bytes = b"") -> bytes:
+    """Return a Parquet file that has the rows of the Parquet file `after`, followed by `rows`.
+
+    `after` is copied one row group at a time, so its rows are never all in memory at once.
+    """
     written = pa.BufferOutputStream()
-    pq.write_table(table, written, compression="zstd")
+    with pq.ParquetWriter(written, rows.schema, compression="zstd") as writer:
+        if after:
+            file = pq.ParquetFile(pa.BufferReader(after), pre_buffer=False)
+            for number in range(file.num_row_groups):
+                group = file.read_row_group(number, use_threads=False)
+                if number == file.num_row_groups - 1 and group.nbytes < _FULL_GROUP_BYTES:
+                    rows = pa.concat_tables([group, rows])
+                else:
+                    writer.write_table(group)
+        writer.write_table(rows)
     return bytes(written.getvalue())
 
 

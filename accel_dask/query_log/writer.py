@@ -21,7 +21,15 @@ from accel_dask.model.system_tables import (
 from accel_dask.model.tenant import MIB
 from accel_dask.query_log.chain import Chain
 from accel_dask.query_log.files import Partition, Sink, day_of, new_name
-from accel_dask.query_log.tables import Row, schema_of, summed, table_of, to_parquet, usage_of
+from accel_dask.query_log.tables import (
+    Row,
+    from_parquet,
+    schema_of,
+    summed,
+    table_of,
+    to_parquet,
+    usage_of,
+)
 
 _FULL_BYTES: Final = 2 * MIB
 """The in-memory size of a file's rows at which the writer starts a new file.
@@ -30,13 +38,15 @@ Below this size, each flush rewrites the current file to add the new rows.
 
 A tenant with few queries thus has one file per hour, instead of one for each flush.
 """
-_SMALL_CHUNKS: Final = 32
 
 
 @dataclass(slots=True)
 class _OpenFile:
     name: str
-    rows: pa.Table
+    content: bytes = b""
+    """The whole Parquet file. It is several times smaller than an Arrow table of its rows."""
+    rows_bytes: int = 0
+    """The size of the file's rows as an Arrow table."""
     is_written: bool = False
 
 
@@ -113,18 +123,18 @@ class Writer:
         # Move the file to the end of `_open`, so that files are written in the order in which they
         # received rows. A failure between two writes then cannot leave a gap in a chain.
         file = self._open.pop((table.name, end_ms), None)
-        name = file.name if file else new_name(table.name, self._partition, start_ms)
-        rows = pa.concat_tables([file.rows, rows]) if file else rows
-        if table is USAGE:
-            rows = summed(rows)
-        elif rows.column(0).num_chunks > _SMALL_CHUNKS:
-            rows = rows.combine_chunks()
-        self._open[table.name, end_ms] = _OpenFile(name, rows)
+        file = file or _OpenFile(new_name(table.name, self._partition, start_ms))
+        if table is USAGE:  # The new totals replace the file's rows.
+            earlier = [from_parquet(file.content, rows.schema)] if file.content else []
+            file, rows = _OpenFile(file.name), summed(pa.concat_tables([*earlier, rows]))
+        self._open[table.name, end_ms] = _OpenFile(
+            file.name, to_parquet(rows, after=file.content), file.rows_bytes + rows.nbytes
+        )
 
     def _write(self) -> None:
         for (table, end_ms), file in list(self._open.items()):
             if not file.is_written:
-                self._sink.write(file.name, to_parquet(file.rows))
+                self._sink.write(file.name, file.content)
                 file.is_written = True
-            if end_ms < time.time() * 1000 or file.rows.nbytes >= _FULL_BYTES:
+            if end_ms < time.time() * 1000 or file.rows_bytes >= _FULL_BYTES:
                 del self._open[table, end_ms]

@@ -94,6 +94,28 @@ def test_directory_stores_few_files(tmp_path: Path) -> None:
     check_round_trip(open_sink(str(tmp_path)))
 
 
+def test_writer_holds_no_arrow_table_between_flushes(tmp_path: Path) -> None:
+    """The rows also keep their order across row groups, and a full file is not extended."""
+    sink = open_sink(str(tmp_path))
+    writer = Writer(sink, QUERIES, ACME)
+    receipt = Receipt(
+        query_id="q", tenant="", user="", sql="", outcome="OK", reason="", started_at_ms=TOMORROW_MS
+    )
+    statements = [f"SELECT {number:01000}" for number in range(2100)]
+    before, held = pa.total_allocated_bytes(), []
+    for first in range(0, len(statements), 150):
+        for sql in statements[first : first + 150]:
+            writer.add(query_row(ADMIN, receipt, sql, redacts=False), 1)
+        writer.flush()
+        held.append(pa.total_allocated_bytes() - before)
+    assert max(held) < 100_000
+    files = [pq.ParquetFile(path) for path in (tmp_path / "queries").rglob("*.parquet")]
+    files.sort(key=lambda file: -file.num_row_groups)
+    assert [file.num_row_groups for file in files] == [6, 1]
+    assert [sql for file in files for sql in file.read()["query_text"].to_pylist()] == statements
+    assert [row["queries"] for row in read(sink, "usage")] == [len(statements)]
+
+
 @pytest.mark.slow
 def test_object_store_stores_few_files(
     object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch

@@ -295,8 +295,7 @@ class QueryLog(Collector):
             self._flushing_since = time.monotonic()
             self._attempt("write", self.flush)
             self._flushing_since = None
-            # Each flush rewrites a growing file, so its buffers never have the same size twice.
-            # Arrow's allocator would retain about 20 times the size of the file.
+            # Arrow's allocator would otherwise retain the buffers that the flush has freed.
             pa.default_memory_pool().release_unused()
 
     def _keep_up(self) -> None:
