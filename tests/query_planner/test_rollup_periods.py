@@ -404,6 +404,7 @@ mysql | hour | UNIX_TIMESTAMP($) DIV 3600 * 3600
 mysql | 5 minutes | FLOOR(UNIX_TIMESTAMP($) / 300) * 300
 mysql | hour | DATE_ADD(DATE($), INTERVAL HOUR($) HOUR)
 mysql | day | DATE(DATE_SUB($, INTERVAL DAYOFMONTH($) - 1 DAY))
+mysql | day | YEARWEEK($)
 mysql | month | STR_TO_DATE(CONCAT(DATE_FORMAT($, '%Y-%m'), '-01'), '%Y-%m-%d')
 mysql | 15 minutes | DATE(CONVERT_TZ($, 'UTC', 'Asia/Kolkata'))
 mysql | 15 minutes | DATE(CONVERT_TZ($, '+00:00', '+05:45'))

@@ -90,10 +90,12 @@ def _to_number(value: Value, to: Type) -> Value:
         printed, shifted = number.cast(TEXT).cast(to), f"{number} * 1e{to.places}"
         if not number.is_repeatable or to.places > 9:
             return printed
-        is_clear = (
-            f"abs({shifted} - floor({shifted}) - 0.5) > 1e-3 AND abs({number}) < 1e{11 - to.places}"
-        )
-        return Value(f"CASE WHEN {is_clear} THEN {number.cast(to)} ELSE {printed} END", to)
+        is_small, more = f"abs({number}) < 1e{11 - to.places}", to.places + 1
+        is_clear = f"abs({shifted} - floor({shifted}) - 0.5) > 1e-3 AND {is_small}"
+        is_tie = f"round({number} * 1e{more}) / 1e{more} = {number} AND {is_small}"
+        tie = f"CAST(CAST({number} AS DECIMAL(18,{more})) AS {to.engine})"
+        cases = f"WHEN {is_clear} THEN {number.cast(to)} WHEN {is_tie} THEN {tie}"
+        return Value(f"CASE {cases} ELSE {printed} END", to)
     return number.cast(to)
 
 
@@ -102,7 +104,8 @@ def _to_time(time: Value, places: int) -> Value:
     if time.type.places <= places:
         return replace(time, type=kind)
     step = 10 ** (6 - places)
-    return duration(f"((epoch_us({time}) + {step // 2}) // {step} * {step})", places)
+    steps = f"((epoch_us({time}) + {step // 2}) // {step})"
+    return replace(duration(f"({steps} * {step})", places), group_key=steps)
 
 
 def _to_datetime(value: Value, places: int) -> Value:
@@ -110,5 +113,5 @@ def _to_datetime(value: Value, places: int) -> Value:
     if moment.type.places <= places:
         return replace(moment, type=kind)
     step = 10 ** (6 - places)
-    late = f"(epoch_us({moment}) + {_EPOCH + step // 2})"
-    return Value(f"make_timestamp({late} // {step} * {step} - {_EPOCH})", kind)
+    steps = f"((epoch_us({moment}) + {_EPOCH + step // 2}) // {step})"
+    return Value(f"make_timestamp({steps} * {step} - {_EPOCH})", kind, group_key=steps)

@@ -177,7 +177,9 @@ def as_shown(value: Value) -> Value:
     """
     if value.kind is Kind.DECIMAL and value.type.carried != value.type.places:
         kind = decimal(value.type.places)
-        return Value(value.shown, kind) if value.shown else value.cast(kind)
+        if value.shown:  # the key of a quotient forms the groups of its rounded value
+            return Value(value.shown, kind, group_key=value.group_key)
+        return value.cast(kind)
     return value
 
 
@@ -211,14 +213,17 @@ def _moment_as_text(value: Value) -> Value:
 def _double_as_text(value: Value) -> Value:
     """Print a floating-point number. The query fails if MySQL might print an exponent."""
     instead = "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
-    number, largest = value.sql, "999999999999999e0"
+    form, largest = "regexp_replace(CAST({} AS VARCHAR), '[.]0$', '')", "999999999999999e0"
+    text = form.format(value)
     if value.type.engine == FLOAT.engine:
         # MySQL prints six significant digits, but some expressions, such as IFNULL, print more.
         if not value.is_table_column and not value.sql.endswith("AS FLOAT)"):
             raise refused("this FLOAT expression where a string is expected", instead)
-        number, largest = f"CAST(format('{{:.5e}}', {value.cast(DOUBLE)}) AS DOUBLE)", "1e11"
+        large = form.format(f"CAST(printf('%.6g', {value}) AS DOUBLE)")  # removes the exponent
+        text = f"CASE WHEN abs({value}) < 999999 THEN printf('%.6g', {value}) ELSE {large} END"
+        largest = "1e11"
     return guarded(
-        Value(f"regexp_replace(CAST({number} AS VARCHAR), '[.]0$', '')", TEXT),
+        Value(text, TEXT),
         f"abs({value}) NOT BETWEEN 1e-4 AND {largest} AND {value} <> 0",
         f"the number is too large or too small for a string; {instead}",
     )

@@ -128,6 +128,6 @@ class Groups:
 
 def _only_value(value: Value) -> Value:
     """Return the one value that `value` has in a group. The query fails if it has several."""
-    key, is_null = value.distinct_key, f"{value} IS NULL"
-    varies = f"min({key}) <> max({key}) OR bool_and({is_null}) <> bool_or({is_null})"
+    key = value.distinct_key
+    varies = f"min({key}) <> max({key}) OR min({key}) IS NOT NULL AND bool_or({value} IS NULL)"
     return guarded(Value(f"min({value})", value.type), varies, _AMBIGUOUS)

@@ -13,6 +13,7 @@ from fractions import Fraction
 from functools import partial
 from typing import Final
 
+from accel_dask.sql_dialects.doubles import ROUND_TO_EVEN
 from accel_dask.sql_dialects.mysql.coercions import as_double, as_number
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.values import (
@@ -57,9 +58,11 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
             if max(map(_whole_digits, (a, b))) + kind.carried <= _BIGINT_DIGITS:
                 common = replace(kind, engine=f"DECIMAL({_BIGINT_DIGITS},{kind.carried})")
             remainder = Value(f"({a.cast(common)} % nullif({b.cast(common)}, 0))", kind)
-            return remainder if common == kind else remainder.cast(kind)
+            if common == kind:
+                return remainder
+            return replace(remainder.cast(kind), group_key=remainder.sql)
     sql = f"({a} {operator} {f'nullif({b}, 0)' if operator == '%' else b})"
-    keeps_groups = operator == "*" and kind.kind is Kind.DECIMAL and right.constant
+    keeps_groups = operator == "*" and kind.kind is Kind.DECIMAL and right.constant and not a.shown
     return Value(sql, kind, group_key=a.group_key if keeps_groups else "")
 
 
@@ -102,9 +105,9 @@ def divide(left: Value, right: Value) -> Value:
     digits = f"CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0)"
     sql = scaled(digits, carried)
     # Drop the outer parentheses, because the planner limits their nesting depth.
-    shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"
-    if places < min(carried, _WORD) and upper <= places and _is_column_like(a, b):
-        shown = _narrow_quotient(a, b, places, shown)
+    shown, key = f"CAST({sql[1:-1]} AS {decimal(places).engine})", ""
+    if places < min(carried, _WORD) and upper <= places and _are_cheap(a, b):
+        shown, key = _rounded_quotient(a, b, places)
     ratio = None
     if isinstance(b.constant, int | Decimal) and b.constant > 0 and a.is_repeatable:
         divisor = Fraction(b.constant) * 10**upper
@@ -112,32 +115,41 @@ def divide(left: Value, right: Value) -> Value:
         # only if that truncation cannot turn a nonzero remainder into zero.
         if divisor.numerator <= 10**carried and carried > places:
             ratio = _unscaled(a), divisor
-    return Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio)
+    return Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio, group_key=key)
 
 
-def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
-    """Return SQL for `a / b`, rounded to `places` decimal places.
+def _rounded_quotient(a: Value, b: Value, places: int) -> tuple[str, str]:
+    """Return SQL for `a / b`, rounded to `places` decimal places, and for its digits as an integer.
 
-    The SQL uses fast 64-bit arithmetic when `a` is small enough. For larger values, it falls back
-    to the SQL expression `otherwise`.
+    Small dividends are divided as doubles, whose error is then too small to reach or cross a tie.
     """
-    factor = 2 * 10 ** (places - a.type.carried + b.type.carried)
-    limit = 10**_BIGINT_DIGITS // factor
-    if not limit:
-        return otherwise
-    halves = f"CAST({_unscaled(a)} AS BIGINT) * {factor} // nullif({_unscaled(b)}, 0)"
-    digits = f"CAST({halves} - {halves} // 2 AS DECIMAL({_BIGINT_DIGITS},0))"
-    narrow = f"CAST({digits} * 0.{1:0{places}} AS {decimal(places).engine})"
-    if 10 ** (_whole_digits(a) + a.type.carried) <= limit:
-        return narrow
-    return (
-        f"CASE WHEN {_unscaled(a)} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {otherwise} END"
+    upper, lower = _unscaled(a), f"nullif({_unscaled(b)}, 0)"
+    factor = 10 ** (places - a.type.carried + b.type.carried)
+    largest, limit = 10 ** (_whole_digits(a) + a.type.carried), 2**51 // factor
+    is_narrow = largest * factor < 10**_BIGINT_DIGITS
+    digits = f"CAST(round(CAST({upper} AS DOUBLE) * {factor} / {lower}) AS BIGINT)"
+    if largest > limit:
+        halves = (
+            f"CAST({upper} AS {'BIGINT' if is_narrow else 'HUGEINT'}) * {2 * factor} // {lower}"
+        )
+        is_small = f"{upper} BETWEEN -{limit} AND {limit}"
+        digits = f"CASE WHEN {is_small} THEN {digits} ELSE {halves} - {halves} // 2 END"
+    if not is_narrow:
+        return scaled(digits, places), digits
+    narrow = f"CAST({digits} AS DECIMAL({_BIGINT_DIGITS},0)) * 0.{1:0{places}}"
+    return f"CAST({narrow} AS {decimal(places).engine})", digits
+
+
+def _are_cheap(*numbers: Value) -> bool:
+    """Return whether `numbers` are cheap to repeat.
+
+    Columns, constants and arithmetic are cheap. So are window functions, because DuckDB computes
+    identical ones only once.
+    """
+    return all(
+        one.is_repeatable and (" OVER (" in one.sql or not re.search(r"[a-z]\(", one.sql))
+        for one in numbers
     )
-
-
-def _is_column_like(*numbers: Value) -> bool:
-    """Return whether `numbers` consist only of columns, constants and arithmetic operators."""
-    return all(one.is_repeatable and not re.search(r"[a-z]\(", one.sql) for one in numbers)
 
 
 def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
@@ -235,9 +247,7 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
         shifted = f"{number} {scale_operator} 1e{abs(places)}"
         whole = f"round_even({shifted}, 0)" if name == "round" else f"trunc({shifted})"
         if name == "round" and not places and number.is_repeatable:
-            # round() is much faster than round_even(), and differs only for ties.
-            is_tie = f"{number} - floor({number}) = 0.5"
-            return Value(f"CASE WHEN {is_tie} THEN {whole} ELSE round({number}) END", DOUBLE)
+            return Value(ROUND_TO_EVEN.format(number), DOUBLE)
         return Value(f"({whole} {unscale_operator} 1e{abs(places)})", DOUBLE)
     if number.kind is Kind.INTEGER and places >= 0:
         return number.cast(INTEGER)

@@ -179,7 +179,8 @@ def week(value: Value, mode: Value = _ZERO) -> Value:
 
 def year_week(value: Value, mode: Value = _ZERO) -> Value:
     deciding = _deciding_day(date_of(value), _week_mode(mode))
-    return Value(f"(year({deciding}) * 100 + (dayofyear({deciding}) + 6) // 7)", INTEGER)
+    sql = f"(year({deciding}) * 100 + (dayofyear({deciding}) + 6) // 7)"
+    return Value(sql, INTEGER, group_key=deciding)
 
 
 def _unix_timestamp(value: Value) -> Value:
@@ -191,7 +192,7 @@ def _unix_timestamp(value: Value) -> Value:
     digits = f"({micros} * {is_in_range}{division})"
     if not places:
         return Value(digits, INTEGER)
-    return Value(scaled(digits, places), decimal(places), unscaled=digits)
+    return Value(scaled(digits, places), decimal(places), unscaled=digits, group_key=digits)
 
 
 def from_unixtime(value: Value) -> Value:
@@ -210,9 +211,9 @@ def from_unixtime(value: Value) -> Value:
 
 
 def _make_date(year: Value, day: Value) -> Value:
-    y, n = as_integer(year), as_integer(day)
+    y, n = as_integer(year), day if day.kind is Kind.INTEGER else as_integer(day)
     century = f"CASE WHEN {y} < 70 THEN 2000 WHEN {y} < 100 THEN 1900 ELSE 0 END"
-    date = f"make_date({y} + {century}, 1, 1) + CAST({n} - 1 AS INTEGER)"
+    date = f"make_date({y} + {century}, 1, 1) - 1 + CAST({n} AS INTEGER)"
     return Value(f"CASE WHEN {n} > 0 AND {y} BETWEEN 0 AND 9999 THEN {date} END", DATE)
 
 
@@ -224,7 +225,8 @@ def _from_days(value: Value) -> Value:
 def _period_difference(left: Value, right: Value) -> Value:
     """Translate PERIOD_DIFF, which subtracts two months that are written as YYYYMM."""
     a, b = (as_number(period).cast(INTEGER) for period in (left, right))
-    months = Value(f"(({a} // 100 - {b} // 100) * 12 + {a} % 100 - {b} % 100)", INTEGER)
+    # The notation counts 100 for a year, which is 88 more than its months.
+    months = Value(f"({a} - {b} - ({a} // 100 - {b} // 100) * 88)", INTEGER)
     is_invalid = " OR ".join(f"{x} < 10000 OR {x} % 100 NOT BETWEEN 1 AND 12" for x in (a, b))
     return guarded(months, is_invalid, "PERIOD_DIFF requires months in the form YYYYMM")
 
@@ -280,7 +282,7 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
         )
     if before == after:
         return moment
-    utc = shifted(moment, "-", literal(before), "MINUTE")
+    utc = shifted(moment, "-", literal(before), "MINUTE") if before else moment
     if after is None:
         local = f"timezone({target}, timezone('UTC', {utc}))"
     else:

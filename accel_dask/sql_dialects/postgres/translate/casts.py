@@ -186,6 +186,9 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
             return convert(context, value, types.FLOAT4 if bits <= 24 else types.FLOAT8)
         case "numeric" | "decimal", (precision, *scale):
             number = value if value.type.category == "S" else convert(context, value, kind)
+            if value.type == types.FLOAT4 and sum(scale) <= precision <= 12:
+                # The number has six significant digits, so six more places decide its rounding.
+                number = _duckdb_cast(number, types.numeric(sum(scale) + 6, precision + 6))
             return to_decimal(number, types.numeric(sum(scale), precision))
         case "varchar" | "character varying", (length,):
             return composed(f"left({{0}}, {length})", kind, convert(context, value, kind))
@@ -321,7 +324,8 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
         # NaN and infinity must use the exact method. The test `high - low = 0` ensures this,
         # because it is false for these values. The test `high = low` would be true.
         digits = f"CASE WHEN {high} - {low} = 0 THEN {high} ELSE {digits} END"
-    sql = f"CAST({digits} AS DECIMAL(18,0)) * 0.{1:0{scale}}" if scale else digits
+    # A direct cast of a double to 38 digits is slow.
+    sql = f"CAST({digits} AS DECIMAL(18,0))" + (f" * 0.{1:0{scale}}" if scale else "")
     return Value(f"CAST({sql} AS {to.engine})", to, group_key=digits)
 
 

@@ -14,16 +14,16 @@ _NAN: Final = "CAST('nan' AS DOUBLE)"
 # For a single row, DuckDB returns 0 regardless of the value. Zero times a non-finite value is NaN.
 _SXX: Final = "(regr_sxx({0}, {1}){tail} + 0 * regr_avgx({0}, {1}){tail})"
 _SYY: Final = "(regr_syy({0}, {1}){tail} + 0 * regr_avgy({0}, {1}){tail})"
-_OTHERWISE: Final = f"WHEN isnan(covar_pop({{0}}, {{1}}){{tail}}) THEN {_NAN} ELSE {{call}} END"
+# For infinite input, the translated call is NULL or infinite. PostgreSQL returns NaN.
+_DEFINED: Final = f"coalesce({{call}} + 0 * {{call}}, {_NAN})"
 _CORRECTIONS: Final = {
     **dict.fromkeys(("var_pop", "stddev_pop"), "({call} + 0 * max({0}){tail})"),
     "regr_sxx": _SXX,
     "regr_syy": _SYY,
-    **dict.fromkeys(
-        ("regr_slope", "regr_intercept"), f"CASE WHEN {_SXX} = 0 THEN NULL {_OTHERWISE}"
-    ),
-    "corr": f"CASE WHEN {_SXX} = 0 OR {_SYY} = 0 THEN NULL {_OTHERWISE}",
-    "regr_r2": f"CASE WHEN {_SXX} = 0 THEN NULL WHEN {_SYY} = 0 THEN 1 {_OTHERWISE}",
+    **dict.fromkeys(("regr_slope", "regr_intercept"), f"CASE WHEN {_SXX} <> 0 THEN {_DEFINED} END"),
+    "corr": f"CASE WHEN {_SXX} <> 0 AND {_SYY} <> 0 THEN {_DEFINED} END",
+    "regr_r2": f"CASE WHEN {_SXX} = 0 THEN NULL WHEN {_SYY} = 0 THEN 1 "
+    f"WHEN {_SYY} <> 0 THEN {_DEFINED} END",
 }
 
 

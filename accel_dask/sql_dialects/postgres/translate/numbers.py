@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from accel_dask.sql_dialects.doubles import ROUND_TO_EVEN
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.casts import (
@@ -72,7 +73,9 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
     if operator == "/" and not is_guarded and not (right.text and float(right.text)):
         fails = "NOT isnan({0})" if kind in types.FLOATS else "{0} IS NOT NULL"
         is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND " + fails
-        right = composed(raising(is_zero, "division by zero", "{1}"), right.type, left, right)
+        check = raising(is_zero, "division by zero", "{1}")
+        digits = right.unscaled and check.format(left.sql, right.unscaled)
+        right = replace(composed(check, right.type, left, right), unscaled=digits)
     if kind == types.NUMERIC:
         # Both operands are scaled to integers, which doubles represent exactly, so 0.3 / 0.1 is 3.
         value = composed(
@@ -101,7 +104,7 @@ def _remainder(left: Value, right: Value, kind: PgType) -> Value:
     is_narrow = max(map(_magnitude, (left, right))) < 10 ** (_NARROW_DIGITS - kind.scale)
     common = types.numeric(kind.scale, _NARROW_DIGITS) if is_narrow else kind
     remainder = composed("({0} % {1})", kind, to_decimal(left, common), to_decimal(right, common))
-    return to_decimal(remainder, kind) if is_narrow else remainder
+    return replace(to_decimal(remainder, kind), group_key=remainder.sql) if is_narrow else remainder
 
 
 def _shared_group_key(operator: str, left: Value, right: Value) -> str:
@@ -161,9 +164,7 @@ def _round_to_places(name: str, _: Context, value: Value, places: Value | None =
 
 
 def _round_to_even(_: Context, value: Value) -> Value:
-    template = "round_even({0}, 0)"
-    if value.is_worth_repeating(100):  # round() is much faster, and differs only for ties
-        template = f"CASE WHEN {{0}} - floor({{0}}) = 0.5 THEN {template} ELSE round({{0}}) END"
+    template = ROUND_TO_EVEN if value.is_worth_repeating(100) else "round_even({0}, 0)"
     return composed(template, types.FLOAT8, value)
 
 
@@ -183,8 +184,8 @@ def _periodic(name: str, _: Context, angle: Value) -> Value:
 
 def _sign(_: Context, value: Value) -> Value:
     message = "the sign of a numeric NaN is not supported. Cast the value to double precision"
-    template = _checked("isnan({0})", message, "sign({0})", value)
-    return composed(f"CAST({template} AS DECIMAL(1,0))", types.NUMERIC, value)
+    sign = composed(_checked("isnan({0})", message, "sign({0})", value), types.INT2, value)
+    return Value(f"CAST({sign.sql} AS DECIMAL(1,0))", types.NUMERIC, group_key=sign.sql)
 
 
 def _modulo(context: Context, left: Value, right: Value) -> Value:
@@ -201,15 +202,13 @@ def _width_bucket(context: Context, value: Value, low: Value, high: Value, count
     )
     if is_inexact:  # a binary rounding error must not move a bound into the previous bucket
         share = composed("({0} * CAST('1.000000000000002' AS DOUBLE))", share.type, share)
-    is_invalid = "{3} <= 0 OR {1} = {2}"
+    message = "width_bucket needs a positive count, two different finite bounds and no NaN"
+    is_invalid, last = "{3} <= 0 OR {1} = {2}", "CASE WHEN {4} >= {3} THEN {3} END"
     if value.type in types.FLOATS:
-        is_invalid += " OR isnan({0}) OR NOT isfinite({2} - {1})"
-    bucket = raising(
-        is_invalid,
-        "width_bucket needs a positive count, two different finite bounds and no NaN",
-        "CASE WHEN {0} IS NOT NULL AND {1} IS NOT NULL AND {2} IS NOT NULL AND {3} IS NOT NULL "
-        "THEN CAST(floor(least(greatest({4}, -1), {3})) AS INTEGER) + 1 END",
-    )
+        is_invalid += " OR NOT isfinite({2} - {1})"
+        last = raising("isnan({0})", message, last)  # DuckDB sorts NaN after all numbers
+    index = "CASE WHEN {4} < {3} THEN CAST(floor(greatest({4}, -1)) AS INTEGER) ELSE " + last
+    bucket = raising(is_invalid, message, index + " END + 1")
     return composed(bucket, types.INT4, value, low, high, count, share)
 
 

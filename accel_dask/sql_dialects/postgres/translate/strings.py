@@ -333,9 +333,9 @@ def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value
 
 def _quote_ident(_: Context, name: Value) -> Value:
     template = (
-        "CASE WHEN regexp_full_match({0}, '[a-z_][a-z0-9_]*') AND NOT regexp_full_match({0}, "
-        "'{words}') "
-        """THEN {0} ELSE '"' || replace({0}, '"', '""') || '"' END"""
+        "CASE WHEN NOT regexp_full_match({0}, '[a-z_][a-z0-9_]*') "
+        "OR regexp_full_match({0}, '{words}') "
+        """THEN concat('"', replace({0}, '"', '""'), '"') ELSE {0} END"""
     )
     return composed(template, types.TEXT, name, words="|".join(sorted(RESERVED)))
 
