@@ -5,8 +5,9 @@ No frame library is imported unless the frame comes from that library.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import chain
 from typing import Any, Final
@@ -14,6 +15,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from accel_dask.client.frames.lazy import Lazy
+from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.errors import SchemaUnsupported, UnsupportedOperation
 
 _SLICE_ROWS: Final = 65_536
@@ -39,10 +41,11 @@ def rows_of(frame: Any) -> Rows:
     Raises:
         UnsupportedOperation: If `frame` has another type, or a column has no Arrow type. Reading
             the batches can raise this error too.
-        SchemaUnsupported: If a column's categories are intervals or periods.
+        SchemaUnsupported: If a column's categories are intervals or periods, or if it has a Polars
+            type that Arrow lacks.
     """
     if isinstance(frame, Lazy):
-        frame = frame.compute()
+        return _of_lazy(frame)
     libraries = {kind.__module__.partition(".")[0] for kind in type(frame).__mro__}
     if libraries & {"pandas", "dask", "polars"} and hasattr(type(frame), "to_frame"):
         frame = frame.to_frame()
@@ -51,7 +54,7 @@ def rows_of(frame: Any) -> Rows:
     if "pandas" in libraries and hasattr(frame, "columns"):
         return _of_pandas(frame)
     if "polars" in libraries and hasattr(frame, "collect_schema"):
-        frame = frame.lazy().collect().to_arrow()
+        frame = _polars_table(frame.lazy().collect())
     if not hasattr(frame, "__arrow_c_stream__"):
         raise UnsupportedOperation(
             f"An object of type {type(frame).__name__} cannot be published. Pass a pandas, Polars "
@@ -59,6 +62,41 @@ def rows_of(frame: Any) -> Rows:
         )
     reader = pa.RecordBatchReader.from_stream(frame)
     return Rows(reader.schema, _small(reader))
+
+
+def _of_lazy(frame: Lazy) -> Rows:
+    """Compute `frame`. Its dates and decimals, for which pandas has no dtype, keep their types."""
+    rows, view = rows_of(frame.compute()), frame._view
+    types = {} if view.finish else {str(item.label): item.expr.dtype for item in view.items}
+    fields = []
+    for field in rows.schema:
+        dtype, kind = types.get(field.name), field.type
+        if dtype and dtype.kind is Kind.DATE and pa.types.is_timestamp(kind):
+            kind = pa.date32()
+        elif dtype and (digits := re.fullmatch(r"DECIMAL\((\d+), (\d+)\)", dtype.sql)):
+            kind = pa.decimal128(int(digits[1]), int(digits[2]))
+        fields.append(field.with_type(kind))
+    schema = pa.schema(fields, rows.schema.metadata)
+    return replace(rows, schema=schema, batches=(batch.cast(schema) for batch in rows.batches))
+
+
+def _polars_table(frame: Any) -> pa.Table:
+    for name, dtype in frame.schema.items():
+        # Arrow has no 128-bit integers, and Polars would export the memory addresses of objects.
+        if dtype.is_object() or not _has_arrow_type(frame[name]):
+            raise SchemaUnsupported(
+                f"Column {name!r} has the Polars type {dtype}, which is not supported. Convert it "
+                "to a type such as Int64, Decimal or String."
+            )
+    return frame.to_arrow()
+
+
+def _has_arrow_type(column: Any) -> bool:
+    try:
+        column.clear().to_arrow()
+    except pa.ArrowException:
+        return False
+    return True
 
 
 def _of_pandas(frame: Any) -> Rows:

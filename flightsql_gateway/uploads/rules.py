@@ -208,6 +208,13 @@ def reads(epoch: Epoch | None, root: str, upload: UploadId) -> bool:
     return snapshot is not None and snapshot.table_uuid == table_uuid_of(f"{root}/{upload}")
 
 
+def without_location(message: str, root: str, upload: UploadId) -> str:
+    """Replace the paths of the files of `upload` in `message`. Only operators may see them."""
+    # A connector can spell `root` in another way, for example without the scheme of its URL.
+    directory = rf"(?:{re.escape(root)}|[^\s('\"]*)/{re.escape(str(upload))}"
+    return re.sub(rf"{directory}(?:/\d+\.parquet)?", "the uploaded data", message)
+
+
 def is_needed(view: ClusterView, root: str, upload: UploadId) -> bool:
     """Return whether the dataset's declaration or one of its epochs refers to `upload`."""
     roots = {root}

@@ -228,9 +228,9 @@ class Uploads:
             self._stopping.wait(_POLL_SECONDS)
         try:
             epoch = published.checked().epoch
-        except LoadError:
+        except LoadError as error:
             retry_on_conflict(self._store, lambda latest: self._undo(caller, latest, upload))
-            raise
+            raise LoadError(rules.without_location(str(error), self._files.root, upload)) from None
         if not rules.reads(epoch, self._files.root, upload):
             raise LoadError(
                 f"Dataset {upload.dataset} was changed by another request at the same time, so it "

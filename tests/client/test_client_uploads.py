@@ -231,6 +231,36 @@ def test_columns_that_would_change_their_meaning_are_rejected(site: UploadSite) 
             site.session.publish("odd", frame)
 
 
+@pytest.mark.parametrize("dtype", [pl.Int128, pl.List(pl.Int128), pl.Object])
+def test_polars_types_that_arrow_lacks_are_rejected(dtype: Any) -> None:
+    with pytest.raises(SchemaUnsupported, match="Column 'odd' has the Polars type"):
+        rows_of(pl.DataFrame([pl.Series("odd", [None], dtype)]))
+
+
+@pytest.mark.filterwarnings("ignore:The step .* runs in pandas")
+def test_published_lazy_frame_keeps_dates_and_decimals(site: UploadSite) -> None:
+    prices = [Decimal("1234567890123.07"), Decimal("0.29"), None]
+    days = [dt.date(2025, 1, 2), None, dt.date(1, 1, 1)]
+    rows = pa.table({"day": days, "price": pa.array(prices, pa.decimal128(15, 2))})
+    lazy = site.published(lambda: site.session.publish("original", rows))
+    assert site.published(lambda: site.session.publish("copied", lazy)).to_arrow().equals(rows)
+    totals = rows_of(lazy.groupby("day").price.sum())
+    assert pa.Table.from_batches(totals.batches, totals.schema).to_pydict() == {
+        "day": [days[2], days[0]],
+        "price": [0, prices[0]],
+    }
+
+
+@pytest.mark.parametrize(
+    ("root", "shown"), [("/srv/my files", "/srv/my files"), ("s3://bucket/up", "bucket/up")]
+)
+def test_load_error_does_not_show_where_uploads_are_stored(root: str, shown: str) -> None:
+    upload = UploadId("c", DatasetId(TenantId("acme"), "t"), 1, "0" * 32)
+    reason = f"{root}/{upload}: Bad column ({shown}/{upload}/000000.parquet)."
+    expected = "the uploaded data: Bad column (the uploaded data)."
+    assert rules.without_location(reason, root, upload) == expected
+
+
 NOON = dt.datetime(2025, 10, 26, 12)  # noqa: DTZ001
 
 

@@ -38,7 +38,7 @@ def test_upload_survives_failures_and_a_restart(tmp_path: Path) -> None:
             assert session.publish("goals", frame).goal.sum() == 45
             declared = cluster.view.dataset(GOALS)
             for name in ("goals", "new"):
-                with pytest.raises(LoadError):
+                with pytest.raises(LoadError, match="the uploaded data: Column '' has no name"):
                     session.publish(name, UNSUPPORTED)
             cluster.wait_routed()
             assert cluster.view.dataset(GOALS) == declared
