@@ -2,7 +2,7 @@
 
 The group-by includes the conversion of its result to pandas. It is compared with pandas, Dask and,
 if installed, Polars on the same 6 million rows. Set ACCEL_BENCH_SCALE=0.1 to use a tenth of the
-rows.
+rows. A second group-by compares hybrid execution with strict mode on a small dataset.
 """
 
 from __future__ import annotations
@@ -13,18 +13,22 @@ import statistics
 import subprocess
 import sys
 import time
+import warnings
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "tests" / "support"))
 
+import numpy as np
 import pandas as pd
 from client_world import local_session
 from query_results import publish_all
 from tpch_data import tpch_datasets, tpch_directory, tpch_quota
 
-from accel_dask.client import connect
+from accel_dask.client import Session, connect
+from accel_dask.client.options import Options
 from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
@@ -124,7 +128,6 @@ def end_to_end(scale: float) -> None:
         frame = pl.from_arrow(table).with_columns(numbers)
         aggregates = [pl.col("l_quantity").sum(), pl.col("l_extendedprice").mean()]
         workloads["polars, in memory"] = lambda: frame.group_by("l_shipmode").agg(aggregates)
-    disable_reuse()
     with LocalAccelCluster(LocalOptions()) as cluster:
         token = cluster.create_tenant("tpch", tpch_quota(scale))
         publish_all(
@@ -133,6 +136,35 @@ def end_to_end(scale: float) -> None:
         with connect(cluster.gateway_urls[0], user="tpch", token=token, strict=True) as session:
             lineitem = session.table("lineitem")
             workloads["client, on the cluster"] = lambda: group(lineitem)
+            run_interleaved(workloads, 20)
+
+
+def at_the_limit() -> None:
+    """Time a sum of floats by group on the largest dataset that hybrid execution fetches."""
+    rng, rows = np.random.default_rng(0), Options().max_local_rows
+    columns = {f"f{place}": rng.uniform(0, 100, rows).round(2) for place in range(10)}
+    columns |= {f"s{place}": rng.integers(0, 20**place, rows).astype(str) for place in range(1, 6)}
+    print(f"{rows:,} rows, {len(columns)} columns; groupby(s1): sum of floats; interleaved, ms")
+    warnings.filterwarnings("ignore", "The step .* runs in pandas")
+    with LocalAccelCluster(LocalOptions()) as cluster:
+        token = cluster.create_tenant("acme")
+        cluster.wait_routed()
+        login = partial(connect, cluster.gateway_urls[0], user="acme", token=token)
+        with login() as hybrid, login(strict=True) as strict, login() as forgetful:
+            hybrid.publish("sales", pd.DataFrame(columns))
+
+            def total(session: Session) -> object:
+                return session.table("sales").groupby("s1").f0.sum().compute()
+
+            def first_total() -> object:
+                forgetful.refresh()  # This discards the fetched rows.
+                return total(forgetful)
+
+            workloads = {
+                "strict mode": partial(total, strict),
+                "default mode, first call": first_total,
+                "default mode, later calls": partial(total, hybrid),
+            }
             run_interleaved(workloads, 20)
 
 
@@ -157,6 +189,8 @@ if __name__ == "__main__":
     argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     ).parse_args()
+    disable_reuse()
     compile_cost()
     import_cost()
+    at_the_limit()
     end_to_end(float(os.environ.get("ACCEL_BENCH_SCALE", "1")))

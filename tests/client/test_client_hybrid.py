@@ -6,13 +6,14 @@ import io
 import pickle
 import warnings
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pytest
-from client_world import local_session
+from client_world import LocalResult, local_session
 from gateway_world import World
 from matplotlib import pyplot as plt
 
@@ -25,6 +26,7 @@ from accel_dask.errors import (
     InvalidQuery,
     OrderRequired,
     ResultTooLarge,
+    RowLimit,
     UnknownColumn,
 )
 
@@ -186,6 +188,71 @@ def test_exact_results_come_from_sql() -> None:
         assert session.pandas_steps == 0
 
 
+@pytest.fixture(scope="module")
+def uneven() -> Iterator[tuple[Session, pd.DataFrame]]:
+    """Yield a session and its rows, whose sums depend on the order of the additions."""
+    rng = np.random.default_rng(0)
+    rows = pd.DataFrame(
+        {
+            "k": rng.integers(0, 30, 600),
+            "f": rng.uniform(0, 100, 600).round(2),
+            "i": rng.integers(0, 2**53, 600),
+        }
+    )
+    session, transport = local_session(strict=False)
+    transport.put("t", pa.Table.from_pandas(rows), loaded=True)
+    with session:
+        yield session, rows
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *(f"df.groupby('k').f.agg('{name}')" for name in ("sum", "mean", "sem", "skew")),
+        *(f"pd.Series([df.f.{name}()])" for name in ("sum", "mean", "std", "var")),
+        "df.groupby('k').f.quantile(0.37)",
+        "df.groupby('k').i.mean()",
+        "df[['f', 'i']].sum()",
+        "df.f.describe()",
+        "x = df.groupby('k').f.sum(); pd.Series([x.isin(x.tolist()).sum()])",
+    ],
+)
+def test_rounded_aggregates_have_the_digits_of_pandas(
+    uneven: tuple[Session, pd.DataFrame], script: str
+) -> None:
+    session, rows = uneven
+    assert outcome(script, session.table("t"), apd).equals(outcome(script, rows, pd))
+
+
+def test_decimals_are_added_exactly() -> None:
+    session, transport = local_session(strict=False)
+    with session:
+        transport.put("t", pa.table({"d": [Decimal("0.10"), Decimal("0.20")]}), loaded=True)
+        assert (session.table("t").d.sum(), session.table("t").d.mean()) == (0.3, 0.15)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "str(df.f.sum())",
+        "str(df.groupby(df.i > 0).f.sum().compute())",
+        "str(df.groupby(df.i > 0).f.sum())",
+        "df.groupby(df.i > 0)[['f']].sum()._repr_html_()",
+    ],
+)
+def test_float_sum_comes_from_sql_if_the_quota_forbids_fetching(
+    script: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def batches(result: LocalResult) -> Any:
+        if result._table.num_rows > 5:
+            raise RowLimit("The result has more than 5 rows.")
+        return result._table.to_batches()
+
+    monkeypatch.setattr(LocalResult, "batches", batches)
+    with opened() as session:
+        assert "12.5" in outcome(script, session.table("t"), apd)
+
+
 def test_notice_appears_once_and_explain_names_the_step() -> None:
     with opened() as session, warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
@@ -287,6 +354,24 @@ def test_adjacent_slices_share_no_tied_rows(tied: Any, rows: str) -> None:
 @pytest.mark.parametrize("rows", ["df[['k']]", "df.k", "df[df.id < 300].k"])
 def test_sample_of_one_column_is_not_a_run_of_equal_values(tied: Any, rows: str) -> None:
     assert pd.DataFrame(outcome(f"{rows}.sample(60)", tied, apd)).k.nunique() == 3
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "df[df.id < 300].head(50)",
+        "df.sort_values('k').head(300)",
+        "pd.concat([df[df.id.between(100, 200)], df[df.id < 50]])",
+    ],
+)
+def test_step_with_a_variable_keeps_the_rows_of_its_input(tied: Any, rows: str) -> None:
+    script = f"a = {rows}; n = 0; a.query('id >= @n').id.tolist(), a.id.tolist()"
+    selected, given = outcome(script, tied, apd)
+    assert selected == given
+
+
+def test_slice_of_sorted_groups_runs_in_sql(tied: Any) -> None:
+    assert isinstance(tied.k.value_counts()[:2], Lazy)
 
 
 def test_narwhals_receives_the_rows_in_their_fetched_order(tied: Any) -> None:

@@ -14,6 +14,7 @@ from client_world import LocalTransport
 from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world, world_of
 from random_measures import ExpressionWriter
 
+from accel_dask.client.options import Options
 from accel_dask.client.session import Session
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.rollup import parse_rollup, rollup_key, rollup_table
@@ -254,7 +255,7 @@ def test_client_queries_match_the_declaration(worlds: list[SpreadWorld]) -> None
     transport = LocalTransport()
     with transport.database:
         transport.put("sales", worlds[0].plain.sql("FROM sales").to_arrow_table(), loaded=True)
-        sales = Session(transport).table("sales")
+        sales = Session(transport, Options(strict=True)).table("sales")
         sales = sales.assign(net=sales.price * (1 - sales.discount), load=sales.weight * sales.qty)
         groups = sales.groupby("store")
         groups.agg(a=("net", "sum"), b=("load", "sum"), c=("weight", "std")).compute()

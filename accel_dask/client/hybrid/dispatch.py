@@ -30,6 +30,7 @@ from accel_dask.errors import (
     InvalidQuery,
     ResultTooLarge,
     RowLimit,
+    ScanLimit,
     UnknownColumn,
     UnsupportedOperation,
 )
@@ -164,7 +165,30 @@ def _after_success(call: Call, result: Any) -> Any:
         return _in_pandas(call)
     if isinstance(result, Lazy) or _is_intermediate(result):
         return _attach(call, result, call.function)
-    return result if _is_exact_value(call) or not is_small(call.inputs) else _in_pandas(call)
+    if not _is_exact_value(call) and is_small(call.inputs):
+        with _UnlessOverQuota(call.inputs):
+            return _in_pandas(call)
+    return result
+
+
+class _UnlessOverQuota:
+    """Leaves a `with` block if the tenant's quota forbids fetching the datasets of `inputs`.
+
+    These datasets count as large from then on, so the caller can use the result from SQL.
+    """
+
+    def __init__(self, inputs: list[Step]) -> None:
+        self._sources = [source for step in inputs for source in step.sources]
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: object, _traceback: object) -> bool:
+        if not isinstance(error, ByteLimit | RowLimit | ScanLimit):
+            return False
+        for source in self._sources:
+            source.is_dataset = False
+        return True
 
 
 def _needs_fetched_order(call: Call, result: Any) -> bool:
@@ -177,6 +201,8 @@ def _needs_fetched_order(call: Call, result: Any) -> bool:
     if not (isinstance(owner, Lazy) and isinstance(result, Lazy)):
         return False
     view = owner._view
+    # Sorted groups have no ties, because their keys are the last sort keys. This also holds for
+    # groups that are not in pandas' order, such as those of `value_counts`.
     if view.finish is not None or (
         isinstance(source_of(view.rows), Aggregate) and order_of(view.rows)
     ):
@@ -445,17 +471,20 @@ def _compute(frame: Any, *, dtype_backend: str = "numpy") -> Any:
         except InvalidQuery:  # For example, DuckDB rejects a value that pandas accepts.
             if dtype_backend != "numpy" or not is_small([step_of(frame)]):
                 raise
-    try:
-        result = _replayed(frame).compute()
-    except (RowLimit, ByteLimit):  # The tenant's quota makes these datasets count as large.
-        for source in step_of(frame).sources:
-            source.is_dataset = False
-        return _compute(frame)
-    if len(result) > frame._cap():
-        raise ResultTooLarge(
-            f"The result has {len(result):,} rows, which exceeds max_rows={frame._cap():,}. "
-            "Aggregate or filter first, or set session.options.max_rows = n."
-        )
+    with _UnlessOverQuota([step_of(frame)]):
+        result = _computed_in_pandas(frame)
+        if len(result) > frame._cap():
+            raise ResultTooLarge(
+                f"The result has {len(result):,} rows, which exceeds max_rows={frame._cap():,}. "
+                "Aggregate or filter first, or set session.options.max_rows = n."
+            )
+        return result
+    with in_sql():
+        return frame.compute()
+
+
+def _computed_in_pandas(frame: Lazy) -> Any:
+    result = _replayed(frame).compute()
     if frame._session.last_query is not None:
         result.attrs["accel"] = frame._session.last_query.as_dict()
     return result
@@ -476,8 +505,11 @@ def _whole(frame: Any) -> Any:
     that the whole result can be returned.
     """
     widened = copy(frame)
+    if _needs_pandas(frame):
+        with _UnlessOverQuota([step_of(frame)]):
+            return _computed_in_pandas(frame)
     if is_small([step_of(frame)]):
-        widened._max_rows = sys.maxsize if _needs_pandas(frame) else _local_limit(frame)
+        widened._max_rows = _local_limit(frame)
     return _compute(widened)
 
 
@@ -494,7 +526,8 @@ def _text(frame: Any) -> str:
 
 def _html(frame: Any) -> str:
     if frame._session.options.preview_rows and _needs_pandas(frame):
-        return display.fetched_html(_replayed(frame))
+        with _UnlessOverQuota([step_of(frame)]):
+            return display.fetched_html(_replayed(frame))
     with in_sql():
         return display.preview_html(frame)
 

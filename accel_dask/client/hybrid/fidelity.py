@@ -34,7 +34,7 @@ REDUCTIONS: Final = frozenset([
     "all", "any", "count", "empty", "len", "max", "mean", "median", "min", "nunique", "quantile",
     "shape", "size", "std", "sum", "var",
 ])  # fmt: skip
-"""The steps whose result does not depend on the order or the labels of the rows."""
+"""The steps whose result does not depend on the order or labels of the rows, except by rounding."""
 LABELS: Final = frozenset(["columns", "contains", "iter", "keys"])
 """The steps that read only the column labels, if they are applied to a frame."""
 _FAITHFUL: Final = REDUCTIONS | frozenset([
@@ -51,6 +51,10 @@ _ROW_COUNTS: Final = frozenset(["empty", "len", "shape", "size"])
 """The reductions that read no values."""
 _TESTS: Final = frozenset(["eq", "ge", "gt", "isin", "le", "lt", "ne"])
 _ANY_TYPE: Final = frozenset(["isna", "notna"])
+_WITHOUT_ARITHMETIC: Final = _ROW_COUNTS | {"all", "any", "count", "max", "min", "nunique"}
+"""The aggregates that only count or compare values."""
+_ADDED_EXACTLY: Final = {"sum": (Kind.BOOL, Kind.DECIMAL, Kind.INT), "mean": (Kind.DECIMAL,)}
+"""The types that an aggregate adds without rounding. Fetching would turn decimals into floats."""
 _ORDINARY_CLASSES: Final = frozenset(["Index", "bool", "float64", "int64", "str_"])
 """The names of the classes from NumPy and pandas that are ordinary arguments."""
 
@@ -118,7 +122,7 @@ def _filters(view: View) -> int:
 
 
 def has_ordinary_expressions(rows: Node, exprs: Sequence[Expr]) -> bool:
-    """Return whether SQL gives `exprs` and the conditions of `rows` the same types as pandas."""
+    """Return whether SQL gives `exprs` and the conditions of `rows` pandas' types and digits."""
     *steps, source = _chain(rows)
     conditions = [node.predicate for node in steps if isinstance(node, Filter)]
     found = list(walk(*exprs, *conditions))
@@ -139,6 +143,10 @@ def _is_ordinary(expr: Expr) -> bool:
 
     SQL widens narrow numbers, and does not check whether a masked assignment fits a column.
     """
+    if isinstance(expr, Aggregation) and _is_rounded(expr):
+        return False
+    if isinstance(expr, InRows) and not has_ordinary_expressions(expr.rows, [expr.column]):
+        return False
     name = expr.op if isinstance(expr, Call) else getattr(expr, "func", "")
     if name in _ANY_TYPE or name == "count":
         return True
@@ -152,6 +160,18 @@ def _is_ordinary(expr: Expr) -> bool:
         or (keeps_type and (_is_narrow(operand) or _changes_dtype(operand)))
         for operand in expr.args
     )
+
+
+def _is_rounded(aggregate: Aggregation) -> bool:
+    """Return whether `aggregate` uses floating-point arithmetic in SQL or in pandas.
+
+    Its last digits then depend on the order of the additions and on the formula. This is also true
+    of a mean or a quantile of integers or timestamps, and of pandas' sum of durations.
+    """
+    if aggregate.func in _WITHOUT_ARITHMETIC:
+        return False
+    exact = _ADDED_EXACTLY.get(aggregate.func, ())
+    return any(operand.dtype.kind not in exact for operand in aggregate.operands)
 
 
 def _is_narrow(expr: Expr) -> bool:
