@@ -7,6 +7,7 @@ import re
 import signal
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -54,6 +55,11 @@ def test_published_table_is_queried_from_memory(
 
 def test_etcd_of_test_clusters_compacts(cluster: LocalAccelCluster) -> None:
     wait_compacted(cluster.store)
+
+
+def test_gateway_uses_no_huge_pages(cluster: LocalAccelCluster) -> None:
+    status = Path(f"/proc/{cluster.pids()['gateway-0']}/status").read_text()
+    assert "THP_enabled:\t0" in status
 
 
 def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccelCluster) -> None:
