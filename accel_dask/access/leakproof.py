@@ -21,6 +21,7 @@ from zoneinfo import available_timezones
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.type_names import FLOATS, INTEGERS
 from accel_dask.query_planner.bind.nodes import flat, has_only
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
@@ -406,12 +407,10 @@ class Conditions:
                 return self._constant(node.this) if node.this.is_number else None
             case exp.Paren():
                 return self._constant(node.this)
-            case exp.Collate():
+            case exp.Collate() | exp.Lower() | exp.Upper():
                 return self._text(node.this)
-            case exp.Lower() | exp.Upper() | exp.Replace() if has_only(node, "this") or _text_call(
-                node
-            ):
-                return self._text(node.this)
+            case exp.Replace() | exp.Anonymous() if call := _text_call(node):
+                return self._text(call[0]) if call[1] == {_TEXT: _TEXT} else None
             case exp.Cast() if has_only(node, "this", "to"):
                 return self._cast(node)
             case _:
@@ -527,13 +526,20 @@ def _time_call(node: exp.Expr) -> _Call | None:
 
 
 def _text_call(node: exp.Expr) -> _Call | None:
-    """Recognize a call of a string function that cannot fail and never lengthens its argument."""
+    """Recognize a call of a string function that cannot fail and has a result of bounded size."""
     others = [part for part in node.iter_expressions() if part.arg_key != "this"]
     match node:
         case exp.Length() if not others:
             return node.this, {_TEXT: "BIGINT"}
         case exp.Anonymous() if folded(node.name) == "octet_length" and len(others) == 1:
             return (others[0].this, {_TEXT: "BIGINT"}) if type(others[0]) is exp.Encode else None
+        case exp.Anonymous() if folded(node.name) == "strip_accents" and len(others) == 1:
+            return others[0], {_TEXT: _TEXT}
+        case exp.Anonymous() if folded(node.name) == SORT_KEY and len(others) == 2:
+            # DuckDB rejects an invalid collator before it reads a row. A key is longer than its
+            # string, so nested calls could run out of memory on a hidden row.
+            is_nested = any(folded(x.name) == SORT_KEY for x in others[0].find_all(exp.Anonymous))
+            return (others[0], {_TEXT: _TEXT}) if others[1].is_string and not is_nested else None
         case exp.Left() | exp.Right() | exp.Substring() if all(map(_is_small, others)):
             return node.this, {_TEXT: _TEXT}
         case exp.Replace() if len(others) == 2 and all(part.is_string for part in others):

@@ -62,8 +62,12 @@ FAMILIES = {
         [
             "{}", "lower({})", "upper({})", "trim({})", "{}::VARCHAR", "({} COLLATE NOACCENT)",
             "substring({}, 9999, 9999)", "right({}, 0)", "replace({}, '%', '')", "length({})",
+            "strip_accents({})", "icu_sort_key({}, 'und-u-ks-level1')",
         ],
-        ["'x'", "'\\'", "'2026-01-01'", "lower('X')", "1", "NULL"],
+        [
+            "'x'", "'\\'", "'2026-01-01'", "lower('X')", "icu_sort_key('x', 'und-u-ks-level1')",
+            "1", "NULL",
+        ],
     ),
 }  # fmt: skip
 

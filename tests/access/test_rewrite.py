@@ -334,6 +334,7 @@ def test_definition_is_merged_into_a_simple_statement(
 LEAKPROOF = [
     "id = 5 AND amount < 10.25 AND id IN (1, 2) AND NOT id BETWEEN -1 AND 3",
     "code = 'x' OR code LIKE 'a%' OR code NOT LIKE 'b%' OR lower(code) = 'x' OR code IS NOT NULL",
+    "icu_sort_key(code, 'en') = icu_sort_key('x', 'en') OR strip_accents(lower(code)) LIKE 'a%'",
     "kind = 'unknown label'",
     "day >= '2026-01-05' AND day < CAST('2026-01-09 10:00:00+00' AS TIMESTAMPTZ) - INTERVAL 7 DAY",
     "year(day) = 2026 AND date_trunc('month', day) = DATE '2026-01-01'",
@@ -344,6 +345,7 @@ LEAKPROOF = [
     "extract(day FROM day) = 1 AND day::TIMESTAMP > DATE '2026-01-01' ORDER BY day DESC NULLS LAST",
 ]
 MAY_FAIL = [
+    "icu_sort_key(icu_sort_key(code, 'en'), 'en') = 'x'",
     "code::INTEGER = 5",
     "code = 5",
     "code IN ('a', 5)",

@@ -98,7 +98,7 @@ def test_parameters_are_numbered_in_sql_text_order(prepared):
         ("SHOW SESSION VARIABLES LIKE 'lower_case_t%'", ["lower_case_table_names"]),
         ("SHOW /*!50002 GLOBAL */ STATUS LIKE 'Ssl_cipher'", []),
         ("SHOW CHARACTER SET where charset = 'utf8mb4'", ["utf8mb4"]),
-        ("SHOW COLLATION", ["utf8mb4_0900_as_ci"]),
+        ("SHOW COLLATION", ["utf8mb4_0900_ai_ci"]),
         ("SHOW ENGINES", ["MEMORY"]),
         ("SHOW FULL TABLES FROM `acme` WHERE Table_type != 'VIEW'", ["flights", "t", "u"]),
         ("SHOW TABLE STATUS FROM acme LIKE 'u'", ["u"]),

@@ -177,6 +177,7 @@ def test_declaration_outside_the_allow_list_is_rejected(text: str) -> None:
         "sum(s + 1)",
         "sum(other.x)",
         "count_if(qty)",
+        "count_if(icu_sort_key(s, s) = 'a')",
         "sum(coalesce(big::DECIMAL(38,0), price))",  # DuckDB would round the price
     ],
 )

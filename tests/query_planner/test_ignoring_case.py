@@ -1,9 +1,10 @@
-"""MySQL's case-insensitive comparisons are right with pruning, rollups and several hosts."""
+"""MySQL's default collation gives the right results with pruning, rollups and several hosts."""
 
 from __future__ import annotations
 
 import datetime as dt
 import itertools
+import operator
 import random
 from collections.abc import Iterator
 
@@ -12,12 +13,14 @@ import pyarrow as pa
 import pytest
 from planner_spread_world import SpreadWorld, world_of
 
-from accel_dask.query_planner.prune.predicates import _has_spelling
+from accel_dask.model.sort_keys import COLLATOR, leading_weights
+from accel_dask.query_planner.prune.predicates import TRUE, CollatedMatch
 from accel_dask.sql_dialects.mysql.column_types import sql_type
 from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
 
-SHARDS = [["BONN", "Berlin"], ["Ceuta", "Essen"], ["bonn", "ceuta"], ["\u212aiel"], ["Ulm", None]]
+SHARDS = [["BONN", "Berlin"], ["Ceuta", "Essen"], ["bönn", "ceuta"], ["\u212aiel"], ["Ulm", None]]
+"""The fourth shard starts with a character outside ASCII, which could be equal to any letter."""
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +28,11 @@ def world() -> Iterator[SpreadWorld]:
     parts = [pa.table({"city": cities * 20, "n": [1] * len(cities) * 20}) for cities in SHARDS]
     with duckdb.connect(config={"threads": "1"}) as plain:
         plain.from_arrow(pa.concat_tables(parts)).create("sales")
-        rollups = {"sales": ("by_city: city; count(*), sum(n)",)}
+        key = f"icu_sort_key({{}}, '{COLLATOR}')".format
+        is_bonn = f"{key('city')} = {key(repr('bonn'))}"
+        rollups = {
+            "sales": ("by_city: city; count(*), sum(n)", f"by_n: n; count(if({is_bonn}, 1, NULL))")
+        }
         yield world_of(random.Random(1), plain, {"sales": parts}, set(), 3, {"city"}, rollups)
 
 
@@ -33,7 +40,7 @@ def translated(sql: str) -> str:
     columns = Output("city", "city", sql_type("VARCHAR")), Output("n", "n", sql_type("BIGINT"))
     context = Context(
         table=lambda *_: Relation("sales", columns),
-        variable=lambda _: "utf8mb4_0900_as_ci",
+        variable=lambda _: "utf8mb4_0900_ai_ci",
         facts={},
         now=dt.datetime.now,
     )
@@ -43,10 +50,14 @@ def translated(sql: str) -> str:
 @pytest.mark.parametrize(
     ("condition", "rows", "shards"),
     [
-        ("city = 'Bonn'", 40, 3),
+        ("city = 'Bonn'", 40, 4),
         ("city = 'kiel'", 20, 2),
-        ("city IN ('ESSEN', 'ulm')", 40, 2),
-        ("city LIKE 'CE%'", 40, 3),
+        ("city IN ('ESSEN', 'ulm')", 40, 3),
+        ("city LIKE 'CE%'", 40, 4),
+        ("city LIKE 'bon%'", 40, 4),
+        ("city = 'Úlm'", 20, 5),
+        ("city > 'f'", 40, 2),
+        ("city BETWEEN 'D' AND 'F'", 20, 3),
         ("city LIKE '_onn'", 40, 5),
         ("NOT city = 'bonn'", 120, 5),
         ("city NOT LIKE 'b%'", 100, 5),
@@ -74,6 +85,12 @@ def test_groups_are_merged_across_hosts_and_read_from_a_rollup(world, sql, expec
     assert world.plan(translated(sql)).datasets[0].rollup == "by_city"
 
 
+def test_measure_that_compares_sort_keys_is_used(world):
+    sql = translated("SELECT n, COUNT(IF(city = 'BONN', 1, NULL)) FROM sales GROUP BY n")
+    assert world.answer(sql).rows == [repr((1, 40))]
+    assert world.plan(sql).datasets[0].rollup == "by_n"
+
+
 def test_ungrouped_column_is_verified_across_hosts(world):
     sql = "SELECT city, COUNT(*) FROM sales WHERE city "
     assert world.answer(translated(sql + "= 'ceuta'")).rows == [repr(("Ceuta", 40))]
@@ -86,18 +103,33 @@ def test_join_and_extremes_across_hosts(world):
     assert world.answer(translated(sql)).rows == [repr((4800, "Berlin", "Ulm"))]
 
 
-def test_pruning_knows_every_character_that_duckdb_maps_to_ascii():
-    pairs = duckdb.sql(
-        "SELECT c, lower(c) FROM (SELECT chr(n::INT) c FROM range(1, 1114112) r(n) "
-        "WHERE n NOT BETWEEN 55296 AND 57343) WHERE unicode(lower(c)) < 128"
-    ).fetchall()
-    assert all(_has_spelling(lower, letter, letter) for letter, lower in pairs)
+def test_sort_key_of_another_language_skips_no_shard(world):
+    sql = "SELECT n FROM sales WHERE icu_sort_key(city, '{0}') > icu_sort_key('f', '{0}')"
+    assert [world.plan(sql.format(x)).datasets[0].shards for x in (COLLATOR, "cs")] == [2, 5]
 
 
-def test_spellings_between_bounds_match_an_enumeration():
-    words = sorted("".join(w) for n in range(3) for w in itertools.product("AB_ab", repeat=n))
-    for (low, high), prefix in itertools.product(
-        itertools.combinations_with_replacement(words, 2), ["a", "ab", "b_"]
-    ):
-        expected = any(low <= word <= high and word.lower().startswith(prefix) for word in words)
-        assert _has_spelling(prefix, low, high) == expected
+def sort_keys(words: list[str]) -> dict[str, str]:
+    sql = f"SELECT w, icu_sort_key(w, '{COLLATOR}') FROM unnest($1) t(w)"
+    return dict(duckdb.execute(sql, [words]).fetchall())
+
+
+def test_weights_of_ascii_characters_have_the_order_of_duckdb():
+    keys = sort_keys([chr(code) for code in range(32, 127)])
+    for a, b in itertools.product(keys, repeat=2):
+        assert (keys[a] < keys[b]) == (leading_weights(a) < leading_weights(b))
+
+
+@pytest.mark.parametrize(
+    ("sign", "holds"), [("=", operator.eq), ("<=", operator.le), (">=", operator.ge)]
+)
+def test_pruning_keeps_every_shard_that_can_have_a_match(sign, holds):
+    words = sorted("".join(w) for n in range(3) for w in itertools.product("\x01-A_abä", repeat=n))
+    keys, skipped = sort_keys(words), 0
+    for wanted in words:
+        predicate = CollatedMatch(None, sign, (leading_weights(wanted),))
+        matches = [holds(keys[word], keys[wanted]) for word in words]
+        for low, high in itertools.combinations_with_replacement(range(len(words)), 2):
+            if not predicate._truth(words[low], words[high]) & TRUE:
+                skipped += 1
+                assert not any(matches[low : high + 1]), (wanted, words[low], words[high])
+    assert skipped > 1000

@@ -109,7 +109,7 @@ def differences_in_section(
     gateway: pymysql.Connection, mariadb: pymysql.Connection, heading: str
 ) -> Iterator[str]:
     """Yield the differences from MariaDB in one section, under the collation that it assumes."""
-    collation = "uca1400_nopad_as_ci" if heading == IGNORING_CASE else "nopad_bin"
+    collation = "uca1400_nopad_ai_ci" if heading == IGNORING_CASE else "nopad_bin"
     collate(gateway, mariadb, f"utf8mb4_{collation}")
     return differences(gateway, mariadb, cases()[heading])
 

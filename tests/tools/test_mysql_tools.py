@@ -50,7 +50,7 @@ def mysql8():
 
 @pytest.mark.parametrize("subject", cases())
 def test_names_types_values_and_order_match_mysql(client, mysql8, subject):
-    collate(client, mysql8, f"utf8mb4_0900_{'as_ci' if subject == IGNORING_CASE else 'bin'}")
+    collate(client, mysql8, f"utf8mb4_0900_{'ai_ci' if subject == IGNORING_CASE else 'bin'}")
     assert "\n".join(differences(client, mysql8, cases()[subject])) == ""
 
 

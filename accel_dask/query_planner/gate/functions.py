@@ -43,7 +43,7 @@ radians round round_even roundbankers sign signbit sin sinh sqrt subtract tan ta
 _TEXT = """
 ascii base64 bin bit_length char_length character_length chr concat concat_ws contains decode
 encode ends_with format_bytes formatreadabledecimalsize formatreadablesize from_base64 hash hex
-instr lcase left left_grapheme len length length_grapheme lower ltrim md5 nfc_normalize
+icu_sort_key instr lcase left left_grapheme len length length_grapheme lower ltrim md5 nfc_normalize
 octet_length ord overlay position prefix regexp_escape regexp_extract regexp_extract_all
 regexp_full_match regexp_matches regexp_replace regexp_split_to_array replace reverse right
 right_grapheme rtrim sha1 sha256 split split_part starts_with str_split str_split_regex

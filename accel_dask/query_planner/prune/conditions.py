@@ -12,8 +12,10 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.model.sort_keys import COLLATOR, SORT_KEY, leading_weights
 from accel_dask.query_planner.bind.nodes import flat, has_only
 from accel_dask.query_planner.bind.sources import Operand, Step
+from accel_dask.query_planner.gate.sized_calls import called
 from accel_dask.query_planner.prune.constants import (
     DATE_TYPES,
     TIMESTAMP_TYPES,
@@ -28,11 +30,11 @@ from accel_dask.query_planner.prune.predicates import (
     TRUE,
     UNKNOWN,
     And,
+    CollatedMatch,
     Comparison,
     IsNull,
     IsTruth,
     Known,
-    LowercasePrefix,
     Membership,
     Not,
     Or,
@@ -55,9 +57,13 @@ OPERATORS: Final[dict[type[exp.Expr], str]] = {
     exp.GT: ">",
     exp.GTE: ">=",
 }
-_MATCHES: Final = frozenset([exp.EQ, exp.In, exp.Like])
-_ASCII_START: Final = re.compile(r"^[ -~]*")
-_LIKE_START: Final = re.compile(r"^(?:(?![%_\\])[ -~])*")
+_MATCHES: Final[dict[type[exp.Expr], str]] = {
+    **{kind: operator for kind, operator in OPERATORS.items() if operator != "<>"},
+    exp.In: "=",
+    exp.Like: "=",
+    exp.Between: "BETWEEN",
+}
+_WILD: Final = re.compile(r"[%_\\]")
 _MAX_PREFIX: Final = 64
 _MAX_PREFIXES: Final = 100
 FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
@@ -65,27 +71,60 @@ FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<
 
 def predicate_of(node: exp.Expr, resolve: Resolve) -> Predicate:
     """Convert the SQL condition `node` to a `Predicate` for testing against shard statistics."""
-    if type(node) in _MATCHES and isinstance(node.this, exp.Lower):
-        return _lowercase_match(node, resolve)
+    if type(node) in _MATCHES and _unfolded(node.this) is not node.this:
+        return _collated_match(node, resolve)
     convert = _CONVERSIONS.get(type(node))
     return UNKNOWN if convert is None else convert(node, resolve)
 
 
-def _lowercase_match(node: exp.Expr, resolve: Resolve) -> Predicate:
-    """Convert a comparison of `lower(column)` with strings (=, IN or LIKE) to a `Predicate`."""
-    others = node.expressions if isinstance(node, exp.In) else [node.expression]
-    is_plain = has_only(node, "this", "expression", "expressions") and has_only(node.this, "this")
-    operand = operand_of(node.this.this, resolve) if is_plain else None
-    if operand is None or operand.kind != "text" or not 0 < len(others) <= _MAX_PREFIXES:
+def _collated_match(node: exp.Expr, resolve: Resolve) -> Predicate:
+    """Convert a condition such as `lower(column) = 'a'`, which ignores case, to a `Predicate`."""
+    operand = operand_of(_unfolded(node.this), resolve)
+    is_plain = has_only(node, "this", "expression", "expressions", "low", "high")
+    others = [part for part in node.iter_expressions() if part is not node.this]
+    if not is_plain or operand is None or operand.kind != "text":
         return UNKNOWN
-    prefixes = []
+    has_keys = _is_sort_key(node.this)
+    if not 0 < len(others) <= _MAX_PREFIXES or any(_is_sort_key(x) != has_keys for x in others):
+        return UNKNOWN
+    starts = []
     for other in others:
-        constant = constant_of(other.this if isinstance(other, exp.Lower) else other)
+        constant = constant_of(_unfolded(other))
         if constant is None or constant.kind != "string":
             return UNKNOWN
-        pattern = _LIKE_START if isinstance(node, exp.Like) else _ASCII_START
-        prefixes.append(pattern.findall(str(constant.value)[:_MAX_PREFIX])[0].lower())
-    return LowercasePrefix(operand, tuple(prefixes))
+        text = str(constant.value)[:_MAX_PREFIX]
+        starts.append(leading_weights(_WILD.split(text)[0] if isinstance(node, exp.Like) else text))
+    operator = _MATCHES[type(node)]
+    if operator == "=" and not (has_keys and isinstance(node, exp.Like)):
+        return CollatedMatch(operand, operator, tuple(starts))
+    if not has_keys or isinstance(node, exp.Like):
+        return UNKNOWN
+    operators = [{"low": ">=", "high": "<="}.get(x.arg_key or "", operator) for x in others]
+    pairs = zip(operators, starts, strict=True)
+    return And(tuple(CollatedMatch(operand, one, (start,)) for one, start in pairs))
+
+
+def _is_sort_key(node: exp.Expr) -> bool:
+    return called(node) == SORT_KEY and node.expressions[1:] == [exp.Literal.string(COLLATOR)]
+
+
+def _unfolded(node: exp.Expr) -> exp.Expr:
+    """Remove the calls around `node` that preserve the weights of its leading ASCII characters."""
+    if _is_sort_key(node):
+        node = node.expressions[0]
+    while True:
+        if isinstance(node, exp.Lower) and has_only(node, "this"):
+            node = node.this
+        elif called(node) == "strip_accents" and len(node.expressions) == 1:
+            node = node.expressions[0]
+        elif isinstance(node, exp.Replace) and _starts_outside_ascii(node.expression):
+            node = node.this
+        else:
+            return node
+
+
+def _starts_outside_ascii(node: exp.Expr) -> bool:
+    return node.is_string and not node.name[:1].isascii()
 
 
 def _and(node: exp.Expr, resolve: Resolve) -> Predicate:

@@ -11,8 +11,11 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import cache
+from os.path import commonprefix
 from typing import Final, NamedTuple, Protocol
 
+from accel_dask.model.sort_keys import leading_weights
 from accel_dask.query_planner.bind.sources import Operand
 
 TRUE: Final = 1
@@ -187,14 +190,17 @@ class Prefix:
 
 
 @dataclass(frozen=True, slots=True)
-class LowercasePrefix:
-    """A predicate that can be true only if `lower(operand)` starts with one of `prefixes`.
+class CollatedMatch:
+    """A predicate that compares `operand` with strings, without regard to case and accents.
 
-    The prefixes consist of ASCII characters, in lowercase.
+    `starts` has the `leading_weights` of each string. With the operator `=`, the predicate can be
+    true only if `operand` starts like one of the strings. With `<`, `<=`, `>` and `>=`, there is
+    one string, and the order is that of the sort keys.
     """
 
     operand: Operand
-    prefixes: tuple[str, ...]
+    operator: str
+    starts: tuple[bytes, ...]
 
     def truths(self, shards: Shards) -> Sequence[int]:
         bounds = shards.bounds(self.operand)
@@ -207,29 +213,35 @@ class LowercasePrefix:
             return 0
         if not isinstance(lower, str) or not isinstance(upper, str):
             return TRUE | FALSE
-        return any(_has_spelling(prefix, lower, upper) for prefix in self.prefixes) * TRUE | FALSE
+        shared, following = _leading_weights_between(lower, upper)
+        return any(self._may_hold(start, shared, following) for start in self.starts) * TRUE | FALSE
+
+    def _may_hold(self, start: bytes, shared: bytes, following: bytes) -> bool:
+        if self.operator == "=":
+            rest = start[len(shared) :][:1] if following else b""
+            return start[: len(shared)] == shared[: len(start)] and rest in following
+        if self.operator.startswith("<"):
+            return (shared + following[:1])[: len(start)] <= start
+        greatest = shared + following[-1:]
+        return greatest >= start[: len(greatest)]
 
 
-_OTHER_CAPITALS: Final = {"i": "\u0130", "k": "\u212a"}
-"""Maps an ASCII letter to a non-ASCII capital that DuckDB's `lower` converts to that letter.
+def _leading_weights_between(lower: str, upper: str) -> tuple[bytes, bytes]:
+    """Return what is known about the weights of the strings between `lower` and `upper`.
 
-No other non-ASCII character has an ASCII lowercase form.
-"""
-
-
-def _has_spelling(prefix: str, lower: str, upper: str) -> bool:
-    """Return whether a string between the bounds `lower` and `upper` might start with `prefix`.
-
-    The prefix is matched case-insensitively.
+    The first result has the weights with which all of the strings start. The second has the
+    possible weights of the next character in ascending order, or is empty if they are unknown.
     """
-    starts = [""]  # the spellings so far that are a prefix of a bound
-    for size, letter in enumerate(prefix, 1):
-        first, last = lower[:size], upper[:size]
-        letters = {letter, letter.upper(), _OTHER_CAPITALS.get(letter, letter)}
-        starts = [start + x for start in starts for x in letters if first <= start + x <= last]
-        if not starts or any(first < start < last for start in starts):
-            break
-    return bool(starts)
+    shared = leading_weights(commonprefix([lower, upper]))  # noqa: RUF071 (these are not paths)
+    first, last = lower[len(shared) :][:1], upper[len(shared) :][:1]
+    if not " " <= first <= last <= "~":
+        return shared, b""
+    return shared, _weights_in_range(first, last)
+
+
+@cache
+def _weights_in_range(first: str, last: str) -> bytes:
+    return bytes(sorted(leading_weights("".join(map(chr, range(ord(first), ord(last) + 1))))))
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,7 +306,7 @@ class Or:
 
 
 Predicate = (
-    Known | Comparison | Membership | Prefix | LowercasePrefix | IsNull | IsTruth | Not | And | Or
+    Known | Comparison | Membership | Prefix | CollatedMatch | IsNull | IsTruth | Not | And | Or
 )
 
 

@@ -97,7 +97,7 @@ def _extreme_string(operator: str, left: Value, right: Value) -> Value:
             "GREATEST or LEAST has too many string arguments. Put the values in rows, and use "
             "MAX or MIN instead."
         )
-    test = f"{left.lowercase} {operator} {right.lowercase}"
+    test = f"{left.collation_key} {operator} {right.collation_key}"
     return Value(f"CASE {test} WHEN TRUE THEN {left} WHEN FALSE THEN {right} END", TEXT)
 
 
@@ -345,7 +345,8 @@ def _distinct_strings(rows: aggregates.Rows, text: Value, separator: Value, how:
     return guarded(
         Value(f"array_to_string({items}, {separator})", TEXT),
         f"{exact} <> {ignoring_case}",
-        "GROUP_CONCAT(DISTINCT x) found strings that differ only in case; use DISTINCT LOWER(x)",
+        "GROUP_CONCAT(DISTINCT x) found strings that differ only in case or accents; use "
+        "DISTINCT LOWER(x) COLLATE utf8mb4_bin",
     )
 
 

@@ -1,23 +1,28 @@
-"""Case-insensitive comparison of strings.
+"""Comparison of strings without regard to case and accents.
 
-Strings that ignore case are compared, grouped and sorted by `lower(x)`. DuckDB's `COLLATE NOCASE`
-is not used, because the planner can neither distribute it nor apply it to a rollup. Accents and
-trailing spaces are always significant.
+Such strings are compared, grouped and sorted by a sort key; see `model.sort_keys`. DuckDB's COLLATE
+clause is not used, because the planner can neither distribute it nor apply it to a rollup. Trailing
+spaces are always significant.
 """
 
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.sql_dialects.mysql.values import Collation, Constant, Value
+from accel_dask.sql_dialects.mysql.values import TEXT, Collation, Constant, Value
 
 _NAME: Final = re.compile(
-    r"utf8(?:mb[34])?_(?:(?:general|unicode|unicode_520|0900_a[is])_ci|(?:0900_|nopad_)?bin)"
+    r"utf8(?:mb[34])?_(?:(?:general|unicode|unicode_520|0900_ai)_ci|(?:0900_|nopad_)?bin)"
 )
+_BASE_LETTERS: Final = dict(zip("øłđðħςёґ", "olddhσег", strict=True))
+"""Maps letters that `strip_accents` does not convert for LIKE to the letters that they match."""
+HAS_OTHER_SCRIPT: Final = r"[^\p{Common}\p{Latin}\p{Greek}]"
+"""The regular expression that corresponds to the negation of `is_latin_or_greek`."""
 
 
 def is_supported(name: str) -> bool:
@@ -44,31 +49,74 @@ def passes_collation(node: exp.Expr) -> bool:
 
 
 def is_caseless(text: object) -> bool:
-    """Return whether every comparison with the constant `text` is independent of case.
+    """Return whether the constant `text` has no letters, as in '2026-01-31'.
 
-    This holds if `text` contains only characters that sort before `A`, as in '2026-01-31'.
+    A test for equality with such a string needs no sort key.
     """
     return isinstance(text, str) and max(text, default="") < "A"
 
 
 def have_one_spelling(strings: Iterable[str]) -> bool:
-    """Return whether it is certain that no two of `strings` differ only in case."""
+    """Return whether it is certain that no two of `strings` differ only in case or accents."""
     distinct = set(strings)
-    # Mask non-ASCII characters. Also mask i and k, which are the lowercase forms of some of them.
-    return len({re.sub(r"[^\0-~]|[iIkK]", "?", text).lower() for text in distinct}) == len(distinct)
+    are_plain = all(text.isascii() and text.isprintable() for text in distinct)
+    return are_plain and len({text.lower() for text in distinct}) == len(distinct)
 
 
-def collated(values: Sequence[Value], *, is_ordered: bool) -> list[Value]:
-    """Convert strings so that DuckDB compares them by their collation.
+def ignores_case(values: Sequence[Value], *, is_ordered: bool = False) -> bool:
+    """Return whether the strings `values` must be converted before DuckDB compares them.
 
     `is_ordered` is false if the strings are only tested for equality.
     """
-    with_case = [x for x in values if not (is_caseless(x.constant) or x.sql == "NULL")]
+    known = [value for value in values if value.sql != "NULL"]
+    if not is_ordered:
+        known = [value for value in known if not is_caseless(value.constant)]
+    elif _differ_only_in_digits(known):
+        return False
     own_order = ("ENUM(", "INTERVAL") if is_ordered else "INTERVAL"
-    if (
-        len(with_case) < 2
-        or not strongest(values).ignores_case
-        or any(value.type.engine.startswith(own_order) for value in values)
-    ):
+    return (
+        len(known) > 1
+        and strongest(values).ignores_case
+        and not any(value.type.engine.startswith(own_order) for value in values)
+    )
+
+
+def _differ_only_in_digits(values: Sequence[Value]) -> bool:
+    """Return whether `values` have one format, like `DATE_FORMAT(d, '%Y-%m')` and '2026'."""
+    examples = [value.constant if value.is_constant else value.numeric_example for value in values]
+    if not all(example and is_caseless(example) for example in examples):
+        return False
+    shapes = [re.sub("[0-9]", "0", str(example)) for example in examples]
+    return all(max(shapes, key=len).startswith(shape) and shape.isprintable() for shape in shapes)
+
+
+def collated(values: Sequence[Value], *, is_ordered: bool) -> list[Value]:
+    """Convert strings so that DuckDB compares them by their collation."""
+    if not ignores_case(values, is_ordered=is_ordered):
         return list(values)
-    return [value.lowercase for value in values]
+    return [value.collation_key for value in values]
+
+
+def is_latin_or_greek(pattern: str) -> bool:
+    """Return whether `pattern` has letters, and all of them are Latin or Greek.
+
+    In these scripts, every mark is an accent. In Thai, for example, some marks are vowels.
+    """
+    scripts = {unicodedata.name(x, "").partition(" ")[0].title() for x in pattern if x.isalpha()}
+    return bool(scripts) and scripts <= {"Latin", "Greek"}
+
+
+def as_matched(value: Value, pattern: Value, *, strips_accents: bool) -> Value:
+    """Convert an operand of LIKE, so that each character equals its variants in `pattern`.
+
+    LIKE compares single characters, so it cannot use the sort key of a whole string.
+    """
+    result = value.lowercase
+    if result.is_constant:
+        return result
+    sql = f"strip_accents({result})" if strips_accents else result.sql
+    letters = unicodedata.normalize("NFD", str(pattern.constant).lower())
+    for variant, base in _BASE_LETTERS.items():
+        if not pattern.is_constant or variant in letters or base in letters:
+            sql = f"replace({sql}, '{variant}', '{base}')"
+    return Value(sql, TEXT)

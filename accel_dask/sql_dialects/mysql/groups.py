@@ -2,8 +2,8 @@
 
 Two kinds of expression need an aggregate in DuckDB, although they have none in MySQL:
 
-- A case-insensitive GROUP BY key `x`. DuckDB groups by `lower(x)`, and selects `min(x)` as the
-  value.
+- A case-insensitive GROUP BY key `x`. DuckDB groups by the sort key of `x`, and selects `min(x)` as
+  the value.
 - A column that is not in GROUP BY. MySQL allows it if a primary key or an equality determines its
   value. Datasets have no primary keys, so the query verifies that each group has only one value.
   ORDER BY needs no such check. MySQL may sort by any value of the group, so the smallest is used.

@@ -49,7 +49,7 @@ _FIXED: Final[dict[str, list[Row]]] = {
         "description": "UTF-8 Unicode", "maxlen": 4,
     }],
     "collations": [{
-        "collation_name": COLLATION, "character_set_name": "utf8mb4", "id": 305,
+        "collation_name": COLLATION, "character_set_name": "utf8mb4", "id": 255,
         "is_default": "Yes", "is_compiled": "Yes", "sortlen": 1, "pad_attribute": "NO PAD",
     }],
     "engines": [{

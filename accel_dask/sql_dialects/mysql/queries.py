@@ -292,7 +292,7 @@ class QueryTranslator:
     ) -> Relation:
         """Translate a SELECT DISTINCT that compares strings without regard to case.
 
-        A case-sensitive DISTINCT runs first, so that fewer rows need to be converted to lowercase.
+        A case-sensitive DISTINCT runs first, so that fewer rows need a sort key.
         """
         selected = [output.value for output in outputs]
         hidden = [Named("", "", key) for key, _ in order if key not in selected]

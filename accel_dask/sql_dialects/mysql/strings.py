@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from accel_dask.sql_dialects.mysql import collations
 from accel_dask.sql_dialects.mysql.coercions import (
     as_bytes,
     as_integer,
@@ -15,7 +16,6 @@ from accel_dask.sql_dialects.mysql.coercions import (
     as_text,
     comparable,
 )
-from accel_dask.sql_dialects.mysql.collations import strongest
 from accel_dask.sql_dialects.mysql.numbers import FUNCTIONS as NUMERIC
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.values import (
@@ -33,8 +33,8 @@ from accel_dask.sql_dialects.mysql.values import (
     null_of,
 )
 
-COLLATION: Final = "utf8mb4_0900_as_ci"
-"""The default collation. Unlike MySQL's default, it distinguishes accents."""
+COLLATION: Final = "utf8mb4_0900_ai_ci"
+"""The default collation, which ignores case and accents."""
 CHARACTER_SETS: Final = frozenset(["utf8mb4", "utf8mb3", "utf8"])
 _MAX_PADDING: Final = 255
 _MAX_REPEATS: Final = 1000
@@ -80,12 +80,29 @@ def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
 
 def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
     value, pattern = _matched(value, pattern)
-    text, wanted = comparable(value, pattern)
-    if escape.lower() != escape.upper() and text != value:
+    is_plain = isinstance(pattern.constant, str) and escape not in pattern.constant
+    suffix = "" if is_plain else f" ESCAPE {literal(escape)}"  # faster in DuckDB without ESCAPE
+    if not collations.ignores_case([value, pattern]):
+        text, wanted = comparable(value, pattern)
+        return Value(f"({text} LIKE {wanted}{suffix})", BOOLEAN)
+    if escape.lower() != escape.upper():
         raise refused("a letter as the ESCAPE character", "use a character such as !")
-    if isinstance(pattern.constant, str) and escape not in pattern.constant:
-        return Value(f"({text} LIKE {wanted})", BOOLEAN)  # faster in DuckDB without ESCAPE
-    return Value(f"({text} LIKE {wanted} ESCAPE {literal(escape)})", BOOLEAN)
+
+    def test(*, strips_accents: bool) -> str:
+        text, wanted = (
+            collations.as_matched(x, pattern, strips_accents=strips_accents)
+            for x in (value, pattern)
+        )
+        return f"({text} LIKE {wanted}{suffix})"
+
+    if pattern.is_constant:
+        is_latin_or_greek = collations.is_latin_or_greek(str(pattern.constant))
+        return Value(test(strips_accents=is_latin_or_greek), BOOLEAN)
+    return Value(
+        f"CASE WHEN regexp_matches({pattern}, {literal(collations.HAS_OTHER_SCRIPT)}) "
+        f"THEN {test(strips_accents=False)} ELSE {test(strips_accents=True)} END",
+        BOOLEAN,
+    )
 
 
 def _regular_expression(value: Value, pattern: Value) -> tuple[Value, Value]:
@@ -105,7 +122,8 @@ def _regular_expression(value: Value, pattern: Value) -> tuple[Value, Value]:
             "use an explicit character class such as [a-z]",
         )
     wanted = _REGEXP_PIECE.sub(lambda piece: _as_re2(piece[0]), written)
-    return text, literal(("(?i)" if strongest([text, pattern]).ignores_case else "") + wanted)
+    flags = "(?i)" if collations.strongest([text, pattern]).ignores_case else ""
+    return text, literal(flags + wanted)
 
 
 def _as_re2(piece: str) -> str:
@@ -187,8 +205,12 @@ def _reverse(value: Value) -> Value:
 
 
 def _find_in_set(value: Value, items: Value) -> Value:
-    wanted, text = comparable(as_text(value), as_text(items))
-    position = f"coalesce(list_position(string_split(nullif({text}, ''), ','), {wanted}), 0)"
+    wanted, text = as_text(value), as_text(items)
+    parts = f"string_split(nullif({text}, ''), ',')"
+    if collations.ignores_case([wanted, text]):
+        parts = f"list_transform({parts}, lambda item: {Value('item', TEXT).collation_key})"
+        wanted = wanted.collation_key
+    position = f"coalesce(list_position({parts}, {wanted}), 0)"
     return Value(
         f"CASE WHEN {wanted} IS NOT NULL AND {text} IS NOT NULL THEN {position} END", INTEGER
     )
@@ -297,7 +319,10 @@ def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
 
 
 def _position(value: Value, part: Value) -> Value:
-    text, wanted = comparable(as_text(value), as_text(part))
+    """Translate INSTR. In MySQL, it ignores case but not accents."""
+    text, wanted = as_text(value), as_text(part)
+    if collations.ignores_case([text, wanted]):
+        text, wanted = text.lowercase, wanted.lowercase
     return Value(f"strpos({text}, {wanted})", INTEGER)
 
 
@@ -345,7 +370,7 @@ def _hexadecimal(value: Value) -> Value:
 
 
 def _string_function(form: str, value: Value) -> Value:
-    return Value(form.format(as_text(value)), TEXT, has_one_spelling=form.startswith("lower"))
+    return Value(form.format(as_text(value)), TEXT)
 
 
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {

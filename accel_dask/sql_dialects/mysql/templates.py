@@ -62,14 +62,14 @@ _CONNECTIVES: Final[tuple[type[exp.Expr], ...]] = (exp.And, exp.Or, exp.Not, exp
 _INTEGER_PARAMETERS: Final = integers(18, int)
 _WORDS: Final = Verbatim(
     lambda value: (
-        literal(value).lowercase.sql
+        literal(value).collation_key.sql
         if type(value) is str and value.isascii() and not is_caseless(value)
         else None
     ),
     lambda slot: f"Sample {slot}",
     ("A", " 1'Z\\%\""),
 )
-"""The strings that the cache can insert, in lowercase, into a case-insensitive comparison."""
+"""The strings that the cache can insert, as sort keys, into a case-insensitive comparison."""
 _WORD_LITERALS: Final[Mapping[str, Verbatim]] = {
     LiteralType.STRING: _WORDS,
     LiteralType.STRING_LIST: lists(_WORDS),

@@ -13,6 +13,7 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text
+from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.raised_errors import failing_cast
 
@@ -46,6 +47,7 @@ class Collation(IntEnum):
     DEFAULT = 0
     """Comparisons are case-sensitive, unless the other operand has a case-insensitive collation."""
     IGNORES_CASE = 1
+    """Comparisons ignore case and accents."""
     EXPLICITLY_IGNORES_CASE = 2
     EXPLICITLY_BINARY = 3
 
@@ -149,7 +151,7 @@ class Value:
     """
     collation: Collation = Collation.DEFAULT
     has_one_spelling: bool = False
-    """Whether the expression never returns two strings that differ only in case.
+    """Whether the expression never returns two strings that differ only in case or accents.
 
     For example, a month's name is always spelled 'May', and never 'MAY'.
     """
@@ -186,26 +188,43 @@ class Value:
 
     @property
     def lowercase(self) -> Value:
-        """The string in lowercase. Strings that ignore case are compared in this form."""
+        """The string in lowercase."""
         if self.kind is Kind.NULL:
             return self
         # Python and DuckDB differ for some letters outside ASCII.
         if isinstance(self.constant, str) and self.constant.isascii():
             return literal(self.constant.lower())
-        return Value(f"lower({self if self.type.engine == TEXT.engine else self.cast(TEXT)})", TEXT)
+        return Value(f"lower({self._varchar})", TEXT)
+
+    @property
+    def collation_key(self) -> Value:
+        """The form in which strings are compared if they ignore case and accents."""
+        if self.kind is Kind.NULL:
+            return self
+        # Rollups match constants exactly, so an ASCII constant is always written in lowercase.
+        text = self.lowercase if self.lowercase.is_constant else self._varchar
+        return Value(f"{SORT_KEY}({text}, '{COLLATOR}')", TEXT)
+
+    @property
+    def _varchar(self) -> Value:
+        return self if self.type.engine == TEXT.engine else self.cast(TEXT)
 
     @property
     def distinct_key(self) -> Value:
         """The expression to test for equality, so that DuckDB gives the same answer as MySQL."""
         is_exact = self.has_one_spelling or self.is_constant or self.type.engine == "INTERVAL"
-        return self.lowercase if self.collation.ignores_case and not is_exact else self
+        return self.collation_key if self.collation.ignores_case and not is_exact else self
+
+    @property
+    def numeric_example(self) -> str:
+        """The `example` of a formatted date whose rows differ only in digits, or else ''."""
+        return self.example if self.formatted and "?" not in self.example else ""
 
     @property
     def comparison_key(self) -> Value:
         """The expression to use for `<`, MIN and MAX, so that DuckDB follows MySQL's order."""
-        is_numeric = self.formatted and self.example and "?" not in self.example
-        is_string = self.type.engine == TEXT.engine and not is_numeric
-        return self.lowercase if self.collation.ignores_case and is_string else self
+        is_string = self.type.engine == TEXT.engine and not self.numeric_example
+        return self.collation_key if self.collation.ignores_case and is_string else self
 
     @property
     def sort_key(self) -> Value:

@@ -110,7 +110,7 @@ def _result_character_set(value: Constant) -> Constant:
 
 def _collation(value: Constant) -> Constant:
     if not is_supported(str(value)):
-        raise ValueError(f"use {COLLATION} to ignore case, or utf8mb4_bin")
+        raise ValueError(f"use {COLLATION} to ignore case and accents, or utf8mb4_bin")
     return str(value).lower()
 
 

@@ -25,6 +25,7 @@ from typing import Final
 
 from accel_dask.model.datasets.measures.syntax import LITERALS, Expression, UnsupportedExpression
 from accel_dask.model.names import folded, quoted
+from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
 from accel_dask.model.type_names import FLOATS, INTEGERS, abbreviated, enum_labels
 
 MAX_DIGITS: Final = 38
@@ -70,6 +71,7 @@ _SIGNATURES: Final[dict[tuple[str, ...], str]] = {
     **{("date_diff", "VARCHAR", kind, kind): "BIGINT" for kind in _TIMES},
     ("NOT", "BOOLEAN"): "BOOLEAN",
     ("length", "VARCHAR"): "BIGINT",
+    (SORT_KEY, "VARCHAR", "VARCHAR"): "VARCHAR",
 }
 """Maps a function's name and argument types to its result type. See also `_RULES`."""
 
@@ -154,6 +156,8 @@ def _literal(node: Expression) -> Expression:
 def _is_never_null(node: Expression) -> bool:
     """Return whether an operation on constants is known not to be NULL."""
     keys = [operand.key for operand in node.operands]
+    if node.operator == SORT_KEY:
+        return "NULL" not in keys
     if node.operator == "nullif":
         return len(set(keys)) > 1 and all(map(_EXACT_NUMBER.fullmatch, keys))
     return "NULL" not in keys and node.operator in {"+", "-", "*", "NEGATE", "IS NULL"}
@@ -293,6 +297,12 @@ def _nullif(node: Expression) -> tuple[str, list[str]]:
     return value.type, [*_comparison(node)[1], "" if exact_size(value.type) else value.type]
 
 
+def _sort_key(node: Expression) -> tuple[str, list[str]]:
+    if [operand.value for operand in node.operands[1:] if not operand.columns] != [f"'{COLLATOR}'"]:
+        raise UnsupportedExpression(f"the second argument of {SORT_KEY} must be '{COLLATOR}'")
+    return _by_signature(node)
+
+
 def _by_signature(node: Expression) -> tuple[str, list[str]]:
     kind = _SIGNATURES.get((node.operator, *(operand.type for operand in node.operands)))
     if kind is None or any(operand.key == "NULL" for operand in node.operands):
@@ -313,6 +323,7 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[str, list[str]]]]] = {
     "CASE": _case,
     "IS NULL": lambda node: ("BOOLEAN", [node.operands[0].key]),
     "nullif": _nullif,
+    SORT_KEY: _sort_key,
 }
 """For each operator, the function that returns its result type and the keys of its operands."""
 OPERATORS: Final = frozenset(
