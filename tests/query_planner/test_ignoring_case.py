@@ -91,6 +91,12 @@ def test_measure_that_compares_sort_keys_is_used(world):
     assert world.plan(sql).datasets[0].rollup == "by_n"
 
 
+def test_like_is_null_in_the_subtotals_of_a_lowercase_key(world):
+    sql = "SELECT city LIKE 'u%' FROM sales WHERE city = 'ulm' "
+    sql += "GROUP BY LOWER(city), city WITH ROLLUP"
+    assert world.answer(translated(sql)).rows == [repr((x,)) for x in (True, None, None)]
+
+
 def test_ungrouped_column_is_verified_across_hosts(world):
     sql = "SELECT city, COUNT(*) FROM sales WHERE city "
     assert world.answer(translated(sql + "= 'ceuta'")).rows == [repr(("Ceuta", 40))]

@@ -21,8 +21,9 @@ _NAME: Final = re.compile(
 )
 _BASE_LETTERS: Final = dict(zip("øłđðħςёґ", "olddhσег", strict=True))
 """Maps letters that `strip_accents` does not convert for LIKE to the letters that they match."""
-HAS_OTHER_SCRIPT: Final = r"[^\p{Common}\p{Latin}\p{Greek}]"
-"""The regular expression that corresponds to the negation of `is_latin_or_greek`."""
+_LATIN_AND_GREEK: Final = "A-\u03ff\u1e00-\u1fff"
+HAS_OTHER_SCRIPT: Final = rf"\pM|[^\PL{_LATIN_AND_GREEK}]"
+"""A regular expression that finds a mark, or a letter that is neither Latin nor Greek."""
 
 
 def is_supported(name: str) -> bool:
@@ -98,12 +99,13 @@ def collated(values: Sequence[Value], *, is_ordered: bool) -> list[Value]:
 
 
 def is_latin_or_greek(pattern: str) -> bool:
-    """Return whether `pattern` has letters, and all of them are Latin or Greek.
+    """Return whether `pattern` has letters, and `HAS_OTHER_SCRIPT` finds nothing in it.
 
-    In these scripts, every mark is an accent. In Thai, for example, some marks are vowels.
+    In Latin and Greek, every mark is an accent. In Thai, for example, some marks are vowels.
     """
-    scripts = {unicodedata.name(x, "").partition(" ")[0].title() for x in pattern if x.isalpha()}
-    return bool(scripts) and scripts <= {"Latin", "Greek"}
+    has_marks = any(unicodedata.category(x).startswith("M") for x in pattern)
+    letters = "".join(filter(str.isalpha, pattern))
+    return not has_marks and bool(re.fullmatch(f"[{_LATIN_AND_GREEK}]+", letters))
 
 
 def as_matched(value: Value, pattern: Value, *, strips_accents: bool) -> Value:

@@ -319,7 +319,7 @@ def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
 
 
 def _position(value: Value, part: Value) -> Value:
-    """Translate INSTR. In MySQL, it ignores case but not accents."""
+    """Translate INSTR. MySQL ignores an accent here only if the lengths in bytes are equal."""
     text, wanted = as_text(value), as_text(part)
     if collations.ignores_case([text, wanted]):
         text, wanted = text.lowercase, wanted.lowercase

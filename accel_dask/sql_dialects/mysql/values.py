@@ -194,7 +194,8 @@ class Value:
         # Python and DuckDB differ for some letters outside ASCII.
         if isinstance(self.constant, str) and self.constant.isascii():
             return literal(self.constant.lower())
-        return Value(f"lower({self._varchar})", TEXT)
+        # The space keeps `Groups` from mistaking this call for a GROUP BY key `LOWER(x)`.
+        return Value(f"lower( {self._varchar})", TEXT)
 
     @property
     def collation_key(self) -> Value:
