@@ -538,7 +538,8 @@ def _text_call(node: exp.Expr) -> _Call | None:
         case exp.Anonymous() if folded(node.name) == SORT_KEY and len(others) == 2:
             # DuckDB rejects an invalid collator before it reads a row. A key is longer than its
             # string, so nested calls could run out of memory on a hidden row.
-            is_nested = any(folded(x.name) == SORT_KEY for x in others[0].find_all(exp.Anonymous))
+            parts = others[0].walk(prune=lambda part: isinstance(part, exp.Predicate))
+            is_nested = any(type(x) is exp.Anonymous and folded(x.name) == SORT_KEY for x in parts)
             return (others[0], {_TEXT: _TEXT}) if others[1].is_string and not is_nested else None
         case exp.Left() | exp.Right() | exp.Substring() if all(map(_is_small, others)):
             return node.this, {_TEXT: _TEXT}

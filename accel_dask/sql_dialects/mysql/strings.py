@@ -373,6 +373,13 @@ def _string_function(form: str, value: Value) -> Value:
     return Value(form.format(as_text(value)), TEXT)
 
 
+def _change_case(convert: Callable[[str], str], form: str, value: Value) -> Value:
+    """Translate LOWER or UPPER. A constant stays a constant, which makes LIKE much simpler."""
+    if isinstance(value.constant, str) and value.constant.isascii():
+        return literal(convert(value.constant))
+    return _string_function(form, value)
+
+
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **dict.fromkeys(
         ["CHAR_LENGTH", "CHARACTER_LENGTH"], lambda x: Value(f"length({as_text(x)})", INTEGER)
@@ -380,8 +387,10 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **dict.fromkeys(
         ["LENGTH", "OCTET_LENGTH"], lambda x: Value(f"octet_length({as_bytes(x)})", INTEGER)
     ),
-    **dict.fromkeys(["LOWER", "LCASE"], partial(_string_function, "lower({})")),
-    **dict.fromkeys(["UPPER", "UCASE"], partial(_string_function, "replace(upper({}), 'ẞ', 'ß')")),
+    **dict.fromkeys(["LOWER", "LCASE"], partial(_change_case, str.lower, "lower({})")),
+    **dict.fromkeys(
+        ["UPPER", "UCASE"], partial(_change_case, str.upper, "replace(upper({}), 'ẞ', 'ß')")
+    ),
     **dict.fromkeys(["SUBSTRING", "MID"], _substring),
     "ASCII": _first_byte,
     "CONCAT": _concat,
