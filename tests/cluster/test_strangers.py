@@ -252,7 +252,7 @@ def test_every_port_requires_credentials(site: Site) -> None:
 def test_pages_and_metrics_require_token(started: Started) -> None:
     for port in started.listening(STORE):
         speaks_http = http_get(port, "/metrics")[0] != 0
-        is_gateway = speaks_http and http_get(port, "/v1/version", timeout=60)[0] == 200
+        is_gateway = speaks_http and http_get(port, "/v1/version")[0] == 200
         for page in PAGES if speaks_http else ():
             status, body = http_get(port, page)
             # The console's page is the same for all users, and contains no data.
@@ -373,9 +373,9 @@ def port_of(address: str) -> int:
     return int(address.rpartition("://")[2].partition("/")[0].rpartition(":")[2])
 
 
-def http_get(port: int, page: str, timeout: float = 2) -> tuple[int, bytes]:
+def http_get(port: int, page: str) -> tuple[int, bytes]:
     """Return the status and body, or status 0 if the port does not serve HTTP."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2)
     try:
         connection.request("GET", page)
         response = connection.getresponse()
