@@ -31,6 +31,7 @@ from whole_cluster import CHECK, Lakehouse, run_query
 
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, TlsFiles, load_settings
+from accel_dask.demo.app.backend import STATIC, is_built
 from accel_dask.demo.without_reuse import WITHOUT_REUSE
 from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.local.certificates import cluster_certificates
@@ -255,8 +256,9 @@ def test_pages_and_metrics_require_token(started: Started) -> None:
         is_gateway = speaks_http and http_get(port, "/v1/version")[0] == 200
         for page in PAGES if speaks_http else ():
             status, body = http_get(port, page)
-            # The console's page is the same for all users, and contains no data.
-            assert status != 200 or (is_gateway and page == "/"), (port, page)
+            # The pages of the console and of the demo's application are static, and have no data.
+            is_application = is_built() and body == (STATIC / "index.html").read_bytes()
+            assert status != 200 or ((is_gateway or is_application) and page == "/"), (port, page)
             assert started.tenant.encode() not in body
 
 
