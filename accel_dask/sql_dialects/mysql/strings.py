@@ -14,7 +14,6 @@ from accel_dask.sql_dialects.mysql.coercions import (
     as_integer,
     as_number,
     as_text,
-    comparable,
 )
 from accel_dask.sql_dialects.mysql.numbers import FUNCTIONS as NUMERIC
 from accel_dask.sql_dialects.mysql.parse import refused
@@ -83,8 +82,7 @@ def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
     is_plain = isinstance(pattern.constant, str) and escape not in pattern.constant
     suffix = "" if is_plain else f" ESCAPE {literal(escape)}"  # faster in DuckDB without ESCAPE
     if not collations.ignores_case([value, pattern]):
-        text, wanted = comparable(value, pattern)
-        return Value(f"({text} LIKE {wanted}{suffix})", BOOLEAN)
+        return Value(f"({value} LIKE {pattern}{suffix})", BOOLEAN)
     if escape.lower() != escape.upper():
         raise refused("a letter as the ESCAPE character", "use a character such as !")
 

@@ -156,11 +156,9 @@ def _literal(node: Expression) -> Expression:
 def _is_never_null(node: Expression) -> bool:
     """Return whether an operation on constants is known not to be NULL."""
     keys = [operand.key for operand in node.operands]
-    if node.operator == SORT_KEY:
-        return "NULL" not in keys
     if node.operator == "nullif":
         return len(set(keys)) > 1 and all(map(_EXACT_NUMBER.fullmatch, keys))
-    return "NULL" not in keys and node.operator in {"+", "-", "*", "NEGATE", "IS NULL"}
+    return "NULL" not in keys and node.operator in {"+", "-", "*", "NEGATE", "IS NULL", SORT_KEY}
 
 
 def _converted_key(node: Expression, kind: str) -> str:
