@@ -134,6 +134,8 @@ i b n f: $ + $; $ - 1; $ * m; $ / m; $ / 7; $ % m; -$; $ = 99; $ < m; $ BETWEEN 
 i n: $ DIV m => $ // m; $ IN (2, 99); $ IS NULL; $ <=> m => $ IS NOT DISTINCT FROM m
 i n f: ABS($); CEIL($); CEILING($); FLOOR($); ROUND($); ROUND($, 1); SIGN($); MOD($, m)
 i n f: TRUNCATE($, 1) => trunc($, 1); ROUND($ / 3, 2); COALESCE($, 0); IFNULL($, 0); NULLIF($, 2)
+ABS(i) / m; i / m * 100; ROUND(i / m, 2); ROUND(n / n18 * 100, 2); ROUND(n * 1.19, 2)
+i / m > 500; i / m + 1; FLOOR(i / m); n / n18 > 0.5; n * (1 - m / 100); (n - m) / n18
 y AND i > 5; y OR i > 5; NOT y; y XOR i > 5 => y <> (i > 5); y IS TRUE; ISNULL(i) => i IS NULL
 GREATEST(i, m); LEAST(i, m); IF(y, i, 0); CASE WHEN y THEN i ELSE 0 END
 FIELD(m, 2, 3) => CASE m WHEN 2 THEN 1 WHEN 3 THEN 2 ELSE 0 END
@@ -190,7 +192,7 @@ SEC_TO_TIME(s) => TIME '00:00' + to_seconds(s)
 MYSQL_AGGREGATES: Final = """
 i n f: SUM($); AVG($); MIN($); MAX($); COUNT($); COUNT(DISTINCT $)
 STD(f) => stddev_pop(f); STDDEV(f); STDDEV_POP(f); STDDEV_SAMP(f); VARIANCE(f); VAR_POP(f)
-VAR_SAMP(f); ANY_VALUE(i); GROUP_CONCAT(m); COUNT(*)
+VAR_SAMP(f); ANY_VALUE(i); GROUP_CONCAT(m); COUNT(*); SUM(i / m); AVG(n / n18)
 """
 MYSQL_IGNORING_CASE: Final = """
 SELECT count(*) FROM data WHERE t = 'item a1'

@@ -179,8 +179,14 @@ def as_shown(value: Value) -> Value:
         kind = decimal(value.type.places)
         if value.shown:  # the key of a quotient forms the groups of its rounded value
             return Value(value.shown, kind, group_key=value.group_key)
-        return value.cast(kind)
+        return rounded_to(value, kind)
     return value
+
+
+def rounded_to(number: Value, kind: Type) -> Value:
+    """Round a decimal to `kind`, which has fewer decimal places."""
+    # The narrow form is rounded before it is widened, or DuckDB would round in 128 bits again.
+    return number.narrowly(lambda x: (x if x is number else x.cast(kind.narrow)).cast(kind))
 
 
 def as_text(value: Value) -> Value:

@@ -14,15 +14,17 @@ from functools import partial
 from typing import Final
 
 from accel_dask.sql_dialects.doubles import ROUND_TO_EVEN
-from accel_dask.sql_dialects.mysql.coercions import as_double, as_number
+from accel_dask.sql_dialects.mysql.coercions import as_double, as_number, rounded_to
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.values import (
+    BIGINT_DIGITS,
     DOUBLE,
     INTEGER,
     MAX_DIGITS,
     MOMENTS,
     TEXT,
     Kind,
+    Quotient,
     Value,
     constant_integer,
     decimal,
@@ -33,12 +35,12 @@ DIV_PRECISION_INCREMENT: Final = 4
 _WORD: Final = 9
 """MySQL computes decimals in groups of this many digits."""
 _ZERO: Final = literal(0)
-_BIGINT_DIGITS: Final = 18
+_EXPONENTS: Final[dict[object, int]] = {10**exponent: exponent for exponent in range(_WORD)}
 
 
 def arithmetic(operator: str, left: Value, right: Value) -> Value:
     """Apply `+`, `-`, `*` or `%` to two numbers."""
-    a, b = as_number(left), as_number(right)
+    a, b, quotient = as_number(left), as_number(right), None
     is_shift = left.kind in MOMENTS and operator in "+-"
     if is_shift and isinstance(a.constant, int) and isinstance(b.constant, int):
         # MySQL reads a constant such as `CURDATE() - 7` as a date again.
@@ -49,21 +51,31 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
         a, kind = _wide(a), INTEGER
     elif operator == "*":
         kind = decimal(a.type.places + b.type.places, a.type.carried + b.type.carried)
+        quotient = _shifted(a, b) or _shifted(b, a)
         if kind.carried > 4:  # DuckDB limits products of narrow decimals to 18 digits
             a = a.cast(decimal(a.type.places, a.type.carried))
     else:
         kind = decimal(max(a.type.places, b.type.places), max(a.type.carried, b.type.carried))
         if operator == "%":  # DuckDB would use doubles for decimals without a common type
             common = kind
-            if max(map(_whole_digits, (a, b))) + kind.carried <= _BIGINT_DIGITS:
-                common = replace(kind, engine=f"DECIMAL({_BIGINT_DIGITS},{kind.carried})")
+            if max(map(_whole_digits, (a, b))) + kind.carried <= BIGINT_DIGITS:
+                common = kind.narrow
             remainder = Value(f"({a.cast(common)} % nullif({b.cast(common)}, 0))", kind)
             if common == kind:
                 return remainder
             return replace(remainder.cast(kind), group_key=remainder.sql)
     sql = f"({a} {operator} {f'nullif({b}, 0)' if operator == '%' else b})"
+    if quotient:
+        return _with_quotient(Value(sql, kind), quotient)
     keeps_groups = operator == "*" and kind.kind is Kind.DECIMAL and right.constant and not a.shown
     return Value(sql, kind, group_key=a.group_key if keeps_groups else "")
+
+
+def _shifted(number: Value, factor: Value) -> Quotient | None:
+    """Return `number * factor`, if `number` is a quotient and `factor` is a power of ten."""
+    if number.quotient is None or factor.constant not in _EXPONENTS:
+        return None
+    return replace(number.quotient, exponent=number.quotient.exponent + _EXPONENTS[factor.constant])
 
 
 def _wide(number: Value) -> Value:
@@ -102,54 +114,69 @@ def divide(left: Value, right: Value) -> Value:
     carried = min(carried, max(2 * _WORD, upper, places + 2))  # leaves room for the integer part
     kind = decimal(places, carried)
     shift = 10 ** (carried - upper + lower)
-    digits = f"CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0)"
+    dividend, is_cheap = _unscaled(a), a.is_worth_repeating and b.is_worth_repeating
+    narrow, digits = (
+        f"CAST({dividend} AS {width}) * {shift} // nullif({_unscaled(b)}, 0)"
+        for width in ("BIGINT", "HUGEINT")
+    )
+    if is_cheap and shift <= 10**_WORD:  # a 128-bit division takes ten times as long
+        limit = (2**63 - 1) // shift
+        digits = (
+            f"CASE WHEN {dividend} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {digits} END"
+        )
     sql = scaled(digits, carried)
-    # Drop the outer parentheses, because the planner limits their nesting depth.
-    shown, key = f"CAST({sql[1:-1]} AS {decimal(places).engine})", ""
-    if places < min(carried, _WORD) and upper <= places and _are_cheap(a, b):
-        shown, key = _rounded_quotient(a, b, places)
     ratio = None
     if isinstance(b.constant, int | Decimal) and b.constant > 0 and a.is_repeatable:
         divisor = Fraction(b.constant) * 10**upper
         # MySQL truncates the quotient to `carried` places. `ratio` gives the same rounded result
         # only if that truncation cannot turn a nonzero remainder into zero.
         if divisor.numerator <= 10**carried and carried > places:
-            ratio = _unscaled(a), divisor
-    return Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio, group_key=key)
+            ratio = dividend, divisor
+    # Drop the outer parentheses, because the planner limits their nesting depth.
+    shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"
+    result = Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio)
+    return _with_quotient(result, Quotient(a, b, carried)) if is_cheap else result
 
 
-def _rounded_quotient(a: Value, b: Value, places: int) -> tuple[str, str]:
-    """Return SQL for `a / b`, rounded to `places` decimal places, and for its digits as an integer.
+def _with_quotient(value: Value, quotient: Quotient) -> Value:
+    """Record that `value` is `quotient`, and use that to round the value for display."""
+    value = replace(value, quotient=quotient)
+    if rounded := _rounded_quotient(quotient, value.type.places):
+        return replace(value, shown=rounded.sql, group_key=rounded.group_key)
+    return value
+
+
+def _rounded_quotient(quotient: Quotient, places: int) -> Value | None:
+    """Round `quotient` to `places` decimal places, or return None if there is no cheap way.
 
     Small dividends are divided as doubles, whose error is then too small to reach or cross a tie.
     """
+    a, b, kept = quotient.dividend, quotient.divisor, places + quotient.exponent
+    # MySQL's truncation cannot change the result if it leaves one more digit than the rounding.
+    if kept >= quotient.carried or kept > _WORD + 1:
+        return None
     upper, lower = _unscaled(a), f"nullif({_unscaled(b)}, 0)"
-    factor = 10 ** (places - a.type.carried + b.type.carried)
+    exponent = kept - a.type.carried + b.type.carried
+    factor, excess = 10 ** max(exponent, 0), 10 ** max(-exponent, 0)
     largest, limit = 10 ** (_whole_digits(a) + a.type.carried), 2**51 // factor
-    is_narrow = largest * factor < 10**_BIGINT_DIGITS
-    digits = f"CAST(round(CAST({upper} AS DOUBLE) * {factor} / {lower}) AS BIGINT)"
+    is_narrow = largest * factor < 10**BIGINT_DIGITS
+    divisor = lower if excess == 1 else f"({lower} * {excess}e0)"
+    digits = f"CAST(round(CAST({upper} AS DOUBLE) * {factor} / {divisor}) AS BIGINT)"
     if largest > limit:
-        halves = (
-            f"CAST({upper} AS {'BIGINT' if is_narrow else 'HUGEINT'}) * {2 * factor} // {lower}"
-        )
+        width = "BIGINT" if is_narrow else "HUGEINT"
+        halves = f"CAST({upper} AS {width}) * {2 * factor} // {lower}"
+        halves += f" // {excess}" * (excess > 1)
         is_small = f"{upper} BETWEEN -{limit} AND {limit}"
         digits = f"CASE WHEN {is_small} THEN {digits} ELSE {halves} - {halves} // 2 END"
-    if not is_narrow:
-        return scaled(digits, places), digits
-    narrow = f"CAST({digits} AS DECIMAL({_BIGINT_DIGITS},0)) * 0.{1:0{places}}"
-    return f"CAST({narrow} AS {decimal(places).engine})", digits
-
-
-def _are_cheap(*numbers: Value) -> bool:
-    """Return whether `numbers` are cheap to repeat.
-
-    Columns, constants and arithmetic are cheap. So are window functions, because DuckDB computes
-    identical ones only once.
-    """
-    return all(
-        one.is_repeatable and (" OVER (" in one.sql or not re.search(r"[a-z]\(", one.sql))
-        for one in numbers
-    )
+    kind = decimal(places)
+    if not places:
+        sql = f"CAST({digits} AS {kind.engine})"
+    elif is_narrow:
+        narrow = f"CAST({digits} AS DECIMAL({BIGINT_DIGITS},0)) * 0.{1:0{places}}"
+        sql = f"CAST({narrow} AS {kind.engine})"
+    else:
+        sql = scaled(digits, places)
+    return Value(sql, kind, group_key=digits)
 
 
 def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
@@ -167,7 +194,7 @@ def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
             )
             for width in ("BIGINT", "HUGEINT")
         )
-        limit = 10**_BIGINT_DIGITS // divisor.denominator
+        limit = 10**BIGINT_DIGITS // divisor.denominator
         return f"CASE WHEN {dividend} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {wide} END"
     remainder = f"{dividend} % {divisor.numerator}"
     correction = {
@@ -208,9 +235,9 @@ def _unscaled(number: Value) -> str:
     if not _is_narrow(number):
         return f"CAST({wide} * {10**scale} AS HUGEINT)"
     product = f"CAST({number} * {10**scale} AS BIGINT)"
-    if _precision(number) + scale <= _BIGINT_DIGITS:
+    if _precision(number) + scale <= BIGINT_DIGITS:
         return product
-    fits = f"abs({number}) < {10 ** (_BIGINT_DIGITS - 2 * scale)}"
+    fits = f"abs({number}) < {10 ** (BIGINT_DIGITS - 2 * scale)}"
     return f"CASE WHEN {fits} THEN {product} ELSE CAST({wide} * {10**scale} AS BIGINT) END"
 
 
@@ -230,7 +257,7 @@ def _whole_digits(number: Value) -> int:
 
 def _is_narrow(number: Value) -> bool:
     """Return whether the decimal `number` can be scaled to an integer with 64-bit arithmetic."""
-    fits = _precision(number) <= _BIGINT_DIGITS and number.type.carried < _WORD
+    fits = _precision(number) <= BIGINT_DIGITS and number.type.carried < _WORD
     return fits and number.is_repeatable
 
 
@@ -252,19 +279,21 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
     if number.kind is Kind.INTEGER and places >= 0:
         return number.cast(INTEGER)
     wide = number.cast(decimal(0, number.type.carried))
-    kind = (
-        INTEGER if number.kind is Kind.INTEGER else decimal(min(max(places, 0), number.type.places))
-    )
+    places = min(places, number.type.places)  # MySQL does not reveal the places that it carries
+    kind = INTEGER if number.kind is Kind.INTEGER else decimal(max(places, 0))
     ratio = number.ratio
     if _is_narrow(number) and 0 <= places < number.type.places:
         if name == "round":
-            key = f"CAST({number} AS DECIMAL({_BIGINT_DIGITS},{places}))"
+            key = f"CAST({number} AS DECIMAL({BIGINT_DIGITS},{places}))"
             return Value(f"CAST({key} AS {kind.engine})", kind, group_key=key)
         ratio = _unscaled(number), Fraction(10**number.type.carried)
-    if ratio and 0 <= places <= number.type.places:
+    if ratio and places >= 0:
         whole = _rounded_ratio(name, ratio[0], ratio[1] / 10**places)
         sql = scaled(whole, places) if places else f"CAST({whole} AS {kind.engine})"
         return Value(sql, kind, group_key=whole)
+    if name == "round" and 0 <= places < number.type.carried:
+        rounded = number.quotient and _rounded_quotient(number.quotient, places)
+        return rounded or rounded_to(number, kind)
     return Value(f"{name}({wide}, {places})", kind).cast(kind)
 
 
@@ -274,8 +303,9 @@ def _to_integral(name: str, value: Value) -> Value:
         return number
     if number.ratio:
         return Value(_rounded_ratio(name, *number.ratio), INTEGER).cast(INTEGER)
-    whole = Value(f"{name}({number})", DOUBLE)
-    return whole if number.kind is Kind.DOUBLE else whole.cast(INTEGER)
+    if number.kind is Kind.DOUBLE:
+        return Value(f"{name}({number})", DOUBLE)
+    return number.narrowly(lambda x: Value(f"{name}({x})", x.type).cast(INTEGER))
 
 
 def _absolute(value: Value) -> Value:

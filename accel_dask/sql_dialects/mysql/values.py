@@ -5,7 +5,8 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from enum import IntEnum, StrEnum
 from fractions import Fraction
@@ -19,7 +20,11 @@ from accel_dask.sql_dialects.raised_errors import failing_cast
 
 Constant = int | Decimal | float | str | bytes | dt.date | dt.time | None
 MAX_DIGITS: Final = 38
+BIGINT_DIGITS: Final = 18
 _MAX_REPEATED: Final = 400
+_MAX_NARROW_PLACES: Final = 12
+"""With more decimal places, few numbers would fit in 64 bits."""
+_AGGREGATE: Final = re.compile(r"\b(?:count|sum|min|max)\(")
 
 
 class Kind(StrEnum):
@@ -74,6 +79,11 @@ class Type:
     ignores_case: bool = False
     """Whether a column of this type ignores case in every session, as in information_schema."""
 
+    @property
+    def narrow(self) -> Type:
+        """The decimal type of 64 bits that has the same number of decimal places."""
+        return replace(self, engine=f"DECIMAL({BIGINT_DIGITS},{self.carried})")
+
 
 BOOLEAN: Final = Type(Kind.BOOLEAN, "BOOLEAN")
 INTEGER: Final = Type(Kind.INTEGER, "BIGINT")
@@ -100,6 +110,17 @@ def datetime(places: int) -> Type:
             f"The fractional seconds precision must be between 0 and 6, not {places}."
         )
     return Type(Kind.DATETIME, "TIMESTAMP", places)
+
+
+@dataclass(frozen=True, slots=True)
+class Quotient:
+    """The exact number `dividend / divisor * 10 ** exponent`, whose operands can be repeated."""
+
+    dividend: Value
+    divisor: Value
+    carried: int
+    """The number of decimal places after which MySQL truncates `dividend / divisor`."""
+    exponent: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +161,10 @@ class Value:
     """The dividend and divisor, if the value is a division by a constant. The dividend is SQL for
     an integer, and the divisor is positive. With this pair, the quotient can be rounded without
     slow 128-bit decimal arithmetic.
+    """
+    quotient: Quotient | None = None
+    """The operands, if the value is a division such as `a / b` or `a / b * 100`. With them, the
+    value can be rounded to the nearest digit without 128-bit arithmetic.
     """
     formatted: tuple[Value, str] | None = None
     """The date and the format, if this string is the result of DATE_FORMAT. Converting the string
@@ -185,6 +210,28 @@ class Value:
         It must be short, and must not contain a subquery or `random()`.
         """
         return len(self.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", self.sql)
+
+    @property
+    def is_worth_repeating(self) -> bool:
+        """Whether the SQL should be repeated in order to avoid 128-bit arithmetic.
+
+        An aggregate has only one value per group, so longer SQL would only take longer to plan.
+        """
+        return self.is_repeatable and (" OVER (" in self.sql or not _AGGREGATE.search(self.sql))
+
+    def narrowly(self, rounding: Callable[[Value], Value]) -> Value:
+        """Apply `rounding` to this decimal, with 64-bit arithmetic in the rows where it fits.
+
+        DuckDB takes ten times as long to round a decimal of more than 18 digits.
+        """
+        wide, carried = rounding(self), self.type.carried
+        is_wide = self.type.engine == decimal(0, carried).engine and not self.is_constant
+        if not (is_wide and 0 < carried <= _MAX_NARROW_PLACES and self.is_worth_repeating):
+            return wide
+        narrow = rounding(self.cast(self.type.narrow))
+        limit = 10 ** (BIGINT_DIGITS - carried) - 1
+        fits = f"{self} BETWEEN -{limit} AND {limit}"
+        return Value(f"CASE WHEN {fits} THEN {narrow} ELSE {wide} END", wide.type)
 
     @property
     def lowercase(self) -> Value:
