@@ -63,6 +63,7 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("s IN (d, 'a')", "AS DATETIME"),
         ("FROM_DAYS(k)", "out of range"),
         ("ANY_VALUE(k)", "without GROUP BY"),
+        ("SUM(k) OVER (RANGE 1 PRECEDING)", "needs an ORDER BY"),
         ("CONCAT(x)", "AS DECIMAL"),
         ("s COLLATE utf8mb4_turkish_ci = 'a'", "utf8mb4_bin"),
         ("CONVERT(s USING latin1)", "CHARACTER_SET"),

@@ -141,6 +141,8 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "VAR_SAMP": partial(_dispersion, "var_samp"),
 }
 """The translation rule for each function name. A rule takes a `Rows` and the SQL arguments."""
+RANKS: Final = frozenset(["CUME_DIST", "DENSE_RANK", "PERCENT_RANK", "RANK"])
+"""The window functions that give the same value to rows that tie."""
 SPREADS: Final = frozenset(
     ["STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP"]
 )

@@ -394,16 +394,38 @@ def window(node: exp.Expr, scope: Scope) -> Value:
         over += (
             f"PARTITION BY {', '.join(as_shown(inner.value(key)).distinct_key.sql for key in keys)}"
         )
-    order = parts.get("order")
+    order, frame = parts.get("order"), _frame(parts.get("spec"), inner)
     if order and not all(isinstance(key.this, exp.Null) for key in order.expressions):
-        over += _order_by(_sort_keys(order, inner))
-    if frame := parts.get("spec"):
-        only(frame, "kind", "start", "start_side", "end", "end_side")
-        unit = "ROWS" if frame.text("kind").upper() == "ROWS" else "RANGE"
-        if unit != frame.text("kind").upper():
-            raise refused("this window frame unit", "use ROWS or RANGE")
-        over += f" {unit} BETWEEN {_bound(frame, 'start', inner)} AND {_bound(frame, 'end', inner)}"
+        over += _order_by(_sort_keys(order, inner)) + frame
+    else:
+        over += _unordered(name, frame, scope)
     return _aggregate(name, node.this.expressions, inner, f" OVER ({over.strip()})")
+
+
+def _unordered(name: str, frame: str, scope: Scope) -> str:
+    """Return the order and the frame for the function `name` over a window without ORDER BY.
+
+    The function sees the rows in `scope.row_order`. All rows remain peers, so they have the same
+    rank, and a RANGE frame contains all of them.
+    """
+    if frame.startswith(" RANGE") and any(map(str.isdigit, frame)):
+        raise InvalidQuery("A RANGE frame with an offset needs an ORDER BY in its window.")
+    order = _order_by([(key.sort_key, how) for key, how in scope.row_order])
+    if frame.startswith(" ROWS") and name not in aggregates.RANKS:
+        return order + frame
+    if name in {"FIRST_VALUE", "LAST_VALUE", "NTH_VALUE"}:
+        return order and f"{order} ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
+    return order if name in {"LAG", "LEAD", "NTILE", "ROW_NUMBER"} else ""
+
+
+def _frame(frame: exp.Expr | None, scope: Scope) -> str:
+    if frame is None:
+        return ""
+    only(frame, "kind", "start", "start_side", "end", "end_side")
+    unit = frame.text("kind").upper()
+    if unit not in {"ROWS", "RANGE"}:
+        raise refused("this window frame unit", "use ROWS or RANGE")
+    return f" {unit} BETWEEN {_bound(frame, 'start', scope)} AND {_bound(frame, 'end', scope)}"
 
 
 def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:

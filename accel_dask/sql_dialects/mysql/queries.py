@@ -268,6 +268,8 @@ class QueryTranslator:
         scope = replace(scope, aliases=_rounded(exact))
         grouping = clauses.grouping(node, scope, keys, exact)
         order = clauses.sort_keys(node, scope)
+        if clauses.sorts_before_windows(node, scope, order):
+            exact = clauses.selected(node, replace(scope, aliases=(), row_order=order))
         # HAVING acts as WHERE
         if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:
             tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""
