@@ -64,6 +64,7 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("FROM_DAYS(k)", "out of range"),
         ("ANY_VALUE(k)", "without GROUP BY"),
         ("SUM(k) OVER (RANGE 1 PRECEDING)", "needs an ORDER BY"),
+        ("SUM(k) OVER (RANGE BETWEEN UNBOUNDED FOLLOWING AND CURRENT ROW)", "bounds such as"),
         ("CONCAT(x)", "AS DECIMAL"),
         ("s COLLATE utf8mb4_turkish_ci = 'a'", "utf8mb4_bin"),
         ("CONVERT(s USING latin1)", "CHARACTER_SET"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache, partial, reduce
@@ -374,6 +375,11 @@ def _order_by(keys: list[tuple[Value, str]]) -> str:
     return f" ORDER BY {', '.join(f'{key} {how}' for key, how in keys)}" if keys else ""
 
 
+_PEER_FRAME: Final = re.compile(
+    " RANGE BETWEEN (UNBOUNDED PRECEDING|CURRENT ROW) AND (CURRENT ROW|UNBOUNDED FOLLOWING)"
+)
+
+
 def window(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "partition_by", "order", "spec", "alias", "over")
     name = node.this.name.upper()
@@ -408,9 +414,12 @@ def _unordered(name: str, frame: str, scope: Scope) -> str:
     The function sees the rows in `scope.row_order`. All rows remain peers, so they have the same
     rank, and a RANGE frame contains all of them.
     """
-    if frame.startswith(" RANGE") and any(map(str.isdigit, frame)):
-        raise InvalidQuery("A RANGE frame with an offset needs an ORDER BY in its window.")
-    order = _order_by([(key.sort_key, how) for key, how in scope.row_order])
+    if frame.startswith(" RANGE") and not _PEER_FRAME.fullmatch(frame):
+        raise InvalidQuery(
+            "This RANGE frame needs an ORDER BY in its window, or bounds such as BETWEEN "
+            "UNBOUNDED PRECEDING AND CURRENT ROW."
+        )
+    order = scope.row_order
     if frame.startswith(" ROWS") and name not in aggregates.RANKS:
         return order + frame
     if name in {"FIRST_VALUE", "LAST_VALUE", "NTH_VALUE"}:

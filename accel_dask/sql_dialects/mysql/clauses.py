@@ -264,18 +264,21 @@ def sort_keys(node: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
     return keys
 
 
-def sorts_before_windows(node: exp.Expr, scope: Scope, keys: Sequence[tuple[Value, str]]) -> bool:
-    """Return whether MySQL applies ORDER BY `keys` before it computes the window functions.
+def order_before_windows(node: exp.Expr, scope: Scope, keys: Sequence[tuple[Value, str]]) -> str:
+    """Return the ORDER BY clause for `keys` if it applies before the window functions, or "".
 
-    It does so if no window needs a sort of its own. Users rely on this to number the rows of a
+    SQL does not define the order of the rows in a window without ORDER BY. MySQL usually sorts
+    first if no window needs a sort of its own, and users rely on this to number the rows of a
     result with `ROW_NUMBER() OVER ()`.
     """
-    if not (keys and scope.rounding.has_windows) or scope.groups or node.args.get("distinct"):
-        return False
+    if not scope.rounding.has_windows or scope.groups or node.args.get("distinct"):
+        return ""
     windows = (window for window in node.find_all(exp.Window) if window.parent_select is node)
     if any(window.args.get("partition_by") or window.args.get("order") for window in windows):
-        return False
-    return all(key.is_repeatable and " OVER (" not in key.sql for key, _ in keys)
+        return ""
+    if any(word in key.sql for key, _ in keys for word in (" OVER (", "(SELECT ", "random(")):
+        return ""
+    return ordering(keys, ())
 
 
 def ordering(keys: Sequence[tuple[Value, str]], outputs: Sequence[Named]) -> str:

@@ -268,8 +268,11 @@ class QueryTranslator:
         scope = replace(scope, aliases=_rounded(exact))
         grouping = clauses.grouping(node, scope, keys, exact)
         order = clauses.sort_keys(node, scope)
-        if clauses.sorts_before_windows(node, scope, order):
-            exact = clauses.selected(node, replace(scope, aliases=(), row_order=order))
+        if row_order := clauses.order_before_windows(node, scope, order):
+            exact = clauses.selected(node, replace(scope, aliases=(), row_order=row_order))
+            if any(row_order.strip() in column.value.sql for column in exact):
+                # Rows that tie must be returned in the order in which the windows saw them.
+                order = [(Value(f"row_number() OVER ({row_order.strip()})", INTEGER), "ASC")]
         # HAVING acts as WHERE
         if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:
             tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""

@@ -169,8 +169,8 @@ class Scope:
     Normally, the translation skips the string and uses the date `d` directly. If the query groups
     by the string, this shortcut is invalid, because `d` is not in GROUP BY.
     """
-    row_order: Sequence[tuple[Value, str]] = ()
-    """The keys and directions by which the rows are sorted before the window functions see them."""
+    row_order: str = ""
+    """The ORDER BY clause that sorts the rows before the window functions see them, if any."""
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
     """Whether the current clause allows aggregates over this SELECT's rows."""

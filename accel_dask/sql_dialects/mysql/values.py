@@ -164,7 +164,7 @@ class Value:
     """
     quotient: Quotient | None = None
     """The operands, if the value is a division such as `a / b` or `a / b * 100`. With them, the
-    value can be rounded to the nearest digit without 128-bit arithmetic.
+    value can be rounded without 128-bit arithmetic.
     """
     formatted: tuple[Value, str] | None = None
     """The date and the format, if this string is the result of DATE_FORMAT. Converting the string
