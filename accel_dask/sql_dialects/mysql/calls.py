@@ -98,7 +98,7 @@ def _extreme_string(operator: str, left: Value, right: Value) -> Value:
             "GREATEST or LEAST has too many string arguments. Put the values in rows, and use "
             "MAX or MIN instead."
         )
-    test = f"{left.collation_key} {operator} {right.collation_key}"
+    test = f" {operator} ".join(map(str, collations.collation_keys([left, right])))
     return Value(f"CASE {test} WHEN TRUE THEN {left} WHEN FALSE THEN {right} END", TEXT)
 
 

@@ -21,6 +21,7 @@ _NAME: Final = re.compile(
 )
 _BASE_LETTERS: Final = dict(zip("øłđðħςёґ", "olddhσег", strict=True))
 """Maps letters that `strip_accents` does not convert for LIKE to the letters that they match."""
+_QUOTATION_MARK: Final = re.compile("['\"«»\u2018-\u201f\u2039\u203a\uff02\uff07]")
 _LATIN_AND_GREEK: Final = "A-\u03ff\u1e00-\u1fff"
 HAS_OTHER_SCRIPT: Final = rf"\pM|[^\PL{_LATIN_AND_GREEK}]"
 """A regular expression that finds a mark, or a letter that is neither Latin nor Greek."""
@@ -95,7 +96,20 @@ def collated(values: Sequence[Value], *, is_ordered: bool) -> list[Value]:
     """Convert strings so that DuckDB compares them by their collation."""
     if not ignores_case(values, is_ordered=is_ordered):
         return list(values)
-    return [value.collation_key for value in values]
+    return collation_keys(values)
+
+
+def collation_keys(values: Sequence[Value]) -> list[Value]:
+    """Return the keys by which `values` are compared with each other.
+
+    The kind of a quotation mark matters only if two of the strings can contain one.
+    """
+    candidates = [x for x in values if not x.is_constant or has_quotation_mark(x.constant)]
+    return [value.collation_key if len(candidates) > 1 else value.root_key for value in values]
+
+
+def has_quotation_mark(text: Constant) -> bool:
+    return isinstance(text, str) and bool(_QUOTATION_MARK.search(text))
 
 
 def is_latin_or_greek(pattern: str) -> bool:

@@ -18,7 +18,7 @@ from accel_dask.sql_dialects.cache.conditions import (
     lists,
 )
 from accel_dask.sql_dialects.cache.translations import TemplateBuilder
-from accel_dask.sql_dialects.mysql.collations import is_caseless
+from accel_dask.sql_dialects.mysql.collations import has_quotation_mark, is_caseless
 from accel_dask.sql_dialects.mysql.parse import OFFSET
 from accel_dask.sql_dialects.mysql.queries import QueryTranslator
 from accel_dask.sql_dialects.mysql.rounding import Use
@@ -62,8 +62,10 @@ _CONNECTIVES: Final[tuple[type[exp.Expr], ...]] = (exp.And, exp.Or, exp.Not, exp
 _INTEGER_PARAMETERS: Final = integers(18, int)
 _WORDS: Final = Verbatim(
     lambda value: (
-        literal(value).collation_key.sql
-        if type(value) is str and value.isascii() and not is_caseless(value)
+        literal(value).root_key.sql
+        if type(value) is str
+        and value.isascii()
+        and not (is_caseless(value) or has_quotation_mark(value))
         else None
     ),
     lambda slot: f"Sample {slot}",

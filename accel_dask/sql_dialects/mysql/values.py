@@ -24,6 +24,12 @@ BIGINT_DIGITS: Final = 18
 _MAX_REPEATED: Final = 400
 _MAX_NARROW_PLACES: Final = 12
 """With more decimal places, few numbers would fit in 64 bits."""
+_QUOTE_SUBSTITUTES: Final = {"\u2018": "\u2039", "\u2019": "\u203a", "“": "«_", "”": "«-"}
+"""MySQL sorts typographic quotation marks after the plain ones, but DuckDB's keys merge them.
+
+Each substitute is a rare string that sorts in the right place. None has more bytes than its mark,
+because a longer replacement would need a barrier under a row policy.
+"""
 _AGGREGATE: Final = re.compile(r"\b(?:count|sum|min|max)\(")
 
 
@@ -247,6 +253,18 @@ class Value:
     @property
     def collation_key(self) -> Value:
         """The form in which strings are compared if they ignore case and accents."""
+        if self.kind is Kind.NULL or self.numeric_example:
+            return self.root_key
+        if isinstance(self.constant, str):
+            return literal(self.constant.translate(str.maketrans(_QUOTE_SUBSTITUTES))).root_key
+        sql = self._varchar.sql
+        for mark, substitute in _QUOTE_SUBSTITUTES.items():
+            sql = f"replace({sql}, '{mark}', '{substitute}')"
+        return Value(sql, TEXT).root_key
+
+    @property
+    def root_key(self) -> Value:
+        """A cheaper `collation_key`, in which typographic quotation marks equal the plain ones."""
         if self.kind is Kind.NULL:
             return self
         # Rollups match constants exactly, so an ASCII constant is always written in lowercase.
