@@ -211,6 +211,17 @@ def test_new_timestamps_are_not_translated(monkeypatch: pytest.MonkeyPatch) -> N
     assert_same_in_postgres(translator, sql.format("2026-07-01"), postgres_context())
 
 
+def test_new_words_are_not_translated_unless_they_have_quotation_marks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    translator, context = MySqlTranslator(), mysql_context(variable=lambda _: "utf8mb4_0900_ai_ci")
+    sql = "SELECT id FROM u WHERE s = '{0}' OR s IN ('{0}', 'x')"
+    for word in "Bonn", "Chef''s", '"Ulm"':
+        assert_same_in_mysql(translator, sql.format(word), context)
+    monkeypatch.delattr("accel_dask.sql_dialects.mysql.templates.QueryTranslator")
+    assert_same_in_mysql(translator, sql.format("Lyon"), context)
+
+
 def test_predicates_share_templates_across_forms(monkeypatch: pytest.MonkeyPatch) -> None:
     translator = PostgresTranslator()
     period = "tz BETWEEN '{0}T10:00:00Z' AND '{0}T11:00:00Z'"

@@ -69,7 +69,7 @@ _WORDS: Final = Verbatim(
         else None
     ),
     lambda slot: f"Sample {slot}",
-    ("A", " 1'Z\\%\""),
+    ("A", " 1Z\\%"),
 )
 """The strings that the cache can insert, as sort keys, into a case-insensitive comparison."""
 _WORD_LITERALS: Final[Mapping[str, Verbatim]] = {
