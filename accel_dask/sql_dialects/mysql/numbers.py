@@ -28,6 +28,7 @@ from accel_dask.sql_dialects.mysql.values import (
     Value,
     constant_integer,
     decimal,
+    if_small,
     literal,
 )
 
@@ -115,15 +116,11 @@ def divide(left: Value, right: Value) -> Value:
     kind = decimal(places, carried)
     shift = 10 ** (carried - upper + lower)
     dividend, is_cheap = _unscaled(a), a.is_worth_repeating and b.is_worth_repeating
-    narrow, digits = (
-        f"CAST({dividend} AS {width}) * {shift} // nullif({_unscaled(b)}, 0)"
-        for width in ("BIGINT", "HUGEINT")
-    )
+    division = f"* {shift} // nullif({_unscaled(b)}, 0)"
+    digits = f"CAST({dividend} AS HUGEINT) {division}"
     if is_cheap and shift <= 10**_WORD:  # a 128-bit division takes ten times as long
-        limit = (2**63 - 1) // shift
-        digits = (
-            f"CASE WHEN {dividend} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {digits} END"
-        )
+        narrow = f"CAST({dividend} AS BIGINT) {division}"
+        digits = if_small(dividend, (2**63 - 1) // shift, narrow, digits)
     sql = scaled(digits, carried)
     ratio = None
     if isinstance(b.constant, int | Decimal) and b.constant > 0 and a.is_repeatable:
@@ -166,12 +163,9 @@ def _rounded_quotient(quotient: Quotient, places: int) -> Value | None:
         width = "BIGINT" if is_narrow else "HUGEINT"
         halves = f"CAST({upper} AS {width}) * {2 * factor} // {lower}"
         halves += f" // {excess}" * (excess > 1)
-        is_small = f"{upper} BETWEEN -{limit} AND {limit}"
-        digits = f"CASE WHEN {is_small} THEN {digits} ELSE {halves} - {halves} // 2 END"
+        digits = if_small(upper, limit, digits, f"{halves} - {halves} // 2")
     kind = decimal(places)
-    if not places:
-        sql = f"CAST({digits} AS {kind.engine})"
-    elif is_narrow:
+    if is_narrow and places:
         narrow = f"CAST({digits} AS DECIMAL({BIGINT_DIGITS},0)) * 0.{1:0{places}}"
         sql = f"CAST({narrow} AS {kind.engine})"
     else:
@@ -195,7 +189,7 @@ def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
             for width in ("BIGINT", "HUGEINT")
         )
         limit = 10**BIGINT_DIGITS // divisor.denominator
-        return f"CASE WHEN {dividend} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {wide} END"
+        return if_small(dividend, limit, narrow, wide)
     remainder = f"{dividend} % {divisor.numerator}"
     correction = {
         "trunc": "",
@@ -222,7 +216,8 @@ def divide_whole(left: Value, right: Value) -> Value:
 
 def scaled(digits: str, places: int) -> str:
     """Return SQL that divides the integer expression `digits` by `10 ** places`, as a decimal."""
-    return f"(CAST({digits} AS DECIMAL(38,0)) * 0.{1:0{places}})"
+    whole = f"CAST({digits} AS DECIMAL(38,0))"
+    return f"({whole} * 0.{1:0{places}})" if places else whole
 
 
 def _unscaled(number: Value) -> str:
@@ -284,13 +279,12 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
     ratio = number.ratio
     if _is_narrow(number) and 0 <= places < number.type.places:
         if name == "round":
-            key = f"CAST({number} AS DECIMAL({BIGINT_DIGITS},{places}))"
-            return Value(f"CAST({key} AS {kind.engine})", kind, group_key=key)
+            key = number.cast(kind.narrow)
+            return replace(key.cast(kind), group_key=key.sql)
         ratio = _unscaled(number), Fraction(10**number.type.carried)
     if ratio and places >= 0:
         whole = _rounded_ratio(name, ratio[0], ratio[1] / 10**places)
-        sql = scaled(whole, places) if places else f"CAST({whole} AS {kind.engine})"
-        return Value(sql, kind, group_key=whole)
+        return Value(scaled(whole, places), kind, group_key=whole)
     if name == "round" and 0 <= places < number.type.carried:
         rounded = number.quotient and _rounded_quotient(number.quotient, places)
         return rounded or rounded_to(number, kind)

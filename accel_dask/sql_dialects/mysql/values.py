@@ -236,8 +236,7 @@ class Value:
             return wide
         narrow = rounding(self.cast(self.type.narrow))
         limit = 10 ** (BIGINT_DIGITS - carried) - 1
-        fits = f"{self} BETWEEN -{limit} AND {limit}"
-        return Value(f"CASE WHEN {fits} THEN {narrow} ELSE {wide} END", wide.type)
+        return Value(if_small(self.sql, limit, narrow.sql, wide.sql), wide.type)
 
     @property
     def lowercase(self) -> Value:
@@ -357,6 +356,11 @@ def null_of(*operands: object) -> Value:
     """
     tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
     return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL
+
+
+def if_small(number: str, limit: int, small: str, large: str) -> str:
+    """Return SQL that is `small` if the magnitude of `number` is at most `limit`, else `large`."""
+    return f"CASE WHEN {number} BETWEEN -{limit} AND {limit} THEN {small} ELSE {large} END"
 
 
 def failure(message: str) -> str:
