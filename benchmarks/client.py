@@ -148,7 +148,6 @@ def at_the_limit() -> None:
     warnings.filterwarnings("ignore", "The step .* runs in pandas")
     with LocalAccelCluster(LocalOptions()) as cluster:
         token = cluster.create_tenant("acme")
-        cluster.wait_routed()
         login = partial(connect, cluster.gateway_urls[0], user="acme", token=token)
         with login() as hybrid, login(strict=True) as strict, login() as forgetful:
             hybrid.publish("sales", pd.DataFrame(columns))

@@ -8,9 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from accel_dask.cli.terminal import errors
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings
-from accel_dask.errors import ConfigError
+from accel_dask.errors import ConfigError, StoreError
 from accel_dask.local.current import require_current
 from accel_dask.metastore.base import StateStore
 
@@ -19,19 +20,35 @@ DEFAULT_FILE: Final = Path("/etc/accel-dask/accel.toml")
 
 Other commands read this file only if `--config` or `ACCEL_CONFIG` names it.
 """
+CONFIRM_SECONDS: Final = 5.0
+"""The longest time that a command waits for the gateways to apply its changes."""
 
 
 @contextmanager
 def cluster_store(config: Path | None) -> Iterator[StateStore]:
     """Open the metastore of the selected cluster.
 
+    If the block changes the configuration, leaving it waits until the gateways have applied the
+    change. An unresponsive gateway causes only a warning, because the change is already stored.
+
     Raises:
         ConfigError: If the local cluster is not running or the settings file cannot be read.
     """
     from accel_dask.metastore.connect import open_store
+    from accel_dask.metastore.propagation import propagated
 
-    with open_store(cluster_settings(config).store) as store:
+    with (
+        open_store(cluster_settings(config).store) as opened,
+        propagated(opened, CONFIRM_SECONDS, _warn_unconfirmed) as store,
+    ):
         yield store
+
+
+def _warn_unconfirmed(error: StoreError) -> None:
+    errors.print(
+        f"warning: The change is stored, but might not be in effect on every gateway yet. {error}",
+        style="yellow",
+    )
 
 
 def settings_file(config: Path | None) -> Path | None:

@@ -140,9 +140,9 @@ def tenant_create(
             warn_if_over_budget(read_view(store), name)
             return
         token = admin.create_user(store, name, name, may_replace=False)
-    console.print(f"Created tenant {name} and user {name}, token {token}")
-    if connection.is_local(config):
-        save_token(name, token, tenant=name)
+        console.print(f"Created tenant {name} and user {name}, token {token}")
+        if connection.is_local(config):
+            save_token(name, token, tenant=name)
 
 
 @tenants.command("list")
@@ -301,9 +301,9 @@ def user_create(
             expires_in_seconds=_parse_expiry(expires_in),
             may_replace=False,
         )
-    console.print(f"Created user {name} in tenant {tenant} with {_roles(roles)}, token {token}")
-    if connection.is_local(config):
-        save_token(name, token, tenant)
+        console.print(f"Created user {name} in tenant {tenant} with {_roles(roles)}, token {token}")
+        if connection.is_local(config):
+            save_token(name, token, tenant)
 
 
 @users.command(
@@ -453,9 +453,9 @@ def user_rotate_token(
         token = admin.rotate_token(
             store, name, keep_old_seconds=keep_seconds, expires_in_seconds=lifetime
         )
-    console.print(f"Issued a new token for user {name}, token {token}")
-    if connection.is_local(config):
-        save_token(name, token)
+        console.print(f"Issued a new token for user {name}, token {token}")
+        if connection.is_local(config):
+            save_token(name, token)
 
 
 @users.command("delete")

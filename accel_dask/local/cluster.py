@@ -42,6 +42,7 @@ from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore,
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.propagation import propagated
 from accel_dask.metastore.records import ensure_meta
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.cluster import ClusterView
@@ -65,6 +66,7 @@ Progress = Callable[[str], None]
 
 _SCHEMES: Final = {"postgres": "postgresql", "mysql": "mysql", "http": "http"}
 """The URL scheme of each optional protocol."""
+_APPLY_SECONDS: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +111,9 @@ class LocalAccelCluster:
 
     All processes listen only on 127.0.0.1. To connect to etcd or Dask, a client needs the
     certificate from the cluster's private directory.
+
+    The methods that change tenants, users, roles, views or datasets return when every gateway has
+    applied the change. They raise `WaitTimedOut` if that takes more than 30 seconds.
 
     Use the cluster as a context manager, or call `start` and `close`:
 
@@ -298,8 +303,9 @@ class LocalAccelCluster:
 
     def create_tenant(self, tenant: str, quota: Quota | None = None) -> str:
         """Create a tenant and a user with the same name, and return the user's token."""
-        admin.create_tenant(self.store, tenant, quota)
-        return admin.create_user(self.store, tenant, tenant)
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            admin.create_tenant(store, tenant, quota)
+            return admin.create_user(store, tenant, tenant)
 
     def create_user(
         self,
@@ -308,34 +314,31 @@ class LocalAccelCluster:
         roles: Iterable[str] | None = None,
         claims: ClaimValues | None = None,
     ) -> str:
-        """Create a user and return the token. If `roles` is None, a new user has full access.
-
-        This method waits until all gateways have applied the change.
-        """
-        token = admin.create_user(self.store, user, tenant, roles=roles, claims=claims)
-        self.wait_routed()
-        return token
+        """Create a user and return the token. If `roles` is None, a new user has full access."""
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            return admin.create_user(store, user, tenant, roles=roles, claims=claims)
 
     def create_role(self, tenant: str, role: str, *grants: Grant) -> None:
-        admin.create_role(self.store, tenant, role, grants)
-        self.wait_routed()
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            admin.create_role(store, tenant, role, grants)
 
     def grant(self, tenant: str, role: str, grant: Grant) -> None:
         """Add a grant to a role. It replaces the role's previous grant on the same table."""
-        admin.grant(self.store, tenant, role, grant)
-        self.wait_routed()
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            admin.grant(store, tenant, role, grant)
 
     def revoke(self, tenant: str, role: str, table: str) -> None:
-        admin.revoke(self.store, tenant, role, table)
-        self.wait_routed()
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            admin.revoke(store, tenant, role, table)
 
     def create_view(self, tenant: str, view: str, sql: str) -> None:
         """Create or replace a view."""
-        admin.create_view(self.store, tenant, view, sql)
-        self.wait_routed()
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            admin.create_view(store, tenant, view, sql)
 
     def create_dataset(self, dataset: Dataset) -> None:
-        admin.create_dataset(self.store, dataset)
+        with propagated(self.store, _APPLY_SECONDS) as store:
+            admin.create_dataset(store, dataset)
 
     def publish(
         self,

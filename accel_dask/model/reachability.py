@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Role, SqlView
@@ -19,6 +20,9 @@ from accel_dask.model.member import ClusterMeta, Gateway
 from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import Tenant, User
+
+CONFIGURATION: Final = (ClusterMeta, Tenant, User, IdentityProvider, Role, SqlView, Dataset)
+"""The types of the records that administrators write and that gateways enforce."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +65,7 @@ class LastChange:
 
 def _changes(old: ClusterView, view: ClusterView) -> Iterator[bool]:
     """Yield one flag per changed record. True means that older routing tables are now unsafe."""
-    for kind in (ClusterMeta, Tenant, User, IdentityProvider, Role, SqlView, Dataset, Serving):
+    for kind in (*CONFIGURATION, Serving):
         for _, before, after in view.changes_since(old, kind):
             yield not (before and after and before.record == after.record)
     for _, _, plan in view.changes_since(old, ExecutorPlan):

@@ -3,7 +3,7 @@
 The record's `applied_revision` is a guarantee to the master: every new query uses a routing table
 of at least that revision. The gateway therefore records a revision only after it has switched to
 that routing table. The record is written every two seconds. It is also written immediately when an
-epoch is waiting to retire, or when a probe has a new result.
+epoch is waiting to retire, when the configuration changes, or when a probe has a new result.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.ids import DatasetId, GatewayId, Revision
 from accel_dask.model.member import Gateway, Mismatch, WireProtocol
+from accel_dask.model.reachability import CONFIGURATION
 from accel_dask.model.servable import unservable
 from accel_dask.model.serving.move import Move
 from accel_dask.model.serving.placement import Serving
@@ -109,7 +110,7 @@ class Registration:
         self._view = ClusterView(0, {})
         self._applied = Revision(0)
         self._awaited = Revision(0)
-        """The latest revision that this gateway must apply before the master can continue."""
+        """The latest revision whose report the master or an administrator is waiting for."""
         self._written = Revision(0)
         self._is_outdated = False
         self._is_closing = False
@@ -257,12 +258,15 @@ class Registration:
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
-    """Return the metastore revision that gateways must apply before the master can continue.
+    """Return the metastore revision that a gateway must report without delay.
 
     The master waits for the gateways whenever a dataset switches epochs, an epoch begins to retire
-    or replicas move. This function looks for such changes between the cluster views `old` and
-    `view`. It returns the revision of the latest change, or 0 if there is none.
+    or replicas move. Administrative commands wait whenever the configuration changes. This function
+    looks for such changes between the cluster views `old` and `view`. It returns the revision of
+    the latest change, or 0 if there is none.
     """
+    if any(any(view.changes_since(old, kind)) for kind in CONFIGURATION):
+        return view.revision  # The view does not record the revision of a deletion.
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [new.mod_revision for _, _, new in view.changes_since(old, Move) if new]
     revisions += [

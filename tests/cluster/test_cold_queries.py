@@ -378,7 +378,6 @@ def test_cold_scan_limit_is_enforced(cluster: LocalAccelCluster, lakehouse: Lake
     url, sql = cluster.gateway_urls[0], CHECK.format(table="facts")
     assert run_query(url, "limited", token, sql) == [expected]
     token = cluster.create_tenant("limited", replace(QUOTA, max_cold_scan_bytes=100))
-    cluster.wait_routed()
 
     def refusal() -> str:
         try:

@@ -14,6 +14,7 @@ import pytest
 from accounts import ACCOUNTS, make_accounts, transfer, writing
 from adbc_driver_flightsql import dbapi
 from footprint import publish_many, shard_files
+from freezing import frozen
 from olap_world import Worlds
 from store_support import wait_compacted
 from typer.testing import CliRunner
@@ -24,11 +25,13 @@ from accel_dask import admin
 from accel_dask.cli.main import app
 from accel_dask.errors import LoadError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import SourceSpec
 from accel_dask.model.datasets.epoch import EpochState
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.member import Gateway
 from accel_dask.model.serving.executor import Executor
-from accel_dask.model.tenant import MIB, Quota
+from accel_dask.model.tenant import MIB, Quota, user_path
 
 pytestmark = pytest.mark.cluster
 
@@ -189,9 +192,30 @@ def test_dataset_lifecycle_through_cli(
     assert "typist.typed" not in run("status").splitlines()[0]
 
 
+def test_new_tenant_can_log_in_immediately(cluster: LocalAccelCluster) -> None:
+    token = cluster.create_tenant("newcomer")
+    view = read_view(cluster.store)
+    (gateway,) = view.records(Gateway)
+    assert gateway.latest_revision >= view.entries[user_path("newcomer")].mod_revision
+    assert run_query(cluster.gateway_urls[0], "newcomer", token, "SELECT 1")
+
+
+def test_command_warns_about_a_frozen_gateway_and_still_prints_the_token(
+    cluster: LocalAccelCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ACCEL_CONFIG", str(cluster.directory / "accel.toml"))
+    monkeypatch.setattr("accel_dask.cli.connection.CONFIRM_SECONDS", 0.0)
+    (gateway,) = cluster.view.records(Gateway)
+    with frozen(cluster.pids()["gateway-0"]):
+        done = CliRunner().invoke(app, ["tenant", "create", "delayed"])
+    assert done.exit_code == 0, done.output
+    assert gateway.gateway in done.stderr
+    cluster.wait_routed()
+    assert run_query(cluster.gateway_urls[0], "delayed", done.stdout.split()[-1], "SELECT 1")
+
+
 def test_a_wrong_token_is_refused(cluster: LocalAccelCluster) -> None:
     cluster.create_tenant("locked")
-    cluster.wait_routed()
     for user, token in (("locked", "wrong"), ("nobody", "wrong"), ("locked", "")):
         with (
             pytest.raises(dbapi.Error, match=r"(?i)unauthenticated"),

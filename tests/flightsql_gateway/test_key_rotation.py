@@ -26,7 +26,6 @@ from accel_dask.model.serving.executor import Executor, ExecutorState
 from accel_dask.system.pem import Pem
 from accel_dask.system.reloading import watched_files
 from flightsql_gateway.authentication.session_tokens import SessionTokens
-from flightsql_gateway.membership import registration
 from flightsql_gateway.protocols.flight_sql import endpoint, messages, shared_port
 
 HOUR = 3600
@@ -96,10 +95,7 @@ def test_temporary_token_is_not_renewed_by_a_rotation() -> None:
     assert sessions.renew(claims) is None
 
 
-def test_sessions_and_prepared_statements_last_as_long_as_the_old_key(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(registration, "_REFRESH_SECONDS", 0.05)
+def test_sessions_and_prepared_statements_last_as_long_as_the_old_key() -> None:
     with closing(World()) as world:
         token = world.tenant("acme")
         with flight.FlightClient(world.start()) as client:

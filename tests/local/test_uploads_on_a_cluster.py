@@ -32,7 +32,6 @@ def test_upload_survives_failures_and_a_restart(tmp_path: Path) -> None:
 
     with LocalAccelCluster(options) as cluster:
         token = cluster.create_tenant("acme")
-        cluster.wait_routed()
         with connect(cluster.gateway_urls[0], user="acme", token=token) as session:
             frame = dd.from_pandas(pd.DataFrame({"goal": range(10)}), npartitions=3)
             assert session.publish("goals", frame).goal.sum() == 45
