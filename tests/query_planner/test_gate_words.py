@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import duckdb
 import pytest
+from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, QueryError
 from accel_dask.model.cluster import ClusterView
@@ -159,3 +160,18 @@ def test_name_that_uppercases_to_keyword_is_rejected() -> None:
 def test_range_frame_is_not_a_column(frame: str) -> None:
     for order in ("x", "x ASC", "x DESC NULLS LAST", "abs(x)", "range"):
         assert is_accepted(f"SELECT sum(x) OVER (ORDER BY {order} RANGE {frame}) FROM t")
+
+
+@pytest.mark.parametrize("unit", ["ROWS", "RANGE", "GROUPS"])
+@pytest.mark.parametrize("window", ["({}) FROM t", "w FROM t WINDOW w AS ({})"])
+def test_window_can_consist_of_only_a_frame(unit: str, window: str) -> None:
+    for bounds in ("BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", "UNBOUNDED PRECEDING"):
+        sql = "SELECT sum(x) OVER " + window.format(f"{unit} {bounds}")
+        parsed = parse(QueryDraft(sql=sql), CONTEXT).parsed
+        assert parsed is not None
+        assert [frame.text("kind") for frame in parsed.tree.find_all(exp.WindowSpec)] == [unit]
+
+
+@pytest.mark.parametrize("word", ["range", "groups"])
+def test_frame_unit_is_a_column_in_other_parentheses(word: str) -> None:
+    assert is_accepted(f"SELECT sum(x) OVER (ORDER BY ({word} BETWEEN 1 AND 2)) FROM t")

@@ -115,6 +115,7 @@ select carrier, flag, sum(x), grouping(carrier, flag) from flights group by roll
 select carrier as c, name, count(*) as n from flights group by cube (1, name) having count(*) > 2 order by n desc, c, name limit 9
 select carrier, flag, count(distinct name), max(x) from flights group by grouping sets ((carrier), (flag, carrier), ()) order by 1, 2, 4
 select carrier, sum(x) as s, sum(sum(x)) over (order by carrier) as t, sum(x) / sum(sum(x)) over () as share from flights group by carrier order by carrier
+select carrier, sum(count(*)) over (range current row) as r, sum(count(*)) over (groups 1 preceding) as g from flights group by carrier order by carrier
 select carrier, flag, count(*) as n from flights group by 1, flag qualify rank() over (partition by flag order by sum(x) desc) < 3 order by flag, carrier
 select name, median(x), quantile_cont(delay, 0.3) as q, count(*), list(gap order by x) as l from flights where not flag group by name having median(x) > 12 order by median(x) desc, 1 limit 4
 select carrier, arg_max(name, x), arg_min("at", x) filter (where flag) as a, max_by(gap, x), min_by(note, x) from flights group by carrier order by carrier

@@ -73,6 +73,9 @@ def mark_names(tokens: list[Token]) -> None:
     """Mark a token as an identifier if DuckDB reads it as a name. `tokens` is modified in place."""
     last = len(tokens) - 1
     for index, token in enumerate(tokens):
+        if _is_leading_frame_unit(tokens, index):
+            token.token_type = _T.RANGE  # sqlglot takes the unit from the token's text.
+            continue
         rule = _RULES.get(token.token_type)
         if rule is None:
             if token.token_type is not _T.VAR or token.text.lower() != "if":
@@ -85,3 +88,17 @@ def mark_names(tokens: list[Token]) -> None:
             if not rule(before, after):
                 continue
         token.token_type = _T.IDENTIFIER
+
+
+def _is_leading_frame_unit(tokens: list[Token], index: int) -> bool:
+    """Return whether the token is a RANGE or GROUPS that begins a window's definition.
+
+    Either word would otherwise be read as the name of another window.
+    """
+    return (
+        index > 1
+        and tokens[index - 1].token_type is _T.L_PAREN
+        and tokens[index - 2].token_type in {_T.OVER, _T.ALIAS}
+        and tokens[index].token_type in {_T.RANGE, _T.VAR}
+        and tokens[index].text.lower() in {"range", "groups"}
+    )
