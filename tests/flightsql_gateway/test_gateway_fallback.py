@@ -40,6 +40,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
+from accel_dask.model.member import EngineLoad
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from accel_dask.scheduler_plugin.pages.tables import render_sections
@@ -656,11 +657,13 @@ def test_fallback_queries_are_counted_and_reported(
     assert metric(world, "seconds_count") == 4
     assert metric(world, "seconds_bucket", le="60.0") == 4
     assert metric(world, "running") == metric(world, "breaker_open") == 0
-    deadline = time.monotonic() + 10
-    while not (record := world.gateway_record()) or not record.engines:
-        assert time.monotonic() < deadline, "the gateway's record tells nothing of its engine"
-        time.sleep(0.05)
-    (load,) = record.engines
+
+    def reported() -> tuple[EngineLoad, ...]:
+        record = world.gateway_record()
+        return record.engines if record else ()
+
+    wait_until(lambda: any(one.failed for one in reported()))  # The last query was the failure.
+    (load,) = reported()
     assert (load.tenant, load.queries, load.failed, load.breaker) == (TENANT, 4, 1, "closed")
     assert load.p99_ms >= load.p50_ms > 0
     view = read_view(world.store)
