@@ -662,7 +662,7 @@ def test_fallback_queries_are_counted_and_reported(
         record = world.gateway_record()
         return record.engines if record else ()
 
-    wait_until(lambda: any(one.failed for one in reported()))  # The last query was the failure.
+    wait_until(lambda: any(one.failed for one in reported()), 10)  # Only the last query failed.
     (load,) = reported()
     assert (load.tenant, load.queries, load.failed, load.breaker) == (TENANT, 4, 1, "closed")
     assert load.p99_ms >= load.p50_ms > 0
