@@ -112,8 +112,8 @@ class LocalAccelCluster:
     All processes listen only on 127.0.0.1. To connect to etcd or Dask, a client needs the
     certificate from the cluster's private directory.
 
-    The methods that change tenants, users, roles, views or datasets return when every gateway has
-    applied the change. They raise `WaitTimedOut` if that takes more than 30 seconds.
+    The `create_*` methods, `grant` and `revoke` return when every gateway has applied the change.
+    They raise `WaitTimedOut` if that takes more than 30 seconds.
 
     Use the cluster as a context manager, or call `start` and `close`:
 

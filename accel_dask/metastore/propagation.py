@@ -17,7 +17,7 @@ from accel_dask.metastore.keys import path_of
 from accel_dask.metastore.records import read_view
 from accel_dask.model.member import Gateway
 from accel_dask.model.reachability import CONFIGURATION
-from accel_dask.system.retry import Backoff
+from accel_dask.system.retry import Backoff, retry
 
 _KINDS: Final = frozenset(record_type.KIND for record_type in CONFIGURATION)
 _POLLING: Final = Backoff(0.005, 0.2)
@@ -73,16 +73,17 @@ class _TrackedStore:
 
 
 def _wait_applied(store: StateStore, revision: int, timeout_seconds: float) -> None:
-    deadline, attempts = time.monotonic() + timeout_seconds, 0
-    while behind := [
-        f"{one.gateway} ({one.address})"
-        for one in read_view(store, Gateway).records(Gateway)
-        if one.latest_revision < revision
-    ]:
-        if time.monotonic() >= deadline:
+    deadline = time.monotonic() + timeout_seconds
+
+    def check() -> None:
+        gateways = read_view(store, Gateway).records(Gateway)
+        behind = [f"{g.gateway} ({g.address})" for g in gateways if g.latest_revision < revision]
+        if behind:
             raise WaitTimedOut(
                 f"These gateways did not confirm the change within {timeout_seconds:g} s: "
                 f"{', '.join(behind)}. Check them with `accel-dask status`."
             )
-        attempts += 1
-        time.sleep(_POLLING.delay(attempts))
+
+    retry(
+        check, on=WaitTimedOut, should_retry=lambda _: time.monotonic() < deadline, backoff=_POLLING
+    )
