@@ -64,7 +64,9 @@ def processes(directory: Path) -> Iterator[tuple[RunningExecutor, ShardId, bytes
                 executor = host.launch(spec)
                 for record in (
                     Tenant(tenant=TENANT),
-                    User(name="ann", tenant=TENANT, token_sha256=hash_token(TOKEN)),
+                    User(
+                        name="ann", tenant=TENANT, token_sha256=hash_token(TOKEN), roles=("admin",)
+                    ),
                     Epoch(
                         tenant=TENANT,
                         dataset="sales",

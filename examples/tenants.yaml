@@ -25,8 +25,9 @@ tenants:
     users:
       dashboard:
         token_env: DASHBOARD_TOKEN
+        roles: [reader]   # The built-in role that reads all of the tenant's data.
       ann:                # Issue her token with `accel-dask user rotate-token ann`.
-        roles: [shop]     # A new user without roles is an administrator.
+        roles: [shop]
         claims:
           shop: 7
 
@@ -35,6 +36,7 @@ tenants:
         grants:
           orders:
             where: shop_id = claim('shop')
+            columns: [day, city, shop_id, amount]
             masks:
               amount: round(amount)
           revenue:
@@ -84,6 +86,7 @@ tenants:
   web:
     users:
       analyst:
+        roles: [reader]
     datasets:
       visits:
         source:

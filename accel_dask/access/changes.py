@@ -15,6 +15,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.names import folded
 
 if TYPE_CHECKING:
     from accel_dask.access.check import Problem
@@ -38,6 +39,15 @@ def current_problems(view: ClusterView, tenant: TenantId) -> list[Problem]:
     """Check the tenant's views and grants against the served columns, and return any problems."""
     definitions, served = definitions_of(view, tenant), _served_columns(view, tenant)
     return _added(tenant, NO_DEFINITIONS, {}, definitions, served)
+
+
+def column_names(view: ClusterView, tenant: TenantId, table: str) -> tuple[str, ...] | None:
+    """Return the current columns of a dataset or view, or None if the table cannot be read."""
+    from accel_dask.access.schema import FullSchema
+
+    schema = FullSchema(tenant, definitions_of(view, tenant), _served_columns(view, tenant))
+    relation = schema.relations.get(folded(table))
+    return tuple(column.name for column in relation.columns) if relation else None
 
 
 def added_problems(before: ClusterView, after: ClusterView, tenant: TenantId) -> list[Problem]:
@@ -76,8 +86,8 @@ def column_error(view: ClusterView, tenant: TenantId, new: Columns) -> SchemaInc
     reasons = " ".join(explain(tenant, problem) for problem in problems[:MAX_REPORTED])
     return SchemaIncompatible(
         f"The columns of {', '.join(changed)} cannot change. {reasons} Change these definitions "
-        "with `accel-dask role grant` or `accel-dask view create --replace`, or restore the "
-        "columns. Then try again."
+        "with `accel-dask role grant --replace` or `accel-dask view create --replace`, or restore "
+        "the columns. Then try again."
     )
 
 
@@ -121,7 +131,7 @@ def _added(
     ]
 
 
-def _served_columns(view: ClusterView, tenant: TenantId) -> Columns:
+def _served_columns(view: ClusterView, tenant: TenantId) -> dict[str, tuple[Column, ...] | None]:
     epochs = {
         name: view.serving_epoch(DatasetId(tenant, name)) for name in view.names(Dataset, tenant)
     }

@@ -16,6 +16,7 @@ from itertools import islice
 from accel_dask.access.changes import (
     MAX_REPORTED,
     added_problems,
+    column_names,
     definition_with,
     definitions_of,
     explain,
@@ -48,7 +49,7 @@ AccessError = tuple[Role | SqlView | User | IdentityProvider, FieldError]
 
 
 def create_role(store: StateStore, tenant: str, name: str, grants: Iterable[Grant] = ()) -> None:
-    """Create a role.
+    """Create a role. Its grants are completed as in `grant`.
 
     Raises:
         ConfigError: If the tenant does not exist, the role exists, or the role is invalid.
@@ -62,7 +63,8 @@ def create_role(store: StateStore, tenant: str, name: str, grants: Iterable[Gran
                 f"Role {tenant}.{name} already exists. To change it, use `accel-dask role grant` "
                 "and `accel-dask role revoke`."
             )
-        return [Put(role)]
+        listed = tuple(_with_column_list(view, role.tenant, one) for one in role.grants)
+        return [Put(replace(role, grants=listed))]
 
     change_access(store, role.tenant, f"create role {tenant}.{name}", decide)
 
@@ -80,26 +82,45 @@ def drop_role(store: StateStore, tenant: str, name: str) -> None:
     change_access(store, TenantId(tenant), f"drop role {tenant}.{name}", decide)
 
 
-def grant(store: StateStore, tenant: str, role: str, granted: Grant) -> Grant | None:
-    """Add a grant to a role, replacing any previous grant on the same table.
+def grant(
+    store: StateStore, tenant: str, role: str, granted: Grant, *, may_replace: bool = False
+) -> tuple[Grant | None, Grant]:
+    """Add a grant to a role. Return the previous grant on the table, if any, and the new grant.
 
-    Return the previous grant, or None if there was none.
+    A grant that has masks but no column list gets a list of the table's current columns.
 
     Raises:
-        ConfigError: If the role or the table does not exist, or the grant is invalid.
+        ConfigError: If the role or the table does not exist, or the grant is invalid. Also raised
+            if the role has a different grant on the table and `may_replace` is False.
     """
-    replaced: list[Grant | None] = []
+    result: list[tuple[Grant | None, Grant]] = []
 
     def decide(view: ClusterView) -> Sequence[Change]:
         before = find_role(view, tenant, role)
         table = _find_table(view, tenant, granted.table)
-        replaced[:] = [_grant_on(before, table)]
-        grants = (*_without(before, table).grants, replace(granted, table=table))
-        return [Put(replace(before, grants=sorted_grants(grants)))]
+        old = _grant_on(before, table)
+        (new,) = sorted_grants(
+            [_with_column_list(view, before.tenant, replace(granted, table=table))]
+        )
+        if old not in (None, new) and not may_replace:
+            raise ConfigError(
+                f"Role {tenant}.{role} already has a different grant on {table}. Run `accel-dask "
+                f"role show {tenant}.{role}` to see it. To replace it, including its row policy, "
+                "column list and masks, add --replace."
+            )
+        result[:] = [(old, new)]
+        return [Put(replace(before, grants=sorted_grants((*_without(before, table).grants, new))))]
 
     because = f"grant {granted.table} to role {tenant}.{role}"
     change_access(store, TenantId(tenant), because, decide)
-    return replaced[0]
+    return result[0]
+
+
+def _with_column_list(view: ClusterView, tenant: TenantId, granted: Grant) -> Grant:
+    """Limit a grant with masks to the table's current columns, if they are known."""
+    if granted.columns is not None or not granted.masks:
+        return granted
+    return replace(granted, columns=column_names(view, tenant, granted.table))
 
 
 def revoke(store: StateStore, tenant: str, role: str, table: str) -> None:
@@ -122,7 +143,7 @@ def revoke(store: StateStore, tenant: str, role: str, table: str) -> None:
 
 
 def create_view(
-    store: StateStore, tenant: str, name: str, sql: str, *, may_replace: bool = True
+    store: StateStore, tenant: str, name: str, sql: str, *, may_replace: bool = False
 ) -> bool:
     """Create or replace a view, and return whether it is new. A replaced view keeps its grants.
 
@@ -329,8 +350,9 @@ def _malformed(before: ClusterView, after: ClusterView, tenant: TenantId) -> Ite
             for error in failures([((), partial(_check_view_name, after, view))]):
                 yield view, error
     for role in after.records(Role, tenant):
-        if before.find(Role, role.path) != role:
-            grants = ((("grants", g.table), partial(_check_grant, role, g)) for g in role.grants)
+        if (old := before.find(Role, role.path)) != role:
+            changed = (g for g in role.grants if old is None or g not in old.grants)
+            grants = ((("grants", g.table), partial(_check_grant, role, g)) for g in changed)
             for error in failures([((), partial(_check_role_name, role.name)), *grants]):
                 yield role, error
 
@@ -379,3 +401,9 @@ def _check_grant(role: Role, checked: Grant) -> None:
                 "Give exactly one expression. To hide the values entirely, use the expression "
                 "`null`."
             )
+    # A column cannot be masked before it exists, so a new column would be visible unmasked.
+    if checked.masks and checked.columns is None:
+        raise ConfigError(
+            f"{subject} has masks but no column list, so it would reveal any column that is added "
+            "later. List the columns that the role can read, including the masked ones."
+        )

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import product
 from typing import Final
 
 from accel_dask.admin.access import access_errors, deletion_markers
@@ -44,6 +45,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.uploads import upload_of
 from accel_dask.model.guarantees import promises_unchanged, quota_commit
 from accel_dask.model.ids import Path
+from accel_dask.model.names import folded
 from accel_dask.model.principal import Claims
 from accel_dask.model.tenant import Quota, Tenant, User, tenant_path
 
@@ -71,7 +73,7 @@ class DeclaredUser:
     is_token_managed: bool = False
     """Whether `token` also replaces the token of an existing user."""
     roles: tuple[str, ...] | None = None
-    """The user's roles. If None, an existing user keeps the current roles."""
+    """The user's roles. If None, the user must exist, and keeps the current roles."""
     claims: Claims | None = None
     """The user's claims. With None, an existing user keeps the current claims."""
 
@@ -126,6 +128,18 @@ class Difference:
         if isinstance(before, User) and isinstance(after, User):
             return before.token_hash != after.token_hash
         return isinstance(self.record, User)
+
+    @property
+    def lifted_restrictions(self) -> list[str]:
+        """The row policies, column lists and masks that this change removes from grants."""
+        if not isinstance(self.before, Role) or not isinstance(self.after, Role):
+            return []
+        return [
+            f"{restriction} on {new.table} from role {self.after.tenant}.{self.after.name}"
+            for old, new in product(self.before.grants, self.after.grants)
+            if folded(old.table) == folded(new.table)
+            for restriction in old.lifted_by(new)
+        ]
 
     @property
     def change(self) -> Put | Delete:
@@ -244,6 +258,17 @@ def plan_errors(view: ClusterView, plan: Plan) -> Iterator[tuple[Declared, Field
     """
     final = apply_commit(view, _commit(plan.differences, ()))
     yield from _shared_tokens(final, plan)
+    for user in plan.configuration.users:
+        if (
+            user.roles is None
+            and plan.policy.covers(user.record)
+            and not view.get(user.record.path)
+        ):
+            message = (
+                f"The new user {user.record.name} needs the key 'roles'. List roles of the tenant "
+                "or the built-in role reader or admin. For no access, write `roles: []`."
+            )
+            yield user.record, ((), ConfigError(message))
     for difference in plan.differences:
         if (record := difference.after) is not None:
             others = final.changed(final.revision, {record.path: view.get(record.path)})

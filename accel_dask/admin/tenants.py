@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -196,13 +197,13 @@ def new_token() -> str:
 
 def _until_ms(expires_in_seconds: float | None) -> int:
     """Return the value of `User.token_until_ms` for a token that is issued now."""
-    if expires_in_seconds is None:
+    if expires_in_seconds is None or expires_in_seconds == math.inf:
         return 0
     if not 0 < expires_in_seconds <= _MAX_TOKEN_DAYS * 86400:
         raise ConfigError(
             f"A token cannot expire in {expires_in_seconds:,.0f} s. Its lifetime must be positive "
-            f"and at most {_MAX_TOKEN_DAYS:,} days. To create a token that never expires, omit "
-            "the lifetime."
+            f"and at most {_MAX_TOKEN_DAYS:,} days. To create a token that never expires, use "
+            "--expires-in never."
         )
     return int((time.time() + expires_in_seconds) * 1000)
 
@@ -252,25 +253,23 @@ def create_user(
     name: str,
     tenant: str,
     *,
-    roles: Iterable[str] | None = None,
+    roles: Iterable[str],
     claims: ClaimValues | None = None,
     expires_in_seconds: float | None = None,
     may_replace: bool = True,
 ) -> str:
-    """Create a user with access to `tenant`'s data, and return the user's token.
+    """Create a user of `tenant` who has `roles`, and return the user's token.
 
-    If `roles` is None, a new user gets the built-in role `admin`. An existing user's roles and
-    claims change only if new ones are passed. Without `expires_in_seconds`, the token does not
-    expire.
+    An existing user's claims change only if new ones are passed. Without `expires_in_seconds`, the
+    token does not expire.
 
     Raises:
         ConfigError: If the tenant or a role does not exist, the name belongs to a user of another
             tenant, or the user exists and `may_replace` is False.
     """
     token = new_token()
-    new_user = User.with_token(name, TenantId(tenant), token)
+    new_user = User.with_token(name, TenantId(tenant), token, sorted_roles(roles))
     new_user = replace(new_user, token_until_ms=_until_ms(expires_in_seconds))
-    new_roles = None if roles is None else sorted_roles(roles)
     new_claims = None if claims is None else sorted_claims(claims)
 
     def decide(view: ClusterView) -> Decided:
@@ -281,8 +280,8 @@ def create_user(
                 f"rotate-token {name}`."
             )
         previous = view.find(User, new_user.path) or new_user
-        user = replace(new_user, roles=previous.roles, claims=previous.claims)
-        return _checked_user(view, with_access(user, new_roles, new_claims))
+        user = replace(new_user, claims=previous.claims if new_claims is None else new_claims)
+        return _checked_user(view, user)
 
     change(store, f"create user {name} of tenant {tenant}", decide)
     return token
@@ -351,11 +350,12 @@ def rotate_token(
     """Issue and return a new token for the user `name`.
 
     The old token and its sessions stay valid for `keep_old_seconds`. If that time is 0, they are
-    rejected as soon as the gateways see the change. Without `expires_in_seconds`, the new token
-    never expires.
+    rejected as soon as the gateways see the change. The new token never expires if
+    `expires_in_seconds` is `math.inf` or None.
 
     Raises:
-        ConfigError: If the user does not exist.
+        ConfigError: If the user does not exist, or the old token expires and `expires_in_seconds`
+            is None.
     """
     token = new_token()
 
@@ -364,6 +364,11 @@ def rotate_token(
         if user is None:
             raise ConfigError(
                 f"User {name} does not exist. Run `accel-dask user list` to see all users."
+            )
+        if user.token_until_ms and expires_in_seconds is None:
+            raise ConfigError(
+                f"The token of user {name} has an expiration time. Specify the lifetime of the new "
+                "token, such as --expires-in 30d or --expires-in never."
             )
         now_ms = int(time.time() * 1000)
         rotated = user.rotated(

@@ -95,8 +95,8 @@ def role_grant(
     columns: Annotated[
         list[str] | None,
         typer.Option(
-            help="Comma-separated columns that the role can read. Default: all columns, "
-            "including any that are added later."
+            help="Comma-separated columns that the role can read. Default: all columns. "
+            "Columns that are added later are included only if there is no --mask."
         ),
     ] = None,
     masks: Annotated[
@@ -107,12 +107,20 @@ def role_grant(
             help="Show the value of an SQL expression in place of a column. Can be repeated.",
         ),
     ] = None,
+    is_replacing: Annotated[
+        bool,
+        typer.Option(
+            "--replace",
+            help="If the role has a grant on the table, replace it, including its row policy, "
+            "column list and masks.",
+        ),
+    ] = False,
     config: ConfigOption = None,
 ) -> None:
     """Let a role read all or part of a dataset or view.
 
-    If the role already has a grant on the table, that grant is replaced, including its row policy
-    and masks. The change takes effect immediately, even for users who are already connected.
+    A role has one grant for each table. The change takes effect immediately, even for users who
+    are already connected.
     """
     tenant, name = parse_qualified_name("role", role)
     # A single-valued option would silently ignore all but the last --where.
@@ -128,9 +136,9 @@ def role_grant(
         ),
     )
     with connection.cluster_store(config) as store:
-        replaced = admin.grant(store, tenant, name, grant)
+        replaced, grant = admin.grant(store, tenant, name, grant, may_replace=is_replacing)
     console.print(f"Granted {grant.table} to role {role}: {describe_grant(grant)}")
-    if replaced is not None:
+    if replaced is not None and replaced != grant:
         console.print(f"This replaces the previous grant: {describe_grant(replaced)}")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -56,7 +57,10 @@ ClaimsOption = Annotated[
 ]
 ExpiresOption = Annotated[
     str | None,
-    typer.Option(help="How long the new token is valid, such as 12h or 30d. Default: no limit."),
+    typer.Option(
+        help="How long the new token is valid, such as 12h, 30d or never. Default: never. The "
+        "option is required to replace a token that expires."
+    ),
 ]
 
 
@@ -111,7 +115,7 @@ def tenant_create(
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create a tenant, and a user named after the tenant.
+    """Create a tenant, and an administrator who is named after the tenant.
 
     Prints the user's token. Use `accel-dask tenant quota` to change the limits later. That command
     can also set limits that have no option here.
@@ -139,8 +143,8 @@ def tenant_create(
                 console.print(f"  {field}: {old:,} -> {new:,}")
             warn_if_over_budget(read_view(store), name)
             return
-        token = admin.create_user(store, name, name, may_replace=False)
-        console.print(f"Created tenant {name} and user {name}, token {token}")
+        token = admin.create_user(store, name, name, roles=[ADMIN], may_replace=False)
+        console.print(f"Created tenant {name} and its administrator, user {name}, token {token}")
         if connection.is_local(config):
             save_token(name, token, tenant=name)
 
@@ -257,7 +261,7 @@ def tenant_delete(
 @users.command(
     "create",
     epilog=examples(
-        "accel-dask user create ann --tenant acme",
+        "accel-dask user create ann --tenant acme --role admin",
         "accel-dask user create auditor --tenant acme --role reader --expires-in 30d",
         "accel-dask user create shop_7 --tenant acme --role customer --claim customer=7",
     ),
@@ -274,15 +278,24 @@ def user_create(
         list[str] | None,
         typer.Option(
             "--role",
-            help="A role of the tenant, or the built-in role admin or reader. Can be repeated. "
-            "Default: admin, which reads all of the tenant's data and queries.",
+            help="A role of the tenant, or a built-in role: reader reads all of the tenant's data, "
+            "and admin also sees other users' queries. Can be repeated. Required unless "
+            "--no-roles is given.",
         ),
     ] = None,
+    has_no_roles: Annotated[
+        bool, typer.Option("--no-roles", help="Create a user who can read nothing.")
+    ] = False,
     claims: ClaimsOption = None,
     expires_in: ExpiresOption = None,
     config: ConfigOption = None,
 ) -> None:
     """Create a user and print the user's token."""
+    if bool(roles) == has_no_roles:
+        raise ConfigError(
+            f"Specify either --role or --no-roles for user {name}. The built-in roles reader and "
+            "admin read all of the tenant's data. Run `accel-dask role list` to see other roles."
+        )
     with connection.cluster_store(config) as store:
         if tenant is None:
             known = [declared.tenant for declared in read_view(store).records(Tenant)]
@@ -291,7 +304,7 @@ def user_create(
                     f"Specify the tenant with --tenant. Existing tenants: {listed(known)}."
                 )
             tenant = known[0]
-        roles = sorted(set(roles or [ADMIN]))
+        roles = sorted(set(roles or ()))
         token = admin.create_user(
             store,
             name,
@@ -350,7 +363,9 @@ def user_set(
     console.print(f"User {name} has {_roles(user.roles)}. Claims: {_claims(user) or 'none'}")
 
 
-def _parse_expiry(text: str | None) -> int | None:
+def _parse_expiry(text: str | None) -> float | None:
+    if text == "never":
+        return math.inf
     return None if text is None else parse_duration("--expires-in", text)
 
 

@@ -302,19 +302,19 @@ class LocalAccelCluster:
         return leader.address if leader else next(iter(self._schedulers), "")
 
     def create_tenant(self, tenant: str, quota: Quota | None = None) -> str:
-        """Create a tenant and a user with the same name, and return the user's token."""
+        """Create a tenant and an administrator with the same name, and return the token."""
         with propagated(self.store, _APPLY_SECONDS) as store:
             admin.create_tenant(store, tenant, quota)
-            return admin.create_user(store, tenant, tenant)
+            return admin.create_user(store, tenant, tenant, roles=["admin"])
 
     def create_user(
         self,
         tenant: str,
         user: str,
-        roles: Iterable[str] | None = None,
+        roles: Iterable[str],
         claims: ClaimValues | None = None,
     ) -> str:
-        """Create a user and return the token. If `roles` is None, a new user has full access."""
+        """Create a user who has `roles`, and return the token."""
         with propagated(self.store, _APPLY_SECONDS) as store:
             return admin.create_user(store, user, tenant, roles=roles, claims=claims)
 
@@ -322,19 +322,19 @@ class LocalAccelCluster:
         with propagated(self.store, _APPLY_SECONDS) as store:
             admin.create_role(store, tenant, role, grants)
 
-    def grant(self, tenant: str, role: str, grant: Grant) -> None:
-        """Add a grant to a role. It replaces the role's previous grant on the same table."""
+    def grant(self, tenant: str, role: str, grant: Grant, *, may_replace: bool = False) -> None:
+        """Add a grant to a role. Only with `may_replace` can it replace another grant."""
         with propagated(self.store, _APPLY_SECONDS) as store:
-            admin.grant(store, tenant, role, grant)
+            admin.grant(store, tenant, role, grant, may_replace=may_replace)
 
     def revoke(self, tenant: str, role: str, table: str) -> None:
         with propagated(self.store, _APPLY_SECONDS) as store:
             admin.revoke(store, tenant, role, table)
 
-    def create_view(self, tenant: str, view: str, sql: str) -> None:
-        """Create or replace a view."""
+    def create_view(self, tenant: str, view: str, sql: str, *, may_replace: bool = False) -> None:
+        """Create a view. Only with `may_replace` can it replace an existing view."""
         with propagated(self.store, _APPLY_SECONDS) as store:
-            admin.create_view(store, tenant, view, sql)
+            admin.create_view(store, tenant, view, sql, may_replace=may_replace)
 
     def create_dataset(self, dataset: Dataset) -> None:
         with propagated(self.store, _APPLY_SECONDS) as store:

@@ -182,11 +182,8 @@ class User:
 
     None if an older version created the token. Such a token works only with Flight SQL.
     """
-    roles: tuple[str, ...] = (ADMIN,)
-    """The names of the user's roles, sorted.
-
-    A user who was created before accel-dask had roles is an administrator.
-    """
+    roles: tuple[str, ...] = ()
+    """The names of the user's roles, sorted. A user without roles can read no table."""
     claims: Claims = ()
 
     def __post_init__(self) -> None:
@@ -207,10 +204,12 @@ class User:
         return self.token_sha256.removeprefix(_SEAL)
 
     @classmethod
-    def with_token(cls, name: str, tenant: TenantId, token: str) -> User:
+    def with_token(
+        cls, name: str, tenant: TenantId, token: str, roles: tuple[str, ...] = ()
+    ) -> User:
         """Return a user who can log in with `token` over every protocol."""
-        verifiers = verifiers_of(name, token)
-        return cls(name=name, tenant=tenant, token_sha256=hash_token(token), verifiers=verifiers)
+        sha256, verifiers = hash_token(token), verifiers_of(name, token)
+        return cls(name=name, tenant=tenant, token_sha256=sha256, verifiers=verifiers, roles=roles)
 
     def token_verifiers(self, now_ms: int) -> dict[str, Verifiers]:
         """Return the login verifiers of all tokens valid at `now_ms`, keyed by token hash."""

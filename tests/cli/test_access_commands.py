@@ -25,6 +25,7 @@ from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.keys import key_of
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
+from accel_dask.model.codec import decode
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.tenant import User, hash_token, user_path
 from accel_dask.model.verifiers import verifiers_of
@@ -85,7 +86,7 @@ def run(*arguments: str) -> str:
     return done.output
 
 
-def test_a_second_grant_replaces_the_first(store: Store) -> None:
+def test_a_second_grant_replaces_the_first_only_with_replace(store: Store) -> None:
     options = ("--where", "delay > 0", "--columns", "day", "--columns", "delay")
     run("role", "grant", "acme.eu", "acme.FLIGHTS", *options, "--mask", "delay=if(delay=1, 0, 2)")
     masks = (Mask(column="delay", expression="if(delay=1, 0, 2)"),)
@@ -93,7 +94,16 @@ def test_a_second_grant_replaces_the_first(store: Store) -> None:
         Grant(table="flights", where="delay > 0", columns=("day", "delay"), masks=masks),
     )
     assert "delay > 0" in run("role", "show", "acme.eu")
-    assert "previous grant: rows where delay > 0" in run("role", "grant", "acme.eu", "flights")
+    first = store.grants()
+    run("role", "grant", "acme.eu", "flights", *options, "--mask", "delay=if(delay=1, 0, 2)")
+    for second in (("flights",), ("Flights", *options), ("acme.flights", "--mask", "day=null")):
+        with pytest.raises(ConfigError, match="--replace"):
+            run("role", "grant", "acme.eu", *second)
+    with pytest.raises(ConfigError, match="--replace"):
+        admin.grant(store, "acme", "eu", Grant(table="flights"))
+    assert store.grants() == first
+    replaced = run("role", "grant", "acme.eu", "flights", "--replace")
+    assert "previous grant: rows where delay > 0" in replaced
     assert store.grants() == (Grant(table="flights"),)
     run("role", "revoke", "acme.eu", "Flights")
     assert store.grants() == ()
@@ -124,6 +134,10 @@ def test_a_second_grant_replaces_the_first(store: Store) -> None:
         ("view|create|acme.late|FROM late", "late"),
         ("view|create|acme.late", "--file"),
         ("user|create|ann|--role|us", "'us'"),
+        ("user|create|ann", "--role"),
+        ("user|create|ann|--claim|customer=7", "--role"),
+        ("user|create|ann|--role|admin|--no-roles", "--role"),
+        ("user|create|ann|--role|", "''"),
         ("user|set|nobody|--role|eu", "nobody"),
     ],
 )
@@ -175,7 +189,7 @@ def test_an_invalid_definition_blocks_only_changes_that_concern_it(store: Store)
     assert "warning: broken cannot be read" in run("role", "show", "acme.eu")
     assert column_error(read_view(store), ACME, {"days": COLUMNS[:1]}) is None
     with pytest.raises(ConfigError, match="lost"):
-        admin.create_view(store, "acme", "broken", "SELECT lost FROM days")
+        admin.create_view(store, "acme", "broken", "SELECT lost FROM days", may_replace=True)
     with pytest.raises(ConfigError, match="broken"):
         admin.delete_dataset(store, DAYS)
 
@@ -192,8 +206,39 @@ def test_user_set_changes_roles_and_claims_but_not_the_token(store: Store) -> No
         admin.drop_role(store, "acme", "eu")
     run("user", "set", "ann", "--no-roles")
     assert (store.user().roles, store.user().token_hashes(0)) == ((), (hash_token(token),))
-    admin.create_user(store, "ann", "acme")
-    assert store.user().roles == (), "replacing a user does not make the user an administrator"
+
+
+def test_a_stored_user_without_roles_has_no_access() -> None:
+    stored = b'{"name": "ann", "tenant": "acme", "token_sha256": "00"}'
+    assert decode(stored, User).roles == ()
+
+
+@pytest.mark.parametrize("table", ["flights", "late"])
+def test_a_grant_with_masks_is_limited_to_the_current_columns(store: Store, table: str) -> None:
+    admin.create_view(store, "acme", "late", "FROM flights")
+    run("role", "grant", "acme.eu", table, "--mask", "delay=null")
+    masked = Grant(table=table, masks=(Mask(column="delay", expression="null"),))
+    admin.create_role(store, "acme", "us", [masked])
+    listed = replace(masked, columns=tuple(column.name for column in COLUMNS))
+    assert [role.grants for role in read_view(store).records(Role)] == [(listed,)] * 2
+
+
+def test_a_grant_with_masks_on_an_unpublished_dataset_must_list_its_columns(store: Store) -> None:
+    admin.create_dataset(store, make_dataset(name="later"))
+    with pytest.raises(ConfigError, match="column list"):
+        run("role", "grant", "acme.eu", "later", "--mask", "delay=null")
+    run("role", "grant", "acme.eu", "later", "--mask", "delay=null", "--columns", "delay")
+
+
+def test_a_table_that_is_created_again_has_no_grants(store: Store) -> None:
+    admin.create_view(store, "acme", "late", "SELECT 1 AS one")
+    for table in ("late", "days"):
+        run("role", "grant", "acme.eu", table)
+    admin.drop_view(store, "acme", "late")
+    admin.delete_dataset(store, DAYS)
+    admin.create_view(store, "acme", "days", "FROM flights")
+    admin.create_dataset(store, make_dataset(name="late"))
+    assert store.grants() == ()
 
 
 def test_a_deleted_tenant_has_no_roles_and_no_views(store: Store) -> None:
@@ -262,7 +307,7 @@ def test_a_column_that_a_mapping_dataset_loses_does_not_bind_to_the_granted_tabl
     run("role", "grant", "acme.eu", "flights", "--where", "day IN (SELECT day FROM days)")
     assert column_error(read_view(store), ACME, {"days": COLUMNS[1:]}) is not None
     correlated = "EXISTS (FROM days d WHERE d.day = flights.day)"
-    run("role", "grant", "acme.eu", "flights", "--where", correlated)
+    run("role", "grant", "acme.eu", "flights", "--where", correlated, "--replace")
 
 
 def test_no_sql_is_checked_without_definitions_or_changed_columns(
@@ -275,7 +320,7 @@ def test_no_sql_is_checked_without_definitions_or_changed_columns(
 
 def test_a_gateway_from_before_roles_can_match_only_an_administrator(store: Store) -> None:
     """Such a gateway compares the stored hashes and verifiers directly."""
-    tokens = [admin.create_user(store, "ann", "acme")]
+    tokens = [admin.create_user(store, "ann", "acme", roles=["admin"])]
     for roles in (["eu"], ["admin", "eu"], ["reader"], [], ["admin"]):
         admin.change_user(store, "ann", roles=roles)
         tokens.append(admin.rotate_token(store, "ann", keep_old_seconds=3600))

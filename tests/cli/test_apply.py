@@ -61,8 +61,8 @@ tenants:
   acme:
     quota: {memory_bytes_per_host: 2GiB, deadline_ms: 30s}
     users:
-      ann: {token_env: ANN_TOKEN}
-      bob:
+      ann: {token_env: ANN_TOKEN, roles: [admin]}
+      bob: {roles: [admin]}
     datasets:
       orders:
         source: {connector: parquet, path: data/orders, hive: no}
@@ -242,7 +242,7 @@ def test_export_recreates_the_cluster_and_a_second_apply_writes_nothing(
         for tenant, (quota, users, datasets) in tenants.items():
             admin.create_tenant(first, tenant, Quota(**quota))
             for user in users:
-                admin.create_user(first, f"{user}@{tenant}", tenant)
+                admin.create_user(first, f"{user}@{tenant}", tenant, roles=["admin"])
                 admin.rotate_token(first, f"{user}@{tenant}", keep_old_seconds=len(users) - 1)
             for name, values in datasets.items():
                 dataset = Dataset(tenant=TenantId(tenant), name=name, **values)
@@ -325,7 +325,7 @@ def test_diff_shows_changes_and_has_exit_codes(site: Site) -> None:
 
 
 def test_only_prune_deletes(site: Site) -> None:
-    site.apply(FILE + "  shop:\n    users: {eve: }\n")
+    site.apply(FILE + "  shop:\n    users: {eve: {roles: []}}\n")
     before = site.records
     site.apply("tenants: {acme: {quota: {memory_bytes_per_host: 2GiB, deadline_ms: 30s}}}")
     assert site.records == before
@@ -357,7 +357,7 @@ def test_an_uploaded_dataset_is_not_exported_and_is_pruned_only_with_its_tenant(
 
 def test_only_prune_resets_a_quota_that_is_in_no_file(site: Site) -> None:
     site.apply(FILE)
-    (tenant, *_), users = site.records, "tenants: {acme: {users: {eve: }}}"
+    (tenant, *_), users = site.records, "tenants: {acme: {users: {eve: {roles: []}}}}"
     assert "quota of tenant acme" in site.apply(users)
     assert site.records[0] == tenant
     site.apply(users, "--prune", "--yes")
@@ -409,7 +409,9 @@ def test_holds_and_automatic_rollups_survive(site: Site) -> None:
 def test_files_of_a_directory_are_combined(site: Site) -> None:
     site.write("x-big: &big {threads: 8, concurrency: 9}\n"
                "tenants: {acme: {quota: {<<: *big, threads: 3}}}", "all/quota.yml")  # fmt: skip
-    site.write("tenants: {acme: {users: {ann: {token_file: ann}}}}", "all/users.yaml")
+    site.write(
+        "tenants: {acme: {users: {ann: {token_file: ann, roles: [admin]}}}}", "all/users.yaml"
+    )
     site.write(TOKEN + "\n", "all/ann")
     site.write("not: valid", "all/.hidden.yaml")
     assert site.run("apply", "-f", site.directory / "all").exit_code == 0
@@ -477,7 +479,7 @@ tenants:
       threads: 0
       concurrencyy: 4
     users:
-      ann: {token_env: UNSET_TOKEN}
+      ann: {token_env: UNSET_TOKEN, roles: []}
     datasets:
       orders:
         source:
@@ -513,7 +515,7 @@ tenants:
         "tenants:\n  a: &a {<<: *a}",
         "tenants:\n  [a]: b",
         'tenants:\n  a: {users: {"\\ud800": }}',
-        'tenants:\n  a: {users: {ann: {token_file: "\\ud800"}}}',
+        'tenants:\n  a: {users: {ann: {token_file: "\\ud800", roles: []}}}',
     ],
 )
 def test_malformed_documents_get_a_line(site: Site, text: str) -> None:
@@ -623,18 +625,49 @@ def test_an_omission_never_makes_a_restricted_user_an_administrator(site: Site) 
     hashes = ("--token-hashes", site.directory / "hashes.json")
     site.run("export", *hashes)
     admin.delete_user(site.store, "ann")
-    site.apply(bare, *hashes)
+    assert reported(site.try_apply(bare, *hashes)) == [(4, "ann")]
+    site.apply(ACCESS, *hashes)
     assert site.user("ann") == ann
-    output = site.apply("tenants: {acme: {users: {ann: {roles: [eu]}, bob: {roles: }, cid: }}}")
-    assert [site.user(name).roles for name in ("bob", "cid")] == [(), ("admin",)]
-    assert site.user("ann").claims == ()
-    assert "+ user cid of tenant acme\n    roles: [admin]\n" in output
+    for entry in ("", "{}", "{claims: {customer: 7}}"):
+        new_user = f"tenants: {{acme: {{users: {{cid: {entry}}}}}}}"
+        assert reported(site.try_apply(new_user)) == [(1, "cid")]
+    site.apply("tenants: {acme: {users: {ann: {roles: [eu]}, bob: {roles: }}}}")
+    assert (site.user("bob").roles, site.user("ann").claims) == ((), ())
+
+
+@pytest.mark.parametrize(
+    ("changed", "lifted"),
+    [
+        ({"where": None}, "row policy"),
+        ({"masks": {"phone": "null"}}, "mask of email"),
+        ({"masks": None, "columns": None}, "column list"),
+        ({"masks": {"PHONE": "null"}, "columns": ["city", "phone"]}, None),
+    ],
+)
+def test_removing_a_restriction_from_a_grant_requires_confirmation(
+    site: Site, changed: dict[str, Any], lifted: str | None
+) -> None:
+    site.apply(ACCESS)
+    before, file = site.records, yaml.safe_load(ACCESS)
+    grants = file["tenants"]["acme"]["roles"]["eu"]["grants"]
+    grants["orders"] = {key: value for key, value in (grants["orders"] | changed).items() if value}
+    done = site.try_apply(yaml.safe_dump(file))
+    if lifted:
+        assert lifted in done.output
+        assert (done.exit_code, site.records) == (1, before)
+        site.apply(yaml.safe_dump(file), "--yes")
+    assert site.records != before
+
+
+def test_a_declared_grant_with_masks_must_list_its_columns(site: Site) -> None:
+    text = ACCESS.replace("            columns: [city, email, phone]\n", "")
+    assert reported(site.try_apply(text)) == [(8, "orders")]
 
 
 def test_changing_roles_keeps_the_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.apply(FILE)
     tokens = [site.user(name).token_verifiers(0) for name in ("ann", "bob")]
-    readers = FILE.replace("bob:", "bob: {roles: reader}").replace("N}", "N, roles: [reader]}")
+    readers = FILE.replace("[admin]", "reader", 1).replace("[admin]", "[reader]")
     monkeypatch.setattr(connection, "is_local", lambda _: True)
     monkeypatch.setattr(commands, "forget_tokens", pytest.fail)
     monkeypatch.setattr(commands, "save_token", pytest.fail)
@@ -704,7 +737,7 @@ def test_tokens_follow_their_references(site: Site, monkeypatch: pytest.MonkeyPa
 
 def test_two_users_cannot_have_the_same_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """A bearer token has no user name, so it could give access to the wrong tenant."""
-    shop = "  shop: {users: {eve: {token_env: EVE_TOKEN}}}\n"
+    shop = "  shop: {users: {eve: {token_env: EVE_TOKEN, roles: []}}}\n"
     monkeypatch.setenv("EVE_TOKEN", TOKEN)
     assert reported(site.try_apply(FILE + shop)) == [(5, "ann"), (12, "eve")]
     site.apply(FILE)
@@ -716,7 +749,7 @@ def test_two_users_cannot_have_the_same_token(site: Site, monkeypatch: pytest.Mo
 
 def test_a_user_cannot_move_to_another_tenant(site: Site) -> None:
     site.apply(FILE)
-    assert reported(site.try_apply("tenants: {shop: {users: {bob: }}}")) == [(1, "bob")]
+    assert reported(site.try_apply("tenants: {shop: {users: {bob: {roles: []}}}}")) == [(1, "bob")]
 
 
 def test_no_output_contains_a_secret(site: Site) -> None:
@@ -735,7 +768,7 @@ def test_no_output_contains_a_secret(site: Site) -> None:
         FILE.replace("token_env: ANN_TOKEN", f"token: {TOKEN}"),
         FILE.replace("ANN_TOKEN", TOKEN),
         FILE.replace("token_env: ANN_TOKEN", f"token_env:{TOKEN}"),
-        FILE.replace("ANN_TOKEN}", f"{TOKEN}]"),
+        FILE.replace("ANN_TOKEN,", f"{TOKEN}]"),
         FILE.replace("hive: no", f"s3.secret-access-key: {TOKEN}"),
     ):
         done = site.diff(wrong)
@@ -796,7 +829,9 @@ def test_an_edit_during_the_confirmation_is_detected(
 ) -> None:
     site.apply(FILE)
     monkeypatch.setattr(
-        typer, "confirm", lambda *_, **__: admin.create_user(site.store, "e", "acme")
+        typer,
+        "confirm",
+        lambda *_, **__: admin.create_user(site.store, "e", "acme", roles=["admin"]),
     )
     assert isinstance(site.try_apply("tenants:", "--prune").exception, ConcurrentChange)
     assert len(site.records) == 5

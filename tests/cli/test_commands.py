@@ -199,7 +199,7 @@ def test_recreating_tenant_requires_replace(run: Run, store: MemoryStore) -> Non
 
 
 def test_user_delete_keeps_tenant(run: Run, store: MemoryStore) -> None:
-    assert run("user", "create", "ann").exit_code == 0
+    assert run("user", "create", "ann", "--role", "admin").exit_code == 0
     done = run("user", "delete", "ann", "--yes")
     assert done.output == "Deleted user ann from tenant acme.\n"
     view = read_view(store)
@@ -463,13 +463,15 @@ def test_sizes_accept_units(run: Run, store: MemoryStore) -> None:
 
 
 def test_user_create_never_replaces_token(run: Run, store: MemoryStore) -> None:
-    done = run("user", "create", "ann")
+    done = run("user", "create", "ann", "--role", "admin")
     assert done.output.startswith("Created user ann in tenant acme with role admin "), done.output
     before = list(read_view(store).records(User))
-    assert "accel-dask user rotate-token ann" in error_message(run("user", "create", "ann"))
+    assert "accel-dask user rotate-token ann" in error_message(
+        run("user", "create", "ann", "--role", "admin")
+    )
     assert list(read_view(store).records(User)) == before
     admin.create_tenant(store, "globex")
-    assert "acme, globex" in error_message(run("user", "create", "bob"))
+    assert "acme, globex" in error_message(run("user", "create", "bob", "--role", "admin"))
 
 
 def test_fallback_keeps_omitted_options(run: Run, store: MemoryStore) -> None:
@@ -836,7 +838,7 @@ def test_secrets_are_never_shown(run: Run, store: MemoryStore, tmp_path: Path) -
 
 def test_lists_support_json(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
-    admin.create_user(store, "ann", "acme")
+    admin.create_user(store, "ann", "acme", roles=["admin"])
     (dataset,) = json.loads(run("dataset", "list", "--json").output)
     assert (dataset["dataset"], dataset["state"]) == ("orders", "declared")
     assert dataset["held"]["snapshot"] == "7"

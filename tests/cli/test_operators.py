@@ -108,10 +108,10 @@ def test_nondeterministic_row_filter_is_rejected(store: MemoryStore) -> None:
 
 
 def test_a_deleted_tenant_has_no_users_and_no_datasets(store: MemoryStore) -> None:
-    admin.create_user(store, "ann", "acme")
+    admin.create_user(store, "ann", "acme", roles=["admin"])
     admin.create_dataset(store, make_dataset(name="flights"))
     admin.create_tenant(store, "globex")
-    admin.create_user(store, "bob", "globex")
+    admin.create_user(store, "bob", "globex", roles=["admin"])
     gone = admin.delete_tenant(store, "acme")
     assert (gone.users, [str(one) for one in gone.datasets]) == (("ann",), ["acme.flights"])
     view = read_view(store)
@@ -132,7 +132,7 @@ def test_deleting_a_deleted_dataset_fails(store: MemoryStore) -> None:
 
 
 def test_a_rotated_token_replaces_the_old_one(store: MemoryStore) -> None:
-    old = admin.create_user(store, "ann", "acme")
+    old = admin.create_user(store, "ann", "acme", roles=["admin"])
     new = admin.rotate_token(store, "ann")
     (user,) = read_view(store).records(User)
     assert new != old
@@ -144,7 +144,7 @@ def test_a_rotated_token_replaces_the_old_one(store: MemoryStore) -> None:
 def test_keep_old_sets_token_expiry(store: MemoryStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "cluster_store", lambda config: nullcontext(store))
     monkeypatch.setattr(connection, "is_local", lambda config: False)
-    old = hash_token(admin.create_user(store, "ann", "acme"))
+    old = hash_token(admin.create_user(store, "ann", "acme", roles=["admin"]))
     rotate = ["user", "rotate-token", "ann", "--yes", "--keep-old"]
     before_ms = time.time() * 1000
     assert CliRunner().invoke(app, [*rotate, "24h"]).exit_code == 0
@@ -176,7 +176,7 @@ class RacingStore(MemoryStore):
 def racing() -> Iterator[RacingStore]:
     with RacingStore() as opened:
         admin.create_tenant(opened, "acme")
-        admin.create_user(opened, "ann", "acme")
+        admin.create_user(opened, "ann", "acme", roles=["admin"])
         admin.create_dataset(opened, make_dataset(name="flights"))
         yield opened
 
@@ -193,9 +193,9 @@ def test_concurrent_tenant_deletion_leaves_no_users(
 ) -> None:
     racing.race = lambda: admin.delete_tenant(racing, "acme")
     with pytest.raises(ConfigError, match="acme"):
-        admin.create_user(racing, "bob", "acme")
+        admin.create_user(racing, "bob", "acme", roles=["admin"])
     admin.create_tenant(racing, "acme")
-    racing.race = lambda: admin.create_user(racing, "cid", "acme")
+    racing.race = lambda: admin.create_user(racing, "cid", "acme", roles=["admin"])
     admin.delete_tenant(racing, "acme")
     view = read_view(racing)
     assert not [*view.records(User), *view.records(Dataset)]
@@ -230,7 +230,7 @@ def test_concurrent_name_collision_is_rejected(racing: RacingStore) -> None:
 def test_destructive_commands_prompt(
     store: MemoryStore, monkeypatch: pytest.MonkeyPatch, command: list[str], question: str
 ) -> None:
-    admin.create_user(store, "ann", "acme")
+    admin.create_user(store, "ann", "acme", roles=["admin"])
     admin.create_dataset(store, make_dataset(name="flights"))
     monkeypatch.setattr(connection, "cluster_store", lambda config: nullcontext(store))
     monkeypatch.setattr(connection, "is_local", lambda config: False)

@@ -139,7 +139,7 @@ def test_provider_keeps_its_roles_alive_and_is_deleted_with_its_tenant(store: Me
 @pytest.mark.parametrize("arguments", ["jwt", "app:ann", "ann --expires-in 0s"])
 def test_invalid_user_is_rejected(store: MemoryStore, arguments: str) -> None:
     with pytest.raises(ConfigError):
-        run(f"user create {arguments}")
+        run(f"user create {arguments} --role admin")
 
 
 def test_user_list_shows_when_a_token_expires(store: MemoryStore) -> None:
@@ -147,11 +147,14 @@ def test_user_list_shows_when_a_token_expires(store: MemoryStore) -> None:
         until = json.loads(run("user list --json"))[0]["token_until"]
         return until and round((datetime.fromisoformat(until).timestamp() - time.time()) / 86400)
 
-    run("user create ann --expires-in 30d")
+    run("user create ann --role admin --expires-in 30d")
     run("user set ann --role reader")
     assert days_left() == 30
     run("user rotate-token ann --expires-in 7d --yes")
     assert days_left() == 7
     assert "ann" in run("user list")
-    run("user rotate-token ann --yes")
+    with pytest.raises(ConfigError, match="--expires-in"):
+        run("user rotate-token ann --yes")
+    assert days_left() == 7
+    run("user rotate-token ann --expires-in never --yes")
     assert days_left() is None

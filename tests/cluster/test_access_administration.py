@@ -49,6 +49,10 @@ def test_grants_are_enforced_protected_from_a_publish_and_revoked(
             visible = [{"region": "EU", "email": None, "amount": 1}]
             assert rows("orders") == visible
 
+            pq.write_table(ORDERS.append_column("phone", ORDERS["email"]), file)
+            run("publish", "acme.orders")
+            assert rows("orders") == visible, "a grant with masks does not include a new column"
+
             pq.write_table(ORDERS.drop_columns("region"), file)
             with pytest.raises(LoadError, match=r"SCHEMA_INCOMPATIBLE.*role acme\.eu on orders"):
                 run("publish", "acme.orders")

@@ -20,7 +20,7 @@ TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 FILE = """
 tenants:
   acme:
-    users: {ann: }
+    users: {ann: {roles: [admin]}}
     datasets:
       orders:
         source: {connector: parquet, path: orders}

@@ -90,7 +90,7 @@ def test_calls_without_a_valid_header_are_refused(world: World, header: str | No
 def test_revoking_user_ends_session(world: World) -> None:
     put_record(
         world.store,
-        User(name="guest", tenant=TenantId("acme"), token_sha256=hash_token("t")),
+        User(name="guest", tenant=TenantId("acme"), token_sha256=hash_token("t"), roles=("admin",)),
     )
     world.wait_applied()
     client, options = world.client("guest", "t")

@@ -275,7 +275,7 @@ class Routing:
         return (self.key,)
 
 
-ANN = User(name="ann", tenant=ACME, token_sha256=hash_token("right"))
+ANN = User(name="ann", tenant=ACME, token_sha256=hash_token("right"), roles=("admin",))
 
 
 def authenticate(authenticator: Authenticator, header: str | None) -> Login:
@@ -348,7 +348,9 @@ def test_missing_header_is_rejected() -> None:
 
 
 def test_user_token_is_accepted_as_bearer_token() -> None:
-    routing = Routing(ANN, User(name="bob", tenant=ACME, token_sha256=hash_token("his")))
+    routing = Routing(
+        ANN, User(name="bob", tenant=ACME, token_sha256=hash_token("his"), roles=("admin",))
+    )
     auth = Authenticator(routing, 0)  # type: ignore[arg-type]
     for _ in range(2):
         assert authenticate(auth, "Bearer his").principal.user == "bob"

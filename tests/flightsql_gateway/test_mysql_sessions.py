@@ -69,7 +69,7 @@ def test_connection_closes_when_token_becomes_invalid(gateway):
     gateway.tenant("brief")
     gateway.wait_applied()
     connection = connect(gateway.port, "brief")
-    put_record(gateway.store, User.with_token("brief", TenantId("brief"), "another"))
+    put_record(gateway.store, User.with_token("brief", TenantId("brief"), "another", ("admin",)))
     gateway.wait_applied()
     assert refusal(ask, connection, "SELECT 1")[0] in {1045, 2006, 2013}
 

@@ -39,7 +39,7 @@ def test_changes_are_confirmed_before_the_next_periodic_report(
         wait_until(lambda: read_view(world.store).of(Gateway))
         with propagated(world.store, PROMPT_SECONDS) as store:
             admin.create_tenant(store, "acme")
-            token = admin.create_user(store, "ann", "acme")
+            token = admin.create_user(store, "ann", "acme", roles=["admin"])
         client.authenticate_basic_token("ann", token)
 
         with propagated(world.store, PROMPT_SECONDS) as store:

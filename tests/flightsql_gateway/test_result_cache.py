@@ -423,7 +423,7 @@ class TestShortcuts:
             site.world.tenant("acme", QUOTA)
             site.world.wait_applied()
             assert self.repeated(connection, sql) == "05:31"
-            put_record(site.world.store, User.with_token("acme", ACME, "another token"))
+            put_record(site.world.store, User.with_token("acme", ACME, "another token", ("admin",)))
             site.world.wait_applied()
             with pytest.raises(psycopg.OperationalError):
                 connection.execute(sql)

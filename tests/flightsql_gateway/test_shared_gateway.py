@@ -83,7 +83,7 @@ def test_revocation_applies_to_all_protocols() -> None:
     with gateway() as world:
         connections = [postgres(world), mysql(world)]
         client, session = world.client("acme", TOKEN)
-        put_record(world.store, User.with_token("acme", TenantId("acme"), "another"))
+        put_record(world.store, User.with_token("acme", TenantId("acme"), "another", ("admin",)))
         world.wait_applied()
         for connection in connections:
             with closing(connection), pytest.raises(ERRORS):

@@ -173,7 +173,7 @@ def test_only_known_origins_are_accepted(shared: World) -> None:
 
 def test_revoked_token_is_rejected(world: World, client: httpx.Client) -> None:
     assert call(client, "run_query", sql="SELECT 1")["rows"] == [[1]]
-    put_record(world.store, User.with_token("acme", ACME, "another"))
+    put_record(world.store, User.with_token("acme", ACME, "another", ("admin",)))
     world.wait_applied()
     assert client.post("/mcp", **message("run_query", {"sql": "SELECT 1"})).status_code == 401
 

@@ -133,7 +133,7 @@ def test_wrong_method_names_the_allowed_methods(client: httpx.Client) -> None:
 def test_revoked_token_gets_no_stored_response(world: World, client: httpx.Client) -> None:
     for _ in range(3):
         client.post("/v1/query", json=COUNT)
-    put_record(world.store, User.with_token("acme", TenantId("acme"), "another"))
+    put_record(world.store, User.with_token("acme", TenantId("acme"), "another", ("admin",)))
     world.wait_applied()
     assert client.post("/v1/query", json=COUNT).status_code == 401
 

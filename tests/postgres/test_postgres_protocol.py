@@ -72,7 +72,7 @@ def cancel(world: World, key: bytes) -> None:
 
 
 def test_all_rejected_logins_get_the_same_error(world: World) -> None:
-    put(world, User(name="old", tenant="acme", token_sha256=hash_token("token")))
+    put(world, User(name="old", tenant="acme", token_sha256=hash_token("token"), roles=("admin",)))
     told = set()
     for user in "acme", "nobody", "old":
         with pytest.raises(psycopg.OperationalError, match="rotate-token") as refused:
@@ -82,7 +82,7 @@ def test_all_rejected_logins_get_the_same_error(world: World) -> None:
 
 
 def test_a_user_that_an_operator_creates_logs_in(world: World) -> None:
-    token = create_user(world.store, "ann", "acme")
+    token = create_user(world.store, "ann", "acme", roles=["admin"])
     world.wait_applied()
     with connect(world, "ann", password=token) as connection:
         assert one(connection, "SELECT current_user || '@' || current_schema") == "ann@acme"
@@ -91,7 +91,9 @@ def test_a_user_that_an_operator_creates_logs_in(world: World) -> None:
 def test_rotated_tokens_overlap_and_expiry_closes_connections(
     world: World, client: RawClient
 ) -> None:
-    rotated = User.with_token("acme", "acme", TOKEN).rotated("new", int(time.time() * 1000), 10**7)
+    rotated = User.with_token("acme", "acme", TOKEN, ("admin",)).rotated(
+        "new", int(time.time() * 1000), 10**7
+    )
     put(world, rotated)
     with connect(world) as old, connect(world, password="new") as new:
         assert one(old, COUNT) == 2500

@@ -303,10 +303,10 @@ def test_changes_are_recorded_in_their_transaction_without_secrets() -> None:
         admin.create_tenant(store, "acme")
         admin.change_quota(store, "acme", threads=7)
         admin.change_quota(store, "acme", threads=7)
-        token = admin.create_user(store, "ann", "acme")
+        token = admin.create_user(store, "ann", "acme", roles=["admin"])
         [user] = read_view(store).records(User)
         with pytest.raises(ConfigError):
-            admin.create_user(store, "ann", "acme", may_replace=False)
+            admin.create_user(store, "ann", "acme", roles=["admin"], may_replace=False)
         admin.rotate_token(store, "ann", keep_old_seconds=60)
         admin.delete_user(store, "ann")
         last = store.read(AUDIT_EVENTS)

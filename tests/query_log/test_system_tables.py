@@ -154,7 +154,7 @@ def test_repeated_statement_on_the_log_is_never_stale(world: World, protocol: Wi
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_logins_are_audited(world: World, protocol: WireProtocol) -> None:
     user = f"user_of_{protocol}"
-    token = admin.create_user(world.store, user, "acme")
+    token = admin.create_user(world.store, user, "acme", roles=["admin"])
     world.wait_applied()
     with pytest.raises(Exception, match="do not match"):
         connect(world, protocol, user, "wrong")
@@ -174,7 +174,7 @@ def test_users_see_only_their_own_rows(world: World) -> None:
     as_ann, rival = replace(ann, impersonator="acme"), Principal("ann", "rival", ("admin",))
     for number, principal in enumerate((ann, bob, as_ann, rival)):
         run(world, f"SELECT 770{number}", principal)
-    admin.create_user(world.store, "carl", "acme")
+    admin.create_user(world.store, "carl", "acme", roles=["admin"])
 
     def seen(principal: Principal) -> str:
         sql = "SELECT query_text FROM system.queries WHERE query_text LIKE 'SELECT 770_' ORDER BY 1"
@@ -269,7 +269,7 @@ def test_documented_questions_have_answers_after_a_restart(tmp_path: Path) -> No
             log_query(world, "ann", at_ms + day * DAY_MS, repeats=3, total_ms=1e6, cpu_ms=500.0)
             log_query(world, "bob", at_ms + day * DAY_MS, outcome="SCAN_LIMIT")
         log_query(world, "rival", at_ms, "rival", repeats=2, cpu_ms=1.5, rows=4, bytes=10)
-        admin.create_user(world.store, "carl", "acme")
+        admin.create_user(world.store, "carl", "acme", roles=["admin"])
         world.app.close(5)
         world.app = GatewayApp(SETTINGS, world.store, query_log=world.query_log)
         world.start()
@@ -301,7 +301,7 @@ def test_documented_questions_have_answers_after_a_restart(tmp_path: Path) -> No
 def test_recreated_tenant_sees_no_rows_of_its_predecessor(world: World) -> None:
     boss = Principal("boss", TenantId("brief"), roles=("admin",))
     admin.create_tenant(world.store, "brief", QUOTA)
-    admin.create_user(world.store, "boss", "brief")
+    admin.create_user(world.store, "boss", "brief", roles=["admin"])
     world.wait_applied()
     run(world, "SELECT 'written'", boss)
     assert run(world, "SELECT query_text FROM system.queries", boss) == [("SELECT 'written'",)]
@@ -321,7 +321,7 @@ def test_recreated_tenant_sees_no_rows_of_its_predecessor(world: World) -> None:
 @pytest.mark.parametrize(
     ("name", "record"),
     [
-        ("dora", User.with_token("dora", ACME, "token")),
+        ("dora", User.with_token("dora", ACME, "token", ("admin",))),
         ("app:dora", IdentityProvider(tenant=ACME, name="app", issuer="app", audience="accel")),
     ],
 )
@@ -355,7 +355,7 @@ def test_queries_continue_and_losses_are_reported_while_the_sink_fails(tmp_path:
         log = world.app.query_log
         log_query(world, "ann", now_ms())
         wait_until(lambda: "write" in log._errors)  # The retention can fail first.
-        admin.create_user(world.store, "carl", "acme")
+        admin.create_user(world.store, "carl", "acme", roles=["admin"])
         for _ in range(50):
             log_query(world, "ann", now_ms())
         log_query(world, "rival", now_ms(), "rival")

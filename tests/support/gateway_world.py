@@ -206,7 +206,7 @@ class World:
         """Create a tenant and a user of the same name, and return the user's token."""
         put_record(self.store, Tenant(tenant=TenantId(name), quota=quota or Quota()))
         token = f"secret-of-{name}"
-        put_record(self.store, User.with_token(name, TenantId(name), token))
+        put_record(self.store, User.with_token(name, TenantId(name), token, ("admin",)))
         return token
 
     def declare(self, tenant: str, name: str) -> None:

@@ -105,7 +105,7 @@ class Site:
         self._start_balancer(balancer)
         self.wait_for_status(0)
         self.run("tenant", "create", TENANT)
-        token = self.run("user", "create", "reader").split()[-1]
+        token = self.run("user", "create", "reader", "--role", "admin").split()[-1]
         self.write()
         options = self._lakehouse.dataset(TENANT, TABLE).source.option
         self.run(

@@ -67,7 +67,10 @@ class SpreadSite:
             self.store,
         )
         put_record(self.store, Tenant(tenant=TENANT, quota=quota))
-        put_record(self.store, User(name="ann", tenant=TENANT, token_sha256=hash_token(TOKEN)))
+        put_record(
+            self.store,
+            User(name="ann", tenant=TENANT, token_sha256=hash_token(TOKEN), roles=("admin",)),
+        )
         self.serve(SALES)
         self.url = self.app.start(10)
 

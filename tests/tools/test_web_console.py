@@ -123,7 +123,9 @@ def test_token_is_stored_only_for_the_tab(page: Any) -> None:
 
 def test_rejected_token_returns_to_sign_in_and_keeps_the_query(page: Any, world: World) -> None:
     sign_in(page)
-    put_record(world.store, User.with_token("acme", TenantId("acme"), "secret-of-renewed"))
+    put_record(
+        world.store, User.with_token("acme", TenantId("acme"), "secret-of-renewed", ("admin",))
+    )
     world.wait_applied()
     start(page, "SELECT 42")
     wait_for_text(page, "alert", "expired")

@@ -114,7 +114,8 @@ def apply(
 
     All files are validated before anything is changed. A setting that a file omits is reset to its
     default, and an omitted grant is revoked. Undeclared tenants, quotas, users, roles, datasets and
-    views are kept, unless you pass --prune.
+    views are kept, unless you pass --prune. Deleting an object requires confirmation. So does
+    removing a grant's row policy, column list or mask.
     """
     policy = Policy(
         prune=prune,
@@ -134,6 +135,8 @@ def apply(
         _show(plan)
         if deleted := [one for one in plan.differences if one.after is None]:
             confirm(f"Delete {_count_by_kind(deleted)}?", yes)
+        if lifted := [text for one in plan.differences for text in one.lifted_restrictions]:
+            confirm(f"Remove {listed(lifted)}? Users will see more data.", yes)
         apply_plan(store, plan)
         console.print(f"Applied: {_summary(plan)}." if plan.differences else "No changes.")
         _deliver_tokens(plan, is_local=connection.is_local(config))

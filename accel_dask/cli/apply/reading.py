@@ -216,8 +216,8 @@ class Reader(Walker):
         return values
 
     def _user(self, tenant: TenantId, name: str, value: Value) -> DeclaredUser:
-        # `roles:` without a value means no roles. If it were treated as omitted, a new user would
-        # be an admin.
+        # `roles:` without a value means no roles. If it were treated as omitted, an existing user
+        # would keep the current roles.
         fields = self.fields(value, (*settings.USER_KEYS, *settings.USER_ACCESS), with_nulls=True)
         references = {k: v for k, v in fields.items() if k in settings.USER_KEYS and not v.is_null}
         user = self._user_with_token(tenant, name, value, references)

@@ -75,8 +75,8 @@ def _user_access() -> dict[str, Schema]:
     claim = {"type": [*value["type"], "array"], "items": value}
     return {
         "roles": {
-            "description": "The user's roles. If the key is omitted, a new user gets the built-in "
-            "role admin, and an existing user keeps the current roles.",
+            "description": "The user's roles. The key is required for a new user. If it is "
+            "omitted, an existing user keeps the current roles.",
             "type": ["array", "string", "null"],
             "items": _SCALAR,
         },
@@ -92,7 +92,10 @@ def _provider() -> Schema:
 
 def _role() -> Schema:
     where: Schema = {"description": "The row policy, an SQL condition. Default: all rows."}
-    columns: Schema = {"description": "The readable columns. Default: all columns.", "minItems": 1}
+    columns: Schema = {
+        "description": "The readable columns. Required if there are masks. Default: all columns.",
+        "minItems": 1,
+    }
     grant: dict[str, Schema] = {
         "where": where | {"type": ["string", "boolean"]},
         "columns": columns | _TYPES[ValueType.LIST],

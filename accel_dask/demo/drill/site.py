@@ -168,7 +168,7 @@ class DrillSite:
 
     def _create(self, tenant: str) -> None:
         admin.create_tenant(self.target.store, tenant, self._quota(tenant))
-        self.tokens[tenant] = admin.create_user(self.target.store, tenant, tenant)
+        self.tokens[tenant] = admin.create_user(self.target.store, tenant, tenant, roles=["admin"])
         source = SourceSpec(connector="parquet", options=(("path", str(self._data(tenant))),))
         dataset = Dataset(tenant=TenantId(tenant), name=TABLE, source=source, sort_by=("day",))
         admin.create_dataset(self.target.store, dataset)

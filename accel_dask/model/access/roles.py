@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
 from accel_dask.model.ids import Path, TenantId
+from accel_dask.model.names import folded
 
 ADMIN: Final = "admin"
 """The built-in role that can read all of a tenant's tables and see every user's queries."""
@@ -31,7 +32,10 @@ class Grant:
     table: str
     """The name of a dataset or view. It belongs to the same tenant as the role."""
     columns: tuple[str, ...] | None = None
-    """The columns that the role can read. None means all columns, including any added later."""
+    """The columns that the role can read. None means all columns, including any added later.
+
+    A grant with masks must list its columns.
+    """
     where: str | None = None
     """The row policy, which is an SQL condition on the table's unmasked columns.
 
@@ -44,6 +48,16 @@ class Grant:
     def is_complete(self) -> bool:
         """Whether the grant includes every row and every value."""
         return self.columns is None and self.where is None and not self.masks
+
+    def lifted_by(self, new: Grant) -> list[str]:
+        """Return the restrictions of this grant that `new` omits, such as `the row policy`."""
+        masked = {folded(mask.column) for mask in new.masks}
+        shown = {folded(name) for name in new.columns or (mask.column for mask in self.masks)}
+        return [
+            *(["the row policy"] if self.where is not None and new.where is None else []),
+            *(["the column list"] if self.columns is not None and new.columns is None else []),
+            *(f"the mask of {m.column}" for m in self.masks if folded(m.column) in shown - masked),
+        ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
