@@ -5,7 +5,8 @@ AccelError
 │                           ConcurrentChange
 ├─ StoreError               StoreUnavailable · OutcomeUnknown · CommitConflict ·
 │                           WatchCompacted · LeaseLost · StoreMismatch · WaitTimedOut
-├─ IllegalTransition · InvariantViolated
+├─ InvariantViolated        IllegalTransition
+├─ MalformedData
 ├─ LoadError                SourceUnavailable · SnapshotGone · NotAcceleratable ·
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
 │                           SchemaIncompatible · LoaderCrashed
@@ -32,8 +33,19 @@ again, `falls_back` means that a fallback engine may run it, and `advice` descri
 
 from __future__ import annotations
 
+import logging
+import os
 import re
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, ClassVar, Final, Self
+
+VIOLATIONS_VARIABLE: Final = "ACCEL_VIOLATIONS_FILE"
+"""The environment variable that names a file to which each violated invariant is appended.
+
+The tests set it in order to notice bugs in the child processes of a cluster.
+"""
 
 _RETRY_AFTER: Final = re.compile(r"retry after (\d+) ms")
 _SIGNED_QUERY: Final = re.compile(
@@ -49,6 +61,27 @@ def without_signatures(text: str) -> str:
     The query string contains the signature, so anyone who reads it could access the file.
     """
     return _SIGNED_QUERY.sub("?...", text)
+
+
+class _Violations:
+    """The invariants that were violated in this process or in its executors."""
+
+    count = 0
+    forward: Callable[[str], None] | None = None
+    """A function that also receives each message. An executor uses it to inform its host."""
+
+    def report(self, message: str) -> None:
+        """Log a violated invariant as an error, and count it."""
+        self.count += 1
+        logging.getLogger(__name__).error("INVARIANT_VIOLATED: %s", message, stack_info=True)
+        if self.forward is not None:
+            self.forward(message)
+        if path := os.environ.get(VIOLATIONS_VARIABLE):
+            with suppress(OSError), Path(path).open("a", encoding="utf-8") as file:
+                file.write(f"process {os.getpid()}: {' '.join(message.split())}\n")
+
+
+VIOLATIONS: Final = _Violations()
 
 
 class AccelError(Exception):
@@ -83,7 +116,6 @@ class AccelError(Exception):
         """Return a short traceback for IPython, with only the user's frames and the message."""
         import sysconfig
         import traceback
-        from pathlib import Path
 
         libraries = (str(Path(__file__).parent), sysconfig.get_path("stdlib"))
         user_frames = []
@@ -212,16 +244,28 @@ class WaitTimedOut(StoreError):
     )
 
 
-class IllegalTransition(AccelError):
+class InvariantViolated(AccelError):
+    """An internal check failed. This is always a bug, never a user error."""
+
+    advice = "This is a bug. Report it and include the log."
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        # Report it here, so that no handler of ordinary failures can hide it.
+        VIOLATIONS.report(str(self))
+
+
+class IllegalTransition(InvariantViolated):
     """An attempt was made to move a record to a state that cannot follow its current state."""
 
-    advice = "This is a bug. Report it and include the log."
 
+class MalformedData(AccelError):
+    """A stored record, a file or a message from another process cannot be decoded."""
 
-class InvariantViolated(AccelError):
-    """The cluster's records are inconsistent. This is always a bug, never a user error."""
-
-    advice = "This is a bug. Report it and include the log."
+    advice = (
+        "Check that all processes run compatible versions, and that no other program writes to "
+        "the metastore or to the cluster's directories."
+    )
 
 
 class LoadError(AccelError):

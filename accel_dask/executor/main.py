@@ -15,7 +15,7 @@ import threading
 import time
 from typing import NoReturn
 
-from accel_dask.errors import AccelError, ExecutorUnavailable, InvariantViolated
+from accel_dask.errors import VIOLATIONS, AccelError, ExecutorUnavailable, InvariantViolated
 from accel_dask.executor.confinement.landlock import restrict_file_access
 from accel_dask.executor.confinement.limits import (
     CONNECTION_STACK_BYTES,
@@ -69,6 +69,7 @@ class ExecutorProcess:
 
     def run(self) -> NoReturn:
         """Start the executor and handle commands until the process exits."""
+        VIOLATIONS.forward = lambda message: self._send({"violation": message})
         try:
             self._start()
         except Exception as error:

@@ -14,7 +14,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import ConfigError, InvariantViolated
+from accel_dask.errors import ConfigError, MalformedData
 from accel_dask.model.codec import decode, encode
 from accel_dask.system.reserved_port import ReservedPort
 
@@ -51,7 +51,7 @@ def load_ports(directory: Path) -> Ports:
     """Return the ports that the cluster in `directory` used on its previous start."""
     try:
         return decode((directory / _FILE).read_bytes(), Ports)
-    except (OSError, InvariantViolated):
+    except (OSError, MalformedData):
         return Ports()
 
 

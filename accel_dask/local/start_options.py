@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from accel_dask.config import GatewaySettings, Settings
-from accel_dask.errors import ConfigError, InvariantViolated
+from accel_dask.errors import ConfigError, MalformedData
 from accel_dask.local.ports import load_ports
 from accel_dask.model.codec import decode, encode
 
@@ -75,7 +75,7 @@ def load_options(directory: Path) -> StartOptions:
     """Return the options last used for the cluster in `directory`, or the defaults."""
     try:
         return decode((directory / _FILE).read_bytes(), StartOptions)
-    except (OSError, InvariantViolated):
+    except (OSError, MalformedData):
         ports = load_ports(directory)  # `LocalAccelCluster` saves no options, so infer them.
         return StartOptions(
             workers=max(1, len(list(directory.glob("logs/worker-*.log")))),

@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, cast
 
-from accel_dask.errors import InvariantViolated
+from accel_dask.errors import MalformedData
 from accel_dask.metastore.base import DeleteOp, KeyValue, Op, PutOp, StateStore, Transaction
 from accel_dask.metastore.keys import AUDIT_EVENTS
 from accel_dask.metastore.records import versioned_of
@@ -64,7 +64,7 @@ class _AuditedStore:
         excess = min(max(len(waiting) + 1 - MAX_EVENTS, 0), _MAX_DELETIONS)
         for oldest in filter(None, (self._store.get(item.key) for item in waiting[:excess])):
             lost += 1
-            with suppress(InvariantViolated):
+            with suppress(MalformedData):
                 lost += decode(oldest.value, AdminEvent).lost
             yield DeleteOp(oldest.key)
         now_ns = time.time_ns()

@@ -10,7 +10,7 @@ import zlib
 from dataclasses import dataclass
 from typing import Final
 
-from accel_dask.errors import InvariantViolated, StoreError
+from accel_dask.errors import MalformedData, StoreError
 from accel_dask.metastore.base import DeleteOp, Op, PutOp, StateStore, Transaction
 from accel_dask.metastore.keys import BLOBS, blob_key, blob_of, blob_prefix
 from accel_dask.metastore.leadership import is_leader
@@ -61,7 +61,7 @@ def get_blob(store: StateStore, digest: str) -> bytes:
         raise StoreError(f"The metastore has no blob {digest}.")
     try:
         header = decode(first.value, BlobHeader)
-    except InvariantViolated as error:
+    except MalformedData as error:
         raise StoreError(f"Blob {digest} is damaged: {error}") from error
     packed = bytearray()
     for index in range(1, header.chunks + 1):

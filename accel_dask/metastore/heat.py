@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from accel_dask.errors import CommitConflict, InvariantViolated
+from accel_dask.errors import CommitConflict, MalformedData
 from accel_dask.metastore.base import (
     MAX_TRANSACTION_OPS,
     CreateRevisionIs,
@@ -149,5 +149,5 @@ def _decoded(items: Iterable[KeyValue], kind: type[T]) -> Iterator[T]:
     for item in items:
         try:
             yield decode(zlib.decompress(item.value), kind)
-        except (zlib.error, InvariantViolated) as error:
+        except (zlib.error, MalformedData) as error:
             logger.error("Skipping %s, which cannot be decoded: %s", item.key, error)

@@ -10,7 +10,7 @@ from typing import Final
 
 from accel_dask.errors import (
     CommitConflict,
-    InvariantViolated,
+    MalformedData,
     OutcomeUnknown,
     StoreError,
     StoreMismatch,
@@ -107,10 +107,10 @@ def versioned_of(item: KeyValue) -> Versioned[Record] | None:
     try:
         record = decode(item.value, record_type)
         if record.path != path:
-            raise InvariantViolated(
+            raise MalformedData(
                 f"The record is stored under the wrong key. Its content belongs at {record.path}."
             )
-    except (InvariantViolated, ValueError) as error:
+    except (MalformedData, ValueError) as error:
         logger.error("Record %s is left out of the view: %s", item.key, error)
         return None
     # Replicas and leased records are written only by the process that they describe.

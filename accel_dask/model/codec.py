@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import msgspec
 
-from accel_dask.errors import InvariantViolated
+from accel_dask.errors import MalformedData
 
 T = TypeVar("T")
 
@@ -28,15 +28,13 @@ def decode(data: bytes, record_type: type[T]) -> T:
     Unknown fields are ignored, so that a newer writer does not break an older reader.
 
     Raises:
-        InvariantViolated: If `data` is not a valid record of that type.
+        MalformedData: If `data` is not a valid record of that type.
     """
     decoder = _DECODERS.get(record_type) or _make_decoder(record_type)
     try:
         return decoder.decode(data)  # type: ignore[return-value]
     except msgspec.MsgspecError as error:
-        raise InvariantViolated(
-            f"Cannot decode a {record_type.__name__} record: {error}"
-        ) from error
+        raise MalformedData(f"Cannot decode a {record_type.__name__} record: {error}") from error
 
 
 def _make_decoder(record_type: type[T]) -> msgspec.json.Decoder[object]:

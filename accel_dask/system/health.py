@@ -12,8 +12,10 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final, Literal
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
+
+from accel_dask.errors import VIOLATIONS
 
 STUCK_SECONDS: Final = 120.0
 """A loop that makes no progress for this long fails the liveness check.
@@ -82,6 +84,14 @@ class HealthCollector(Collector):
             "Time since the process last received a response from the metastore",
             time.monotonic() - health.last_contact(),
         )
+        violations = CounterMetricFamily(
+            "accel_invariant_violations",
+            "Number of internal checks that failed in the process or, for a host, in its "
+            "executors. Each one is a bug, and is logged as INVARIANT_VIOLATED",
+            labels=("role",),
+        )
+        violations.add_metric((health.role,), VIOLATIONS.count)
+        yield violations
 
     def _gauge(self, name: str, text: str, value: float) -> Metric:
         family = GaugeMetricFamily(name, text, labels=("role",))

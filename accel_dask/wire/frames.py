@@ -36,7 +36,7 @@ from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
-from accel_dask.errors import AccelError, ExecutorUnavailable, InvariantViolated, error_class
+from accel_dask.errors import AccelError, ExecutorUnavailable, MalformedData, error_class
 from accel_dask.model.serving.ticket import HEAD_BYTES, MAX_SMALL_BYTES
 
 MAX_TICKET_BYTES: Final = 64 * 1024 * 1024
@@ -261,7 +261,7 @@ class FrameReader:
 
         Raises:
             ExecutorUnavailable: If the connection was closed or failed.
-            InvariantViolated: If the data is not a valid frame.
+            MalformedData: If the data is not a valid frame.
         """
         found = self._next(0)
         assert found is not None
@@ -294,7 +294,7 @@ class FrameReader:
             return None
         number, length = _HEAD.unpack_from(self._rest)
         if length > self._max_bytes or number not in _KINDS:
-            raise InvariantViolated(
+            raise MalformedData(
                 f"Received an invalid frame of kind {number} with {length} bytes. The kind is "
                 "unknown, or the frame is too large."
             )

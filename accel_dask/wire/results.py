@@ -6,7 +6,7 @@ import logging
 
 import pyarrow as pa
 
-from accel_dask.errors import ExecutorUnavailable, InvariantViolated
+from accel_dask.errors import ExecutorUnavailable, MalformedData
 from accel_dask.model.codec import decode
 from accel_dask.model.serving.measured import Measured
 from accel_dask.wire.frames import Frame, FrameKind, read_batch, read_error, read_schema
@@ -56,6 +56,6 @@ class Incoming:
         """
         try:
             return decode(self._measured, Measured) if self._measured else None
-        except InvariantViolated as error:
+        except MalformedData as error:
             log.warning("Could not decode an executor's measurements of a query: %s", error)
             return None

@@ -20,7 +20,7 @@ import pyarrow as pa
 from accel_dask.errors import (
     DeadlineExceeded,
     ExecutorUnavailable,
-    InvariantViolated,
+    MalformedData,
     ResourceExhausted,
 )
 from accel_dask.wire.frames import (
@@ -142,7 +142,7 @@ class TicketCall:
         """
         try:
             found = self._reader.poll()
-        except InvariantViolated as error:
+        except MalformedData as error:
             raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
         if found is not None and (
             found.kind in (FrameKind.END, FrameKind.ERROR)

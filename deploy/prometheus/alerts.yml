@@ -176,6 +176,17 @@ groups:
           summary: "The {{ $labels.role }} at {{ $labels.instance }} cannot reach etcd."
           runbook: docs/how-to/respond-to-alerts.md#accelmetastorecontactlost
 
+      - alert: AccelInvariantViolated
+        # The second condition matches a violation that precedes the first scrape of a process.
+        expr: |-
+          increase(accel_invariant_violations_total[1h]) > 0
+          or (accel_invariant_violations_total > 0 unless accel_invariant_violations_total offset 1h)
+        labels:
+          severity: warning
+        annotations:
+          summary: "An internal check failed in the {{ $labels.role }} at {{ $labels.instance }}."
+          runbook: docs/how-to/respond-to-alerts.md#accelinvariantviolated
+
       - alert: AccelQueriesRejected
         expr: |-
           sum by (cluster, namespace, tenant) (rate(accel_gateway_shed_total[5m]))

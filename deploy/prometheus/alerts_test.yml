@@ -298,6 +298,30 @@ tests:
               summary: "More than 5% of the queries of tenant acme are rejected at its concurrency limit."
               runbook: docs/how-to/respond-to-alerts.md#accelqueriesrejected
 
+  - name: an internal check fails once in a gateway, and before the first scrape in a host
+    interval: 1m
+    input_series:
+      - series: accel_invariant_violations_total{role="gateway", instance="g1"}
+        values: 0x69 1x80
+      - series: accel_invariant_violations_total{role="host", instance="h1"}
+        values: 1x150
+    alert_rule_test:
+      - alertname: AccelInvariantViolated
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: "warning", role: "host", instance: "h1" }
+            exp_annotations:
+              summary: "An internal check failed in the host at h1."
+              runbook: docs/how-to/respond-to-alerts.md#accelinvariantviolated
+      - alertname: AccelInvariantViolated
+        eval_time: 72m
+        exp_alerts:
+          - exp_labels: { severity: "warning", role: "gateway", instance: "g1" }
+            exp_annotations:
+              summary: "An internal check failed in the gateway at g1."
+              runbook: docs/how-to/respond-to-alerts.md#accelinvariantviolated
+      - { alertname: AccelInvariantViolated, eval_time: 140m, exp_alerts: [] }
+
   - name: a rolling restart raises no alert
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
-from accel_dask.errors import InvariantViolated, Unauthenticated
+from accel_dask.errors import MalformedData, Unauthenticated
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.serving.ticket import purpose_key, sign, verify
 
@@ -89,7 +89,7 @@ class SessionTokens:
     def decode(self, token: str) -> SessionClaims | None:
         """Return the claims of `token`, or None if this cluster did not sign the token."""
         for index, key in enumerate(self._cluster_keys()):
-            with suppress(binascii.Error, ValueError, InvariantViolated, Unauthenticated):
+            with suppress(binascii.Error, ValueError, MalformedData, Unauthenticated):
                 claims = _decode(token, purpose_key(key, _PURPOSE))
                 return replace(claims, has_old_key=True) if index else claims
         return None
@@ -125,7 +125,7 @@ def _decode(token: str, key: bytes) -> SessionClaims:
     signed = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
     claims = decode(verify(signed, key), SessionClaims)
     if len(claims.token_hash) != _HASH_DIGITS:
-        raise InvariantViolated(
+        raise MalformedData(
             "The session token is malformed: it does not contain a valid hash of the user's token."
         )
     return claims

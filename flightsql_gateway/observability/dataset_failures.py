@@ -18,6 +18,7 @@ from accel_dask.errors import (
     EngineUnavailable,
     ExecutorUnavailable,
     InvariantViolated,
+    MalformedData,
     NotResident,
     ShardDamaged,
     StaleEpoch,
@@ -31,6 +32,7 @@ _CLUSTER_ERRORS: Final = _ROUTING_ERRORS | {
     for error in (
         AccelError,
         InvariantViolated,
+        MalformedData,
         ShardDamaged,
         EngineUnavailable,
         EngineFailed,

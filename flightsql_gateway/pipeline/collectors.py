@@ -85,7 +85,8 @@ class UpkeepCollector(Collector):
         warmed = CounterMetricFamily(
             "accel_gateway_warmed_results",
             "Number of popular results that were recomputed, unchanged, skipped or failed when "
-            "their datasets switched to new epochs or executors",
+            "their datasets switched to new epochs or executors. The outcome is bug if an internal "
+            "check failed",
             labels=("tenant", "outcome"),
         )
         for tenant, counts in self._warmer.counts.items():
@@ -94,7 +95,8 @@ class UpkeepCollector(Collector):
         verified = CounterMetricFamily(
             "accel_gateway_verifications",
             "Number of cached results and rollup results that were sampled for comparison with "
-            "the rows. The outcome is match, mismatch or skipped",
+            "the rows. The outcome is match, mismatch or skipped, or bug if an internal check "
+            "failed",
             labels=("tenant", "kind", "outcome"),
         )
         for labels, count in self._verifier.counts().items():

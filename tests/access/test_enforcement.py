@@ -288,19 +288,33 @@ def test_customers_share_one_rollup(site: AccessSite) -> None:
         assert [used["rollup"] for used in site.receipt()["datasets"]] == ["r"]
 
 
+@pytest.mark.parametrize(
+    ("grant", "columns"),
+    [
+        (Grant(table="orders"), set()),
+        (Grant(table="orders", columns=("paid", "price")), set()),
+        (Grant(table="orders", masks=NO_EMAIL), set()),
+        (OF_CUSTOMER, {"customer"}),
+        (OF_MEMBER, {"customer"}),
+        (Grant(table="priced", where="buyer = claim('customer')"), {"customer"}),
+    ],
+    ids=["full", "columns", "mask", "policy", "mapping", "view"],
+)
 def test_need_for_an_automatic_rollup_includes_the_column_of_the_policy(
-    site: AccessSite, monkeypatch: pytest.MonkeyPatch
+    site: AccessSite, grant: Grant, columns: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    site.define_view("priced", "SELECT customer AS buyer, paid, price FROM orders")
     plans: list[QueryPlan] = []
     monkeypatch.setattr(NeedCounter, "ran", lambda _self, plan, _cpu_ms: plans.append(plan))
     for customer in "01":
-        user = site.grantee(OF_CUSTOMER, customer=customer)
-        site.rows(user, "SELECT paid, sum(price) FROM orders GROUP BY paid")
+        user = site.grantee(grant, customer=customer, login=customer)
+        sql = f"SELECT paid, sum(price) FROM {grant.table} GROUP BY paid"
+        site.rows(user, sql, "flight", NO_CACHE)
     site.receipt()  # The gateway processes finished queries before it returns a receipt.
     context = PlanContext(tenant=TENANT, routing=site.app.routing.current())
     one, other = (found.need for plan in plans[-2:] for found in needs_of(plan.sql, context))
     assert one == other
-    assert {dimension.column for dimension in one.dimensions} == {"customer", "paid"}
+    assert {dimension.column for dimension in one.dimensions} == {"paid", *columns}
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

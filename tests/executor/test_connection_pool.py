@@ -95,6 +95,7 @@ def test_concurrent_queries_use_separate_connections(views: ConnectionPool) -> N
     assert sorted(rows(each.cursor)[0] for each in again) == [(-3,), (-2,), (-1,), (0,)]
 
 
+@pytest.mark.violates("not fetched")
 def test_released_connection_drops_its_inputs(views: ConnectionPool) -> None:
     table = pa.table({"x": pa.array(range(100))})
     memory = weakref.ref(table)

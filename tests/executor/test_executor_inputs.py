@@ -378,6 +378,7 @@ def test_allocation_failure_is_a_memory_limit_error(
 # Invalid inputs
 
 
+@pytest.mark.violates("different schemas")
 def test_pieces_with_different_schemas_are_rejected(world: World) -> None:
     other = pa.schema({"x": pa.int32()})
     for peers in (
@@ -391,6 +392,7 @@ def test_pieces_with_different_schemas_are_rejected(world: World) -> None:
         world.rows(world.peer().source(), renamed.source())
 
 
+@pytest.mark.violates("different schemas")
 def test_schemas_differ_by_duckdb_type_metadata(world: World) -> None:
     schema = pa.schema({"x": pa.decimal128(38, 0)})
     plain, huge = (with_types(schema, [kind]) for kind in ("DECIMAL(38,0)", "HUGEINT"))
@@ -416,6 +418,7 @@ def test_schemas_differ_by_duckdb_type_metadata(world: World) -> None:
     ],
     ids=["another tenant's", "no part", "another key", "empty", "a part with inputs"],
 )
+@pytest.mark.violates("invalid request for a partial result", "inputs of its own")
 def test_invalid_part_ticket_is_never_sent(world: World, source: Source) -> None:
     with pytest.raises(InvariantViolated, match="tenant"):
         world.rows(source)
@@ -438,6 +441,7 @@ def _input(**overrides: Any) -> Input:
     ],
     ids=["part with inputs", "twice", "odd name", "quote", "no piece", "no alternative"],
 )
+@pytest.mark.violates("inputs of", "lists no executor")
 def test_malformed_inputs_are_rejected(fields: dict[str, Any]) -> None:
     with pytest.raises(InvariantViolated):
         check_inputs(make_ticket("SELECT 1", **fields))

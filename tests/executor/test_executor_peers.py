@@ -36,6 +36,7 @@ from freezing import freeze
 from waiting import LONG_MS, PROMPT_SECONDS, wait_until
 
 from accel_dask.errors import (
+    VIOLATIONS,
     AccelError,
     DeadlineExceeded,
     ExecutorUnavailable,
@@ -418,12 +419,14 @@ def test_gather_limits_fail_before_the_first_row(site: Site) -> None:
     small.kill()
 
 
+@pytest.mark.violates("different schemas")
 def test_parts_with_different_schemas_are_rejected(site: Site) -> None:
     pieces = [site.source(1, COUNT), site.source(2, "SELECT count(*)::HUGEINT AS n FROM {t}")]
     with pytest.raises(InvariantViolated, match="schemas"):
         site.ask(COUNT, SUM_COUNT, pieces=pieces)
 
 
+@pytest.mark.violates("invalid request for a partial result")
 def test_both_sides_reject_a_part_of_another_tenant(site: Site) -> None:
     rival = TenantId("rival")
     theirs = site.launch(1, tenant=rival)
@@ -434,12 +437,16 @@ def test_both_sides_reject_a_part_of_another_tenant(site: Site) -> None:
     theirs.kill()
 
 
+@pytest.mark.violates("inputs of its own")
 def test_a_part_has_no_inputs_of_its_own(site: Site) -> None:
+    violations = VIOLATIONS.count
     with pytest.raises(Unauthenticated):
         site.ask(COUNT, SUM_COUNT, is_part=True)
+    wait_until(lambda: VIOLATIONS.count > violations)  # The executor informs its host.
 
 
 @pytest.mark.parametrize("forged", ["key", "expired", "shard"])
+@pytest.mark.violates("invalid request for a partial result")
 def test_peers_check_a_part_like_any_ticket(site: Site, forged: str) -> None:
     if forged == "key":
         good = site.source(1, COUNT)

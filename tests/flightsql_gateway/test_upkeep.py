@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
@@ -17,9 +18,10 @@ from waiting import wait_until
 
 from accel_dask import admin
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import ConfigError, InvalidQuery
+from accel_dask.errors import VIOLATIONS, ConfigError, InvalidQuery, UnknownTable
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import commit_records, delete_record, put_record, read_view
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.commit import Commit, Put
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.epoch import EpochState
@@ -45,11 +47,53 @@ from flightsql_gateway.pipeline.upkeep.verification import MATCH, MISMATCH, SKIP
 ACME = TenantId("acme")
 TOTAL = "SELECT sum(x) FROM t"
 
+OWN_ROWS = "owner = claim('name')"
+SHARED_ROWS = "owner IN (SELECT owner FROM members WHERE login = claim('name'))"
+
+
+@dataclass(frozen=True)
+class Viewer:
+    """The access of the user who runs a test's queries."""
+
+    grant: Grant | None = None
+    """The grant for each dataset, or None for an administrator."""
+    source: str = "{}"
+    """What the user's queries read instead of a dataset."""
+
+    @property
+    def hides_rows(self) -> bool:
+        return self.grant is not None and self.grant.where is not None
+
+
+VIEWERS = {
+    "administrator": Viewer(),
+    "full grant": Viewer(Grant(table="{}")),
+    "columns": Viewer(Grant(table="{}", columns=("k", "x"))),
+    "policy": Viewer(Grant(table="{}", where=OWN_ROWS)),
+    "mask": Viewer(
+        Grant(table="{}", masks=(Mask(column="owner", expression="left(owner, 1)"),)),
+        "(FROM {} WHERE owner = 'a')",
+    ),
+    "view": Viewer(Grant(table="{}_view", where=OWN_ROWS), "{}_view"),
+    "mapping": Viewer(Grant(table="{}", where=SHARED_ROWS)),
+    "barrier": Viewer(Grant(table="{}", where=OWN_ROWS), "(FROM {} WHERE ln(x) >= 0)"),
+}
+
+
+def as_viewers(*names: str) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("site", names or list(VIEWERS), indirect=True)
+
 
 class Site:
-    """A gateway with two tenants. In epoch `n`, each dataset has one row with the value `n`."""
+    """A gateway with two tenants.
 
-    def __init__(self) -> None:
+    In epoch `n`, the viewer sees one row in each dataset, with the value `n`.
+    """
+
+    def __init__(self, viewer: Viewer) -> None:
+        self.viewer = viewer
+        self.members = {"ann": "ann"}
+        """The owner whose rows each user can see, in the next epoch of the mapping dataset."""
         self.world = World(result_cache=True)
         self.pipeline, self.routing = self.world.app.pipeline, self.world.app.routing
         self.pipeline.warmer._seconds = 60  # The tests decide when warming ends.
@@ -59,7 +103,26 @@ class Site:
             self.world.tenant(tenant)
             self.load(1, "t", "u", tenant=tenant)
             self.switch(1, "t", "u", tenant=tenant)
+        self.grant(viewer.grant)
+        for name in "tuv" if viewer.source.endswith("_view") else "":
+            view = SqlView(tenant=ACME, name=f"{name}_view", sql=f"SELECT * FROM {name}")
+            put_record(self.world.store, view)
         self.world.start()
+
+    def grant(self, grant: Grant | None) -> None:
+        grants = tuple(replace(grant, table=grant.table.format(n)) for n in "tuv") if grant else ()
+        put_record(self.world.store, Role(tenant=ACME, name="viewer", grants=grants))
+        self.wait_seen()
+
+    def rows(self, **columns: list[int]) -> pa.Table:
+        """Return the viewer's rows. Add a row of another owner if the viewer has a row policy."""
+        own = pa.table({**columns, "owner": ["ann"] * len(columns["x"])})
+        others = pa.table({name: [-1000] for name in columns} | {"owner": ["bob"]})
+        return pa.concat_tables([own, others]) if self.viewer.hides_rows else own
+
+    def _with_mapping(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """Add the mapping dataset, because fake executors cannot join across hosts."""
+        return (*names, "members") if self.viewer is VIEWERS["mapping"] else names
 
     def load(self, epoch: int, *names: str, tenant: str = "acme") -> FakeExecutor:
         """Start an executor for the datasets' new epochs, on a host of its own."""
@@ -67,7 +130,11 @@ class Site:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("gateway_world.put_record", _put_unless_serving)
             patch.setattr(self.world, "wait_applied", lambda: None)
-            epochs = {name: (epoch, [pa.table({"x": [epoch]})]) for name in names}
+            rows = dict.fromkeys(names, self.rows(k=[1], x=[epoch]))
+            rows["members"] = pa.table(
+                {"login": [*self.members], "owner": [*self.members.values()]}
+            )
+            epochs = {name: (epoch, [rows[name]]) for name in self._with_mapping(names)}
             return self.world.serve(tenant, epochs, worker=f"w{self._generation}")
 
     def switch(
@@ -75,7 +142,7 @@ class Site:
     ) -> None:
         """Switch the datasets in one commit, and wait until the gateway has seen it."""
         view, changes = read_view(self.world.store), []
-        for name in names:
+        for name in self._with_mapping(names):
             key = DatasetId(TenantId(tenant), name)
             changes.append(
                 Put(Serving(tenant=key.tenant, dataset=name, epoch=EpochNumber(epoch), since_ns=0))
@@ -116,15 +183,21 @@ class Site:
         wait_until(lambda: not self.pipeline.warmer._running)
 
     def run(
-        self, sql: str, tenant: str = "acme", other: GatewayApp | None = None, **fields: Any
+        self,
+        sql: str,
+        tenant: str = "acme",
+        other: GatewayApp | None = None,
+        name: str = "ann",
+        **fields: Any,
     ) -> tuple[Any, Receipt]:
-        query = Query(
-            sql=sql, principal=Principal(tenant, TenantId(tenant), roles=("admin",)), **fields
-        )
+        roles = ("viewer",) if self.viewer.grant else ("admin",)
+        principal = Principal(name, TenantId(tenant), roles=roles, claims=(("name", (name,)),))
+        sql = re.sub(r"(?<=FROM )[tuv]\b", lambda table: self.viewer.source.format(table[0]), sql)
+        query = Query(sql=sql, principal=principal, **fields)
         with (other or self).pipeline.run(query, lambda: False) as result:
             table = pa.Table.from_batches(list(result.batches()), result.schema)
-        assert result.summary is not None
-        return table.column(0)[0].as_py(), result.summary
+        # A restricted user's own summary does not say whether a result was reused.
+        return table.column(0)[0].as_py(), result.record.receipt()
 
     def value(self, name: str, tenant: str = "acme", **fields: Any) -> Any:
         return self.run(f"SELECT max(x) FROM {name}", tenant, **fields)[0]
@@ -148,17 +221,21 @@ def _put_unless_serving(store: Any, record: Any) -> None:
 
 
 @pytest.fixture
-def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     # The tests decide when a sample is verified.
     monkeypatch.setattr("flightsql_gateway.pipeline.upkeep.verification._INTERVAL_SECONDS", 3600)
-    made = Site()
+    made = Site(VIEWERS[getattr(request, "param", "administrator")])
     wait_until(lambda: made.pipeline.admission.share(ACME, Quota()) > 1)
     yield made
     made.wait_warm()
     made.world.close()
 
 
-@pytest.mark.parametrize("is_retained", [False, True])
+@pytest.mark.parametrize(
+    ("site", "is_retained"),
+    [("administrator", True), *((name, False) for name in VIEWERS)],
+    indirect=["site"],
+)
 def test_first_query_after_a_switch_is_a_hit_that_needs_no_planning(
     site: Site, is_retained: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -173,6 +250,52 @@ def test_first_query_after_a_switch_is_a_hit_that_needs_no_planning(
     assert len(executor.tickets) == 1
     assert site.metric("warmed_results", outcome="recomputed") == 1
     assert site.metric("queries", outcome="OK") == 5
+
+
+@as_viewers("policy")
+@pytest.mark.parametrize("is_warm", [False, True])
+def test_warmed_result_follows_the_current_grant_and_claims(site: Site, is_warm: bool) -> None:
+    site.begin_slow_switch("t")
+    if is_warm:
+        site.wait_warm()
+    assert site.run(TOTAL, name="bob")[0] == -1000
+    site.grant(Grant(table="{}", where=f"{OWN_ROWS} AND x > 2"))
+    assert site.run(TOTAL)[0] is None
+    site.grant(None)
+    with pytest.raises(UnknownTable):
+        site.run(TOTAL)
+    site.wait_warm()
+    with pytest.raises(UnknownTable):
+        site.run(TOTAL)
+
+
+@as_viewers("mapping")
+def test_warmed_result_follows_the_new_epoch_of_a_mapping_dataset(site: Site) -> None:
+    site.members = {"bob": "ann"}
+    site.begin_slow_switch("t")
+    site.wait_warm()
+    value, receipt = site.run(TOTAL)
+    assert (value, receipt.reuse) == (None, "hit")
+
+
+@as_viewers("full grant")
+@pytest.mark.violates("without being authorized")
+def test_bug_in_a_background_query_is_not_an_ordinary_failure(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.make_popular(TOTAL)
+    (entry,) = site.pipeline.results.popular(ACME, 10)
+    entry.query, before = replace(entry.query, authorization=None), VIOLATIONS.count
+    assert site.pipeline.verifier.verify_result(entry) == "bug"
+    site.load(2, "t")
+    site.switch(2, "t")
+    site.wait_warm()
+    assert site.metric("warmed_results", outcome="bug") == 1
+    assert site.metric("warmed_results", outcome="failed") is None
+    metrics, labels = site.world.app._metrics.registry, {"role": "gateway"}
+    assert metrics.get_sample_value("accel_invariant_violations_total", labels) == before + 2
+    levels = [one.levelname for one in caplog.records if "INVARIANT_VIOLATED" in one.getMessage()]
+    assert levels.count("ERROR") == 2
 
 
 def test_master_and_publish_wait_only_for_the_deferred_tenant(site: Site) -> None:
@@ -309,6 +432,7 @@ def test_settings_are_bounded(setting: dict[str, Any]) -> None:
         GatewaySettings(**setting)
 
 
+@as_viewers()
 def test_wrong_cached_result_is_disabled_and_reported(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -320,6 +444,7 @@ def test_wrong_cached_result_is_disabled_and_reported(
     entry.messages = (pa.record_batch([[737373]], entry.schema).serialize().to_pybytes(),)
     assert site.run(sql)[0] == 737373
 
+    verifier._budget = CpuBudget(0.0)
     verifier.step()  # It has no budget.
     assert site.run(sql)[0] == 737373
     verifier._budget = CpuBudget(0.01)
@@ -348,9 +473,9 @@ def test_result_of_an_earlier_epoch_is_not_compared_with_new_rows(site: Site) ->
 def serve_with_rollup(site: Site) -> tuple[FakeExecutor, str]:
     """Serve dataset `v` with a rollup, and return its executor and the rollup's table name."""
     world, key, epoch = site.world, DatasetId(ACME, "v"), EpochNumber(1)
-    executor = world.serve("acme", {"v": (1, [pa.table({"k": [1, 1, 2], "x": [1, 2, 4]})])})
+    executor = world.serve("acme", {"v": (1, [site.rows(k=[1, 1, 2], x=[1, 2, 4])])})
     route = site.routing.current().datasets[key]
-    rollup = Rollup(name="by_k", dimensions=("k",), measures=("sum(x)",))
+    rollup = Rollup(name="by_k", dimensions=("k", "owner"), measures=("sum(x)",))
     table, base = rollup_table(key, rollup, route.columns), route.shards[0].shard_id
     file = RollupFile(base, (WorkerId("w1"),), (WorkerId("w1"),), rows=2)
     stored = StoredRollup(rollup=rollup, key=rollup_key(table), files=(file,))
@@ -388,6 +513,7 @@ def test_cpu_time_that_rollups_save_is_estimated_from_scans(
     assert (saved_ms(count, 1), saved_ms(count, 9)) == (5, 0)
 
 
+@as_viewers("administrator", "full grant", "policy", "view")
 @pytest.mark.parametrize("sample", ["rollup", "result"])
 def test_wrong_rollup_is_disabled_everywhere_with_its_results(site: Site, sample: str) -> None:
     executor, table = serve_with_rollup(site)
@@ -403,7 +529,6 @@ def test_wrong_rollup_is_disabled_everywhere_with_its_results(site: Site, sample
     with closing(GatewayApp(GatewaySettings(port=0, http=False), site.world.store)) as other:
         other.start(10)
         wait_until(lambda: site.pipeline.admission.share(ACME, Quota()) > 1)
-        other.pipeline.results.is_enabled = True  # type: ignore[misc]
         assert [site.run(total, other=other)[1].reuse for _ in range(2)] == ["rollup", "hit"]
         (verifier._sample_rollup if sample == "rollup" else verifier._sample_result)(ACME)
         assert site.metric("verifications", kind="rollup", outcome=MISMATCH) == 1

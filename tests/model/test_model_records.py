@@ -96,6 +96,7 @@ def serving_world() -> World:
 
 
 @pytest.mark.parametrize(("begin", "end"), list(itertools.product(EpochState, EpochState)))
+@pytest.mark.violates("cannot change from")
 def test_epoch_allows_only_valid_transitions(begin: EpochState, end: EpochState) -> None:
     before = epoch(state=begin)
     if end in EPOCH_EDGES[begin]:
@@ -106,6 +107,7 @@ def test_epoch_allows_only_valid_transitions(begin: EpochState, end: EpochState)
             advance(before, end, because="it is time", at_ns=7)
 
 
+@pytest.mark.violates("cannot change from")
 def test_illegal_transition_reports_history() -> None:
     told = EpochEvent(at_ns=1, state=EpochState.FAILED, because="the source was away")
     broken = replace(epoch(state=EpochState.FAILED), story=(told,))
@@ -123,6 +125,7 @@ def test_epoch_history_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(("begin", "end"), list(itertools.product(ReplicaState, ReplicaState)))
+@pytest.mark.violates("cannot change from")
 def test_replica_allows_only_valid_transitions(begin: ReplicaState, end: ReplicaState) -> None:
     if end in REPLICA_EDGES[begin]:
         assert move(replica(begin), end, attempt=2).attempt == 2
@@ -175,6 +178,7 @@ def test_paths_of_epochs_sort_as_their_numbers() -> None:
 # -- invariants
 
 
+@pytest.mark.violates("which has no record")
 def test_the_invariants_name_every_contradiction() -> None:
     world = serving_world()
     world.check_each = False
@@ -197,6 +201,7 @@ def test_the_invariants_name_every_contradiction() -> None:
         assert part in told
 
 
+@pytest.mark.violates("still holds memory")
 def test_a_failed_epoch_must_not_hold_memory() -> None:
     world = serving_world()
     world.check_each = False
@@ -207,6 +212,7 @@ def test_a_failed_epoch_must_not_hold_memory() -> None:
         check_invariants(world.view)
 
 
+@pytest.mark.violates("2 epochs of flights")
 def test_an_executor_plan_has_one_epoch_of_a_dataset() -> None:
     world = serving_world()
     world.check_each = False

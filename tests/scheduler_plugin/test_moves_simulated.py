@@ -80,6 +80,7 @@ def test_drain_finishes_under_constant_publishes_and_keeps_joins_local() -> None
 
 
 @pytest.mark.chaos
+@pytest.mark.violates("before gateways have another host")
 def test_invariants_detect_a_move_that_ignores_gateways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Gateway, "revision_for", lambda *_: 10**9)
     monkeypatch.setattr(steps, "why_irreplaceable", lambda *_: "")

@@ -79,6 +79,7 @@ def test_one_seed_gives_one_history() -> None:
         ("placement.budget.Ledger.shortage", lambda *_: "", "has promised"),
     ],
 )
+@pytest.mark.violates("no longer", "routes to it", "before executors have", "has promised")
 def test_fault_storms_detect_removed_safeguard(
     name: str, broken: object, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

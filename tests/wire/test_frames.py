@@ -22,7 +22,7 @@ from peer_doubles import schema_frame
 from accel_dask.errors import (
     DeadlineExceeded,
     ExecutorUnavailable,
-    InvariantViolated,
+    MalformedData,
     ResourceExhausted,
     RowLimit,
     StaleEpoch,
@@ -325,7 +325,7 @@ def test_invalid_header_is_rejected_before_allocation(head: tuple[int, int]) -> 
     ours, theirs = socket.socketpair()
     with ours, theirs:
         theirs.sendall(struct.pack("<II", *head))
-        with pytest.raises(InvariantViolated):
+        with pytest.raises(MalformedData):
             FrameReader(ours, 2**31 - 1).read()
 
 

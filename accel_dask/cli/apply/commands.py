@@ -38,8 +38,8 @@ from accel_dask.errors import (
     ConcurrentChange,
     ConfigError,
     InvalidFiles,
-    InvariantViolated,
     LoadError,
+    MalformedData,
     NotAcceleratable,
     SchemaUnsupported,
     without_signatures,
@@ -354,7 +354,7 @@ def _to_publish(view: ClusterView, plan: Plan, *, wait: bool) -> list[Dataset]:
 def _read_token_hashes(file: Path) -> tuple[User, ...]:
     try:
         return decode(read_file_bytes(str(file), "the token hashes"), tuple[User, ...])
-    except InvariantViolated as error:
+    except MalformedData as error:
         raise ConfigError(
             f"{file} is not a valid file of token hashes. Use a file written by `accel-dask "
             "export --token-hashes`."

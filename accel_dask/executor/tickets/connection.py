@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 import pyarrow as pa
 
-from accel_dask.errors import AccelError, InvariantViolated, Unauthenticated
+from accel_dask.errors import AccelError, MalformedData, Unauthenticated
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThread, EngineThreads, Reservation
 from accel_dask.system.logs import logged_query, logging_query
@@ -125,7 +125,7 @@ class TicketConnection:
             ExecutorUnavailable: If the connection was closed.
             OSError: If the connection failed.
             ClientDisconnected: If the caller stopped reading, or the connection was evicted.
-            InvariantViolated: If a frame is not a ticket.
+            MalformedData: If a frame is not a ticket.
             Unauthenticated: If the first ticket, or a large ticket, has an invalid signature.
         """
         while True:
@@ -137,7 +137,7 @@ class TicketConnection:
                 continue
             threads = self._threads.get(received.kind)
             if threads is None:
-                raise InvariantViolated(
+                raise MalformedData(
                     "The executor expected a query request, but received a "
                     f"{received.kind.name} frame."
                 )

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated
+from accel_dask.errors import InvariantViolated, MalformedData, StaleEpoch, Unauthenticated
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.model.codec import encode
@@ -123,7 +123,7 @@ class TicketHandler:
         try:
             ticket = decode_ticket(verify(signed, *self._engine.peers.keys))
             check_inputs(ticket)
-        except InvariantViolated as error:
+        except (InvariantViolated, MalformedData) as error:
             raise Unauthenticated(
                 "The executor could not decode the query request (ticket) that it received."
             ) from error

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from accel_dask.errors import ExecutorUnavailable, InvariantViolated, Unauthenticated
+from accel_dask.errors import ExecutorUnavailable, MalformedData, Unauthenticated
 from accel_dask.executor.tickets.connection import (
     Check,
     ClientDisconnected,
@@ -196,7 +196,7 @@ class TicketServer:
         except ExecutorUnavailable as error:
             is_tls = isinstance(error.__cause__, TlsFailed)
             log.log(logging.INFO if is_tls else logging.DEBUG, "A connection ended: %s", error)
-        except (ClientDisconnected, OSError, InvariantViolated, Unauthenticated) as error:
+        except (ClientDisconnected, OSError, MalformedData, Unauthenticated) as error:
             log.info("Closing a connection: %s", error)
         finally:
             self._ended(connection)

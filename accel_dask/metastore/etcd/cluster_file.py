@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from accel_dask.errors import ConfigError, InvariantViolated, StoreMismatch
+from accel_dask.errors import ConfigError, MalformedData, StoreMismatch
 from accel_dask.metastore.etcd.binary import EtcdBinary
 from accel_dask.model.codec import decode, encode
 
@@ -95,7 +95,7 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
         return None
     try:
         cluster = decode(file.read_bytes(), ClusterFile)
-    except InvariantViolated as error:
+    except MalformedData as error:
         raise StoreMismatch(f"{file} is damaged: {error}") from error
     if len(cluster.members) != members:
         raise StoreMismatch(

@@ -20,7 +20,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated, VersionMismatch
+from accel_dask.errors import (
+    InvariantViolated,
+    MalformedData,
+    StaleEpoch,
+    Unauthenticated,
+    VersionMismatch,
+)
 from accel_dask.model.codec import decode
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId
 from accel_dask.model.serving.executor import Attachment
@@ -153,11 +159,11 @@ def decode_ticket(payload: bytes) -> Ticket:
 
     Raises:
         VersionMismatch: If the sender's protocol version is not compatible with this one.
-        InvariantViolated: If the ticket is malformed.
+        MalformedData: If the ticket is malformed.
     """
     try:
         ticket = decode(payload, Ticket)
-    except InvariantViolated:
+    except MalformedData:
         _check_version(decode(payload, _AnyTicket).version)
         raise
     _check_version(ticket.version)

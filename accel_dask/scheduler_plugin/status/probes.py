@@ -19,7 +19,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import Final
 from urllib.parse import urlsplit
 
-from accel_dask.errors import InvariantViolated, StoreError
+from accel_dask.errors import MalformedData, StoreError
 from accel_dask.metastore.base import MemberHealth, StateStore
 from accel_dask.metastore.keys import RECORDS
 from accel_dask.metastore.records import commit_records, read_view, view_of
@@ -89,7 +89,7 @@ def _probe(known: KnownGateway) -> GatewayReport | None:
                 return _request_report(report, known.report_token)
         with socket.create_connection((host, address.port or 0), _CONNECT_SECONDS):
             return GatewayReport()
-    except (OSError, HTTPException, InvariantViolated) as error:
+    except (OSError, HTTPException, MalformedData) as error:
         logger.debug("The gateway at %s did not respond to a probe: %s", known.address, error)
         return None
 

@@ -9,7 +9,7 @@ import select
 from dataclasses import dataclass
 from pathlib import Path
 
-from accel_dask.errors import InvariantViolated
+from accel_dask.errors import MalformedData
 from accel_dask.model.codec import decode, encode
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
 from accel_dask.system.process_start import start_ticks
@@ -63,7 +63,7 @@ class ProcessRecords:
         for file in sorted(self._directory.glob("*.json")):
             try:
                 record = decode(file.read_bytes(), ProcessRecord)
-            except (OSError, InvariantViolated) as error:
+            except (OSError, MalformedData) as error:
                 log.warning("Could not read the process record %s: %s", file, error)
             else:
                 killed += _kill(record, wait_seconds)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from accel_dask.errors import AccelError
+from accel_dask.errors import VIOLATIONS, AccelError
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.executor.spec import ExecutorSecrets, ExecutorSpec
 from accel_dask.model.codec import decode, encode
@@ -178,6 +178,8 @@ class RunningExecutor:
                 self.key_ids = tuple(key_ids)
             case {"exiting": reason}:
                 self.exit_reason = reason
+            case {"violation": text}:
+                VIOLATIONS.report(f"The {self.label} reports: {text}")
             case {"link": str() as location}:
                 threading.Thread(
                     target=self._renew_link, args=(location,), name="file-link", daemon=True

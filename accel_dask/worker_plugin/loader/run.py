@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from accel_dask.errors import InvariantViolated, LoaderCrashed, error_class
+from accel_dask.errors import LoaderCrashed, MalformedData, error_class
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
 from accel_dask.system.launch import Job, JobOutput
@@ -99,7 +99,7 @@ def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
 def _result(order: LoadOrder, output: JobOutput) -> LoaderResult:
     try:
         result = decode(output.last_line, LoaderResult)
-    except InvariantViolated as error:
+    except MalformedData as error:
         message = output.stderr.decode(errors="replace")[-_STDERR_TAIL:].strip()
         raise LoaderCrashed(
             f"{order}: the loader {_describe_exit(output.returncode)} without a result"

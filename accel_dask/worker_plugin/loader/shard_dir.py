@@ -18,7 +18,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from accel_dask.errors import ConfigError, InvariantViolated, ShardDamaged
+from accel_dask.errors import ConfigError, MalformedData, ShardDamaged
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import ShardManifest
 from accel_dask.model.ids import ShardId
@@ -76,7 +76,7 @@ class ShardDir:
         """
         try:
             manifest = decode(self.manifest_file(shard_id).read_bytes(), ShardManifest)
-        except (OSError, InvariantViolated) as error:
+        except (OSError, MalformedData) as error:
             raise ShardDamaged(f"Shard {shard_id} has no usable manifest: {error}") from error
         if manifest.shard_id != shard_id:
             raise ShardDamaged(

@@ -21,7 +21,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from accel_dask.config import QueryLogSettings
-from accel_dask.errors import AccelError, InvariantViolated, StoreError
+from accel_dask.errors import AccelError, MalformedData, StoreError
 from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
 from accel_dask.metastore.keys import AUDIT_EVENTS, key_of, keys_under
 from accel_dask.metastore.records import view_of
@@ -273,7 +273,7 @@ class QueryLog(Collector):
     def _add_admin_event(self, view: ClusterView, encoded: bytes, revision: int) -> None:
         try:
             event = decode(encoded, AdminEvent)
-        except InvariantViolated as error:
+        except MalformedData as error:
             log.error("An administrative event is left out of the audit log: %s", error)
             lost = 1
         else:

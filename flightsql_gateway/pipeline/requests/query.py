@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pyarrow as pa
 
@@ -90,3 +90,13 @@ class Query:
         """Whether the user is restricted, and the query was rewritten to apply grants or views."""
         authorization = self.authorization
         return self.principal.is_restricted and bool(authorization and authorization.is_rewritten)
+
+    def detached(self) -> Query:
+        """Return a copy that can run in the background after the client's request has ended.
+
+        The copy loses only what belongs to the request, such as its transaction and options. It
+        keeps the authorization that `sql` was rewritten with, even if the grants change later.
+        That is safe, because a client reaches the copy's result only through the result cache, and
+        only if authorizing the client's own query yields the same SQL.
+        """
+        return replace(self, options=DEFAULTS, transaction=None, verify=None, text="")

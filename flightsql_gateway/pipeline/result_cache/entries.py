@@ -75,15 +75,11 @@ def new_entry(
     messages = tuple(batch.serialize().to_pybytes() for batch in batches)
     shards = sum(len(used.content) for used in plan.datasets)
     strings = len(statement.sql) + 2 * len(query.sql) + len(query.parameters)
+    strings += len(query.authorization.statement) if query.authorization else 0
     return CachedResult(
         statement=statement,
         version=version,
-        query=Query(
-            sql=query.sql,
-            principal=query.principal,
-            parameters=query.parameters,
-            parameter_count=query.parameter_count,
-        ),
+        query=query.detached(),
         # Routes and fragments would keep the routing tables of replaced epochs in memory.
         plan=replace(plan, routes=(), fragments=(), reasons=()),
         schema=schema,

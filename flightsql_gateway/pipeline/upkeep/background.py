@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Final
 
-from accel_dask.errors import ResourceExhausted
+from accel_dask.errors import AccelError, InvariantViolated, ResourceExhausted
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
@@ -34,6 +34,11 @@ for too long.
 def can_rerun(entry: CachedResult) -> bool:
     """Return whether a background query can compute the result of `entry` again."""
     return not entry.is_from_fallback and len(entry.query.sql) <= MAX_SQL_LENGTH
+
+
+def outcome_of(error: AccelError, ordinary: str) -> str:
+    """Return the metric label for a failed background query: `ordinary`, unless it is a bug."""
+    return "bug" if isinstance(error, InvariantViolated) else ordinary
 
 
 class CpuBudget:

@@ -132,12 +132,17 @@ def _has_open_construct(parsed: ParsedQuery, call_count: int) -> bool:
     if written != call_count or not _OPEN_WORDS.isdisjoint(words):
         return True
     return any(
-        (isinstance(node, exp.Limit | exp.Offset) and node.parent is not parsed.tree)
+        (_omits_rows(node) and node.parent is not parsed.tree)
         or (isinstance(node, exp.Distinct) and node.args.get("on"))
         or (isinstance(node, exp.Array) and node.find(exp.Query))
         or (isinstance(node, exp.WindowSpec) and folded(node.text("kind")) == "rows")
         for node in parsed.tree.walk()
     )
+
+
+def _omits_rows(node: exp.Expr) -> bool:
+    """Return whether `node` is a LIMIT or an OFFSET, except for a row policy's `OFFSET 0`."""
+    return isinstance(node, exp.Limit) or (isinstance(node, exp.Offset) and count_of(node) != 0)
 
 
 def _items(tree: exp.Expr, column_count: int) -> list[exp.Expr]:

@@ -32,6 +32,7 @@ from flightsql_gateway.pipeline.upkeep.background import (
     BackgroundQueries,
     CpuBudget,
     can_rerun,
+    outcome_of,
 )
 from flightsql_gateway.pipeline.upkeep.comparison import difference
 from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
@@ -120,12 +121,7 @@ class Verifier:
         queries = self._tenants[plan.tenant].rollup_queries
         has_room = rollups in queries or len(queries) < _MAX_ROLLUP_QUERIES
         if has_room and len(query.sql) + len(query.parameters) <= MAX_SQL_LENGTH:
-            queries[rollups] = Query(
-                sql=query.sql,
-                principal=query.principal,
-                parameters=query.parameters,
-                parameter_count=query.parameter_count,
-            )
+            queries[rollups] = query.detached()
 
     def mismatches(self) -> tuple[Mismatch, ...]:
         """Return the mismatches to report in the gateway's record."""
@@ -185,15 +181,15 @@ class Verifier:
             plan = self._plan(query, table, _FROM_ROWS)
             is_current = self._results.find(query, plan) is entry
             how = self._difference(query, entry.table, plan, table) if is_current else None
-        except AccelError:
-            return self._count(query, "result", None)
+        except AccelError as error:
+            return self._count(query, "result", outcome_of(error, SKIPPED))
         if how:
             self._results.disable(entry)
             self._tenants[plan.tenant].wrong_result = time.monotonic(), how
             _log_mismatch("A cached result", query, plan, how)
             if _rollups_of(entry.plan):
                 self.verify_rollups(query)
-        return self._count(query, "result", how)
+        return self._count(query, "result", _outcome(how))
 
     def verify_rollups(self, query: Query) -> str:
         """Run `query` with and without rollups, compare the results, and return the outcome.
@@ -205,13 +201,13 @@ class Verifier:
             plan = self._plan(query, table, _WITH_ROLLUPS)
             if rollups := _rollups_of(plan):
                 how = self._difference(query, self._rows(query, plan, table), plan, table)
-        except AccelError:
-            return self._count(query, "rollup", None)
+        except AccelError as error:
+            return self._count(query, "rollup", outcome_of(error, SKIPPED))
         if how:
             self._tenants[plan.tenant].wrong_rollups.update(dict.fromkeys(rollups, how))
             self._update_disabled()
             _log_mismatch("Rollup " + ", ".join(sorted(n for _, n in rollups)), query, plan, how)
-        return self._count(query, "rollup", how)
+        return self._count(query, "rollup", _outcome(how))
 
     def _difference(
         self, query: Query, found: pa.Table, plan: QueryPlan, table: RoutingTable
@@ -253,8 +249,7 @@ class Verifier:
             scope.check()  # The result of a canceled query may be incomplete.
             return pa.Table.from_batches(batches, stream.schema)
 
-    def _count(self, query: Query, kind: str, how: str | None) -> str:
-        outcome = SKIPPED if how is None else MISMATCH if how else MATCH
+    def _count(self, query: Query, kind: str, outcome: str) -> str:
         self._tenants[query.principal.tenant].counts[kind, outcome] += 1
         return outcome
 
@@ -281,6 +276,10 @@ class Verifier:
             self._results.tenants()
         ):
             self._results.discard(tenant, lambda entry: bool(_rollups_of(entry.plan) & disabled))
+
+
+def _outcome(how: str | None) -> str:
+    return SKIPPED if how is None else MISMATCH if how else MATCH
 
 
 def _rollups_of(plan: QueryPlan) -> DisabledRollups:

@@ -18,7 +18,12 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.cache.plans import PlanCache
 from flightsql_gateway.pipeline.result_cache.entries import CachedResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
-from flightsql_gateway.pipeline.upkeep.background import BackgroundQueries, CpuBudget, can_rerun
+from flightsql_gateway.pipeline.upkeep.background import (
+    BackgroundQueries,
+    CpuBudget,
+    can_rerun,
+    outcome_of,
+)
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.deferrals import Deferral
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -134,7 +139,7 @@ class Warmer:
                 deferral.ended.wait(_RETRY_SECONDS)
             except AccelError as error:
                 log.debug("Cannot warm a result of tenant %s: %s", tenant, error.code)
-                outcomes.append("failed")
+                outcomes.append(outcome_of(error, "failed"))
             latest = self._routing.latest()
             if latest.datasets.of(tenant) != table.datasets.of(tenant):
                 table, outcomes = latest, []

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from accel_dask.errors import InvalidQuery, InvariantViolated, Unauthenticated
+from accel_dask.errors import InvalidQuery, MalformedData, Unauthenticated
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.ticket import sign, verify
@@ -44,7 +44,7 @@ def redeem(data: bytes, tenant: TenantId, *keys: bytes) -> StatementHandle:
     """
     try:
         handle = decode(verify(data, *keys), StatementHandle)
-    except (InvariantViolated, Unauthenticated) as error:
+    except (MalformedData, Unauthenticated) as error:
         raise InvalidQuery(
             "The statement handle is not valid on this cluster. Prepare or send the statement "
             "again."
