@@ -1,39 +1,116 @@
-"""Converts a user's claims to the SQL constants that replace `claim(...)` in a policy."""
+"""Converts a user's claims to the SQL constants that replace `claim(...)` in a policy.
+
+DuckDB's casts are lenient. They convert both '042' and '41.6' to 42, which would give one
+customer's rows to another. A claim is therefore inserted only if it is a plain spelling of exactly
+one value of each type that it is converted to.
+"""
 
 from __future__ import annotations
 
+import datetime as dt
+import json
 import re
-from collections.abc import Container
+from collections.abc import Callable, Container, Iterable
+from functools import partial
 from typing import Final
 
 from accel_dask.model.names import quoted_text
 from accel_dask.model.principal import Claims, Principal
-from accel_dask.model.type_names import INTEGERS
+from accel_dask.model.type_names import INTEGERS, enum_labels
 
 _SUBJECT: Final = "sub"
-_INTEGER, _UUID, _TEXT = "i", "u", "t"
-_ONE, _LIST = "1", "*"
-_PATTERNS: Final = {
-    # DuckDB would convert '042' and '41.6' to 42, and so give one customer's rows to another.
-    _INTEGER: re.compile(r"0|-?[1-9][0-9]{0,19}"),
-    _UUID: re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"),
-    _TEXT: re.compile(r"[^\0\ud800-\udfff]*"),
+_TEXT: Final = re.compile(r"[^\0\ud800-\udfff]*")
+_NUMBER: Final = re.compile(r"(?!-[0.]*$)-?(0|[1-9][0-9]{0,38})(?:\.([0-9]{1,38}))?")
+_DECIMAL: Final = re.compile(r"DECIMAL\((\d+), ?(\d+)\)")
+_DATE: Final = r"[0-9]{4}-[0-9]{2}-[0-9]{2}"
+_CLOCK: Final = r"(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]"
+_OFFSET: Final = r"(?:Z|[+-](?:0[0-9]|1[0-5])(?::[0-5][0-9])?)?"
+
+
+def _is_integer(values: range, text: str) -> bool:
+    number = _NUMBER.fullmatch(text)
+    return number is not None and number[2] is None and int(text) in values
+
+
+def _is_decimal(precision: int, scale: int, text: str) -> bool:
+    number = _NUMBER.fullmatch(text)
+    return (
+        number is not None
+        and len(number[1].lstrip("0")) <= precision - scale
+        and len(number[2] or "") <= scale
+    )
+
+
+def _is_float(digits: int, bits: int, text: str) -> bool:
+    """Return whether `text` is so short that no other such number rounds to the same value."""
+    number = _NUMBER.fullmatch(text)
+    if number is None or len(text) > 36:  # A longer number could overflow or underflow a FLOAT.
+        return False
+    significant = (number[1] + (number[2] or "")).strip("0")
+    return len(significant) <= digits or _is_integer(range(1 - 2**bits, 2**bits), text)
+
+
+def _matches(pattern: str, text: str) -> bool:
+    return re.fullmatch(pattern, text) is not None
+
+
+def _is_moment(suffix: str, text: str, years: range = range(1, 10_000)) -> bool:
+    """Return whether `text` is a valid date, followed by nothing or by the pattern `suffix`."""
+    try:
+        return _matches(f"{_DATE}(?:{suffix})?", text) and (
+            dt.date.fromisoformat(text[:10]).year in years
+        )
+    except ValueError:
+        return False
+
+
+def _clock(digits: int) -> str:
+    return rf"{_CLOCK}(?:\.[0-9]{{1,{digits}}})?"
+
+
+_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "INTEGER": 32, "BIGINT": 64, "HUGEINT": 128}
+_TESTS: Final[dict[str, Callable[[str], bool]]] = {
+    **{k: partial(_is_integer, range(-(2 ** (n - 1)), 2 ** (n - 1))) for k, n in _BITS.items()},
+    **{f"U{kind}": partial(_is_integer, range(2**bits)) for kind, bits in _BITS.items()},
+    "FLOAT": partial(_is_float, 6, 24),
+    "DOUBLE": partial(_is_float, 15, 53),
+    "BOOLEAN": partial(_matches, "true|false"),
+    "UUID": partial(_matches, "[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"),
+    "VARCHAR": lambda _: True,
+    "DATE": partial(_is_moment, ""),
+    "TIME": partial(_matches, _clock(6)),
+    "TIMESTAMP_S": partial(_is_moment, f"[ T]{_CLOCK}"),
+    "TIMESTAMP_MS": partial(_is_moment, f"[ T]{_clock(3)}"),
+    "TIMESTAMP": partial(_is_moment, f"[ T]{_clock(6)}"),
+    "TIMESTAMP_NS": partial(_is_moment, f"[ T]{_clock(9)}", years=range(1678, 2262)),
+    "TIMESTAMP WITH TIME ZONE": partial(_is_moment, f"[ T]{_clock(6)}{_OFFSET}"),
 }
 
 
-def claim_use(name: str, column_type: str, *, is_list: bool) -> str:
+def value_test(kind: str) -> Callable[[str], bool] | None:
+    """Return a function that tests whether a string denotes exactly one value of the type `kind`.
+
+    Return None if claims cannot have this type.
+    """
+    if decimal := _DECIMAL.fullmatch(kind):
+        return partial(_is_decimal, int(decimal[1]), int(decimal[2]))
+    if labels := enum_labels(kind):
+        return labels.__contains__
+    return _TESTS.get(kind)
+
+
+def claim_use(name: str, types: Iterable[str], *, is_list: bool) -> str:
     """Encode how a policy uses the claim `name`. `claim_sql` takes the resulting string.
 
-    `column_type` is the type of the compared column, or empty if the claim is not compared with a
-    column. `is_list` is true in an IN list, where the claim can have several values.
+    `types` are the types that the claim is converted to. `is_list` is true in an IN list, where the
+    claim can have several values.
     """
-    kind = _INTEGER if column_type in INTEGERS else _UUID if column_type == "UUID" else _TEXT
-    return f"{kind}{_LIST if is_list else _ONE}{name}"
+    return json.dumps([name, sorted(types), is_list])
 
 
 def claim_name(use: str) -> str:
     """Return the name of the claim in `use`, which comes from `claim_use`."""
-    return use[2:]
+    return str(json.loads(use)[0])
 
 
 def only_claims(principal: Principal, names: Container[str]) -> Claims:
@@ -48,11 +125,6 @@ def only_claims(principal: Principal, names: Container[str]) -> Claims:
     return tuple(sorted({_SUBJECT: (), **used}.items()))
 
 
-def is_checked(column_type: str) -> bool:
-    """Return whether a claim can be compared with a column of this type without failing."""
-    return column_type in {*INTEGERS, "UUID", "VARCHAR"} or column_type.startswith("ENUM(")
-
-
 def claim_sql(use: str, principal: Principal) -> str | None:
     """Return the value of the user's claim as comma-separated SQL constants.
 
@@ -61,13 +133,15 @@ def claim_sql(use: str, principal: Principal) -> str | None:
     Return None if the claim is missing, is an empty list, or has the wrong type. Also return None
     if the policy needs one value and the claim has several.
     """
-    kind, count, name = use[0], use[1], claim_name(use)
+    name, types, is_list = json.loads(use)
     default = (principal.user,) if name == _SUBJECT else ()
     values = next((values for claim, values in principal.claims if claim == name), default)
-    if not values or (len(values) > 1 and count == _ONE):
+    if not values or (len(values) > 1 and not is_list):
         return None
-    if not all(map(_PATTERNS[kind].fullmatch, values)):
+    if not all(
+        test and all(map(test, values)) for test in (_TEXT.fullmatch, *map(value_test, types))
+    ):
         return None
-    if kind != _INTEGER:
+    if INTEGERS.isdisjoint(types):
         return ", ".join(map(quoted_text, values))
     return ", ".join(f"({value})" if value[0] == "-" else value for value in values)

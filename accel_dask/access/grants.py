@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator
 from sqlglot import exp
 
 from accel_dask.access import holes
-from accel_dask.access.claims import claim_use, is_checked
+from accel_dask.access.claim_types import claim_types
+from accel_dask.access.claims import claim_use
 from accel_dask.access.leakproof import NULL, Conditions
 from accel_dask.access.relations import CompiledGrant, Relation, names_of, parse_definition
 from accel_dask.errors import InvalidQuery
@@ -51,8 +52,10 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
                 f"The column {mask.column} has a mask, but is not granted. Add the column to "
                 "the grant, or remove the mask."
             )
-        columns[name] = _Expression(mask.expression, table, lookup).mask(without_enums(types[name]))
-    policy = _Expression(grant.where, table, lookup) if grant.where is not None else None
+        columns[name] = _Expression(
+            mask.expression, without_enums(types[name]), table, lookup
+        ).mask()
+    policy = _Expression(grant.where, "BOOLEAN", table, lookup) if grant.where is not None else None
     conditions = tuple(policy.conjuncts()) if policy else ()
     return CompiledGrant(
         conditions=conditions,
@@ -108,7 +111,8 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
 class _Expression:
     """A policy or a mask, with its names resolved."""
 
-    def __init__(self, sql: str, table: Relation, lookup: Lookup) -> None:
+    def __init__(self, sql: str, result_type: str, table: Relation, lookup: Lookup) -> None:
+        self._type = result_type
         parsed, self._claims = parse_expression(sql, table.id)
         mappings = [lookup(reference) for reference in parsed.tables[1:]]
         if view := next((mapping for mapping in mappings if mapping.is_view), None):
@@ -147,13 +151,13 @@ class _Expression:
             is_kept = part.find(exp.Query) is not None or conditions.is_leakproof(part)
             yield f"({self._sql(part)})" if is_kept else f"TRY({self._sql(part)})"
 
-    def mask(self, column_type: str) -> str:
+    def mask(self) -> str:
         """Return the SQL of the masked value. If the mask fails on a row, the value is NULL."""
         if self._root.find(exp.Query) is not None:
             raise InvalidQuery("A mask cannot contain a subquery.")
         if isinstance(self._root.unnest(), exp.Null):
-            return f"CAST(NULL AS {column_type})"
-        return f"TRY_CAST(TRY({self._sql(self._root)}) AS {column_type})"
+            return f"CAST(NULL AS {self._type})"
+        return f"TRY_CAST(TRY({self._sql(self._root)}) AS {self._type})"
 
     def _sql(self, node: exp.Expr) -> str:
         span = self._text.span(node)
@@ -204,15 +208,23 @@ class _Expression:
     def _claim_edits(self) -> Iterator[Edit]:
         nodes = placeholders(self._parsed)
         for (node, number), mark in zip(nodes, self._parsed.marks, strict=True):
-            parent, kind = node.parent, ""
-            if isinstance(parent, exp.Predicate):
-                other = parent.expression if parent.this is node else parent.this
-                kind = self._names.bindings.type_of(other) if other is not None else ""
-            if is_checked(kind):
+            name, found = (
+                self._claims[number],
+                claim_types(node, self._names, self._root, self._type),
+            )
+            if found is None:
+                raise InvalidQuery(
+                    f"Cannot determine a supported type for claim({name!r}). Compare the claim "
+                    "directly with a column, or cast the claim itself to the type of that column, "
+                    f"as in claim({name!r})::INTEGER."
+                )
+            is_list = isinstance(node.parent, exp.In) and node.arg_key == "expressions"
+            sql = holes.hole(holes.CLAIM, claim_use(name, found.types, is_list=is_list))
+            if found.is_compared:
                 self._checked_claims.append(node)
-            is_list = isinstance(parent, exp.In) and node.arg_key == "expressions"
-            use = claim_use(self._claims[number], kind, is_list=is_list)
-            yield Edit(start=mark.start, end=mark.end, replacement=holes.hole(holes.CLAIM, use))
+            elif not found.types:  # DuckDB would convert a bare string to any parameter's type.
+                sql = f"CAST({sql} AS VARCHAR)"
+            yield Edit(start=mark.start, end=mark.end, replacement=sql)
 
 
 def _unknown_column(name: str, table: Relation) -> InvalidQuery:

@@ -441,6 +441,15 @@ def test_claims_are_bound_and_never_pasted(site: AccessSite, protocol: str) -> N
         assert site.rows(user, COUNT, protocol) == [(count,)]
 
 
+@pytest.mark.parametrize(
+    "where", ["price = claim('c')", "id = (claim('c'))", "claim('c') = id + 0"]
+)
+def test_claim_is_not_rounded_to_another_customer(site: AccessSite, where: str) -> None:
+    site.role("exact", on_orders(where))
+    for value, count in {"42": 1, "41.999": 0, "042": 0}.items():
+        assert site.rows(site.user("exact", "exact", c=value), COUNT) == [(count,)]
+
+
 def test_grant_that_does_not_fit_the_columns_denies_access(site: AccessSite) -> None:
     with pytest.raises(PermissionDenied):
         site.rows(site.grantee(on_orders("dropped = 1"), on_orders("id < 5")), COUNT)
