@@ -6,25 +6,42 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+_NUMBER: Final = r"\.?\d(?:[eE][+-]\d|[\w.])*+"
+_LETTER: Final = r"(?:\w|[^\0-\x7f\s])"
+_ESCAPED: Final = r"'(?:[^'\\]|\\.|'')*+'?"
+_LINE_COMMENT: Final = r"--[^\n\r]*+"
+# A string on the next line continues an escape string, so its backslashes are escapes too.
+_NEXT_LINE: Final = rf"(?:[ \t\f]|{_LINE_COMMENT})*+[\n\r](?:\s|{_LINE_COMMENT})*+"
 _TOKEN: Final = re.compile(
-    r"""(?P<space>\s+|--[^\n\r]*|/\*)
-    |(?P<value>[eE]'(?:[^'\\]|\\.|'')*+'?|'(?:[^']|'')*+'?|\.?\d(?:[eE][+-]\d|[\w.])*+
-        |(?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?:(?P=tag)|\Z))
+    rf"""(?P<space>\s+|{_LINE_COMMENT}|/\*)
+    |(?P<value>[eE]{_ESCAPED}(?:{_NEXT_LINE}{_ESCAPED})*+|'(?:[^']|'')*+'?|{_NUMBER}
+        |(?P<tag>\$(?!\d){_LETTER}*+\$).*?(?:(?P=tag)|\Z))
     |(?P<quoted>"(?:[^"]|"")*+"?)
-    |(?P<other>\w[\w$]*|.)""",
+    |(?P<other>{_LETTER}(?:{_LETTER}|\$)*+|.)""",
+    re.VERBOSE | re.DOTALL,
+)
+# An executable comment contains SQL or not, depending on a version. If it contains a quote, its end
+# is therefore ambiguous, and it is taken to extend to the end of the statement.
+_MYSQL_TOKEN: Final = re.compile(
+    rf"""(?P<space>\s+|(?:\#|--(?![^\0-\ \x7f]))[^\n]*+
+        |/\*M?!(?:(?!\*/)[^'"`])*+['"`].*|/\*.*?(?:\*/|\Z))
+    |(?P<value>{_ESCAPED}|"(?:[^"\\]|\\.|"")*+"?|{_NUMBER})
+    |(?P<quoted>`(?:[^`]|``)*+`?)
+    |(?P<other>\w[\w$]*+|.)""",
     re.VERBOSE | re.DOTALL,
 )
 _COMMENT_DELIMITER: Final = re.compile(r"/\*|\*/")
 
 
-def tokens(sql: str) -> Iterator[tuple[str, str]]:
+def tokens(sql: str, dialect: str = "duckdb") -> Iterator[tuple[str, str]]:
     """Yield the kind and text of each token. Concatenating the tokens reproduces `sql`.
 
     The kinds are `space` (whitespace or a comment), `value` (a string or a number), `quoted` (a
     quoted name) and `other`. A token that is not terminated extends to the end of `sql`.
+    The dialects `duckdb` and `postgres` have the same tokens, which differ from those of `mysql`.
     """
-    position = 0
-    while token := _TOKEN.match(sql, position):
+    position, pattern = 0, _MYSQL_TOKEN if dialect == "mysql" else _TOKEN
+    while token := pattern.match(sql, position):
         end = (comment_end(sql, position) or len(sql)) if token[0] == "/*" else token.end()
         yield str(token.lastgroup), sql[position:end]
         position = end
@@ -56,22 +73,3 @@ def without_terminator(sql: str) -> str:
         while pieces and (pieces[-1][0] == "space" or pieces[-1][1] == ";"):
             pieces.pop()
     return "".join(text for _, text in pieces)
-
-
-def outline(sql: str, max_bytes: int) -> str:
-    """Return the start of `sql` on one line, without comments.
-
-    Literals and unprintable characters are replaced by `?`.
-    """
-    shown = ""
-    for kind, text in tokens(sql):
-        if kind == "space":
-            shown += "" if shown[-1:] in {"", " "} else " "
-        elif kind == "quoted":  # A name may be an expression's text, with its literals.
-            name = text.replace('"', "")
-            shown += f'"{outline(name, max_bytes)}"'
-        else:
-            shown += "?" if kind == "value" or not text.isprintable() else text
-        if len(encoded := shown.encode()) > max_bytes:
-            return encoded[: max_bytes - 3].decode(errors="ignore") + "..."
-    return shown.rstrip()

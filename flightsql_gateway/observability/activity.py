@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.activity import RECENT_MINUTES, Activity, Failures, QuerySample
-from accel_dask.sql_text.tokens import outline
+from accel_dask.sql_text.literals import without_literals
 from flightsql_gateway.observability.dataset_failures import DatasetFailures
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -111,10 +111,19 @@ def _interleaved(queries: Iterable[T]) -> list[T]:
     return [query for _, query in sorted(turns, key=lambda turn: turn[0])[:_SHOWN]]
 
 
+def outline(sql: str) -> str:
+    """Return the start of `sql` on one line, without literals, comments and control characters."""
+    line = " ".join(without_literals(sql).split())[: _STATEMENT_BYTES + 1]
+    encoded = "".join(one if one.isprintable() else "?" for one in line).encode()
+    if len(encoded) > _STATEMENT_BYTES:
+        return encoded[: _STATEMENT_BYTES - 3].decode(errors="ignore") + "..."
+    return encoded.decode()
+
+
 def safe_statement(receipt: Receipt) -> str:
     """Return the shortened statement with its literals removed, or "" if it was not planned."""
     is_valid = bool(receipt.verdict) and receipt.outcome != InvalidQuery.code
-    return outline(receipt.duckdb_sql, _STATEMENT_BYTES) if is_valid else ""
+    return outline(receipt.duckdb_sql) if is_valid else ""
 
 
 def _sample(receipt: Receipt) -> QuerySample:
@@ -131,4 +140,4 @@ def _sample(receipt: Receipt) -> QuerySample:
 
 
 def _without_values(sample: QuerySample) -> QuerySample:
-    return replace(sample, statement=outline(sample.statement, _STATEMENT_BYTES))
+    return replace(sample, statement=outline(sample.statement))

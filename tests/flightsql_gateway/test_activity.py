@@ -21,8 +21,8 @@ from accel_dask.model.serving.activity import Activity
 from accel_dask.model.tenant import Quota
 from accel_dask.scheduler_plugin.status.queries import reuse_rows
 from accel_dask.scheduler_plugin.status_records import ReuseRow
-from accel_dask.sql_text.tokens import outline, tokens
-from flightsql_gateway.observability.activity import RecentQueries
+from accel_dask.sql_text.tokens import tokens
+from flightsql_gateway.observability.activity import RecentQueries, outline
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 from flightsql_gateway.observability.reuse import RecentReuse
@@ -120,7 +120,7 @@ def test_gateway_record_size_is_bounded() -> None:
     ids=ascii,
 )
 def test_outline_omits_literals_and_comments(sql: str, shown: str) -> None:
-    assert outline(sql, 200) == shown
+    assert outline(sql) == shown
 
 
 @given(st.text("'\"$e\\-/*?1 \n"))

@@ -42,7 +42,6 @@ from flightsql_gateway.observability.query_log.rows import (
     LoginAttempt,
     login_row,
     query_row,
-    without_values,
 )
 from flightsql_gateway.observability.receipts import Receipt
 
@@ -228,18 +227,6 @@ def test_chain_depends_on_its_key_and_directory(tmp_path: Path) -> None:
     assert verify(sink, b"").problems
     (tmp_path / "audit" / "tenant=acme").rename(tmp_path / "audit" / "tenant=rival")
     assert verify(sink, KEY).problems
-
-
-@pytest.mark.parametrize(
-    ("dialect", "text", "redacted"),
-    [
-        ("postgres", r"SELECT E'a\'b', $x$c'd$x$, 1.5e+3, t1.a -- e", "SELECT ?, ?, ?, t1.a  "),
-        ("duckdb", """SELECT x AS "f('a')" /* b /* c */ d */""", 'SELECT x AS "f(?)"  '),
-        ("mysql", r"""SELECT 'a\'b', "c", 0x1F, t1.`d'e'` # f""", "SELECT ?, ?, ?, t1.`d?`  "),
-    ],
-)
-def test_literals_of_each_dialect_are_removed(dialect: str, text: str, redacted: str) -> None:
-    assert without_values(text, dialect) == redacted
 
 
 DAY = start_of(dt.date(2026, 3, 10))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import secrets
 from collections import defaultdict
 from collections.abc import Iterator
@@ -14,17 +13,12 @@ from accel_dask.model.audit import AdminEvent
 from accel_dask.model.codec import encode
 from accel_dask.model.principal import Principal
 from accel_dask.query_log.tables import Row, storable
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql_text.literals import without_literals
 from flightsql_gateway.observability.receipts import Receipt
 
 MAX_TEXT_CHARACTERS: Final = 64 * 1024
 _MAX_ERROR_CHARACTERS: Final = 4000
 _MAX_CACHED_CHARACTERS: Final = 4000
-_MYSQL_VALUE: Final = re.compile(
-    r"""(?P<name>`[^`]*+`)|(?P<comment>(?:\#|--\s)[^\n]*|/\*.*?(?:\*/|\Z))
-    |'(?:[^'\\]|\\.|'')*+'?|"(?:[^"\\]|\\.|"")*+"?|(?<![\w$])\.?\d(?:[eE][+-]\d|[\w.])*+""",
-    re.VERBOSE | re.DOTALL,
-)
 
 
 class LoginAttempt(NamedTuple):
@@ -133,32 +127,8 @@ def _redacted(receipt: Receipt, text: str) -> str:
     is_parsed = receipt.outcome == "OK" or bool(receipt.verdict or receipt.tables)
     if not is_parsed or receipt.outcome == InvalidQuery.code or len(text) > MAX_TEXT_CHARACTERS:
         return f"a statement of {len(text)} characters"
-    redact = without_values if len(text) > _MAX_CACHED_CHARACTERS else _cached_without_values
+    redact = without_literals if len(text) > _MAX_CACHED_CHARACTERS else _cached_without_literals
     return redact(text, receipt.dialect)
 
 
-def without_values(text: str, dialect: str) -> str:
-    """Remove a statement's comments, and replace each literal with `?`.
-
-    The statement must be valid.
-    """
-    if dialect == "mysql":
-        return _MYSQL_VALUE.sub(_mysql_replacement, text)
-    pieces = []
-    for kind, token in tokens(text):
-        if kind == "quoted":  # A name may be the text of an expression, with its literals.
-            pieces.append('"' + without_values(token.replace('"', ""), dialect) + '"')
-        elif kind == "space":
-            pieces.append(token if token.isspace() else " ")
-        else:
-            pieces.append("?" if kind == "value" else token)
-    return "".join(pieces)
-
-
-def _mysql_replacement(token: re.Match[str]) -> str:
-    if token["name"]:
-        return f"`{_MYSQL_VALUE.sub(_mysql_replacement, token['name'][1:-1])}`"
-    return " " if token["comment"] else "?"
-
-
-_cached_without_values: Final = lru_cache(maxsize=512)(without_values)
+_cached_without_literals: Final = lru_cache(maxsize=512)(without_literals)
