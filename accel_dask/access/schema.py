@@ -63,6 +63,21 @@ class Schema:
             raise type(error)(str(error))
         return self.relations[name]
 
+    def controlling(self, relations: Iterable[Relation]) -> frozenset[DatasetId]:
+        """Return the datasets whose rows can decide which data the user sees through `relations`.
+
+        These are the mapping datasets of the row policies, and the datasets of the views, because
+        any table in a view could hold permissions. A view does not count if the user has full
+        access to all of its datasets.
+        """
+        names: set[str] = set()
+        for relation in relations:
+            names |= relation.mappings
+            read = (self.relations.get(folded(name)) for name in relation.datasets)
+            if relation.is_view and not all(one and one.is_plain for one in read):
+                names |= relation.datasets
+        return frozenset(DatasetId(self.tenant, name) for name in names)
+
 
 class FullSchema(Schema):
     """All datasets and views of a tenant."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import binascii
 import re
 import threading
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -45,7 +45,7 @@ from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
 from flightsql_gateway.pipeline.requests.turns import Turn, Turns
-from flightsql_gateway.routing.pins import Pins, seen_by
+from flightsql_gateway.routing.pins import Pins, Wanted, seen_by
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
@@ -76,7 +76,7 @@ class _KnownForm:
     parameter_count: int
     tables: tuple[str, ...]
     claims: frozenset[str]
-    mappings: frozenset[str]
+    controlling: frozenset[DatasetId]
     is_plain: bool
     """Whether the user has full access to every dataset that the statement reads."""
 
@@ -89,7 +89,7 @@ class _KnownForm:
             parameter_count=parsed.parameters,
             tables=tuple(sorted({relation.id.name for relation in relations})),
             claims=frozenset[str]().union(*(relation.claims for relation in relations)),
-            mappings=frozenset[str]().union(*(relation.mappings for relation in relations)),
+            controlling=schema.controlling(relations),
             is_plain=all(relation.is_plain for relation in relations),
         )
 
@@ -163,15 +163,8 @@ class AuthorizationStage:
             return replace(query, options=options, authorization=authorization)
         if options.shard is not None:
             raise shards_denied(known.tables)
-        for mapping in (DatasetId(tenant, name) for name in known.mappings):
-            if mapping in wanted and pinned.datasets.get(mapping) is not table.datasets.get(
-                mapping
-            ):
-                raise EpochRetired(
-                    "The query requests an older epoch of a dataset that a row policy uses to "
-                    "decide which rows are visible. Row policies must use the latest epoch. Run "
-                    "the query without requesting an epoch of that dataset."
-                )
+        if principal.is_restricted:
+            _check_current(known.controlling, wanted, query.transaction, pinned, table)
         _check_view_versions(known.relations, pins, pinned)
         if principal.is_restricted and options.limits:
             limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
@@ -191,6 +184,7 @@ class AuthorizationStage:
                 tables=known.tables,
                 is_rewritten=True,
                 has_barrier=rewritten.has_barrier,
+                controlling=known.controlling,
             ),
         )
 
@@ -229,10 +223,17 @@ class AuthorizationStage:
             return {}
         schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
         return {
-            view.id.name: _version_of(view, table)
+            view.id.name: _view_version(view, table)
             for _, view in sorted(schema.relations.items())
             if view.is_view and any(folded(name) not in schema.names for name in view.datasets)
         }
+
+    def controlling_version(self, principal: Principal, table: RoutingTable) -> int:
+        """Return a number that changes with the datasets that control the user's access."""
+        if not principal.is_restricted:
+            return 0
+        schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
+        return _version_of(schema.controlling(schema.relations.values()), table)
 
     def claims_used(self, principal: Principal, table: RoutingTable) -> frozenset[str]:
         """Return the names of the claims that can affect what a user with these roles reads."""
@@ -354,9 +355,38 @@ def shards_denied(tables: Sequence[str]) -> PermissionDenied:
     )
 
 
-def _version_of(view: Relation, table: RoutingTable) -> int:
-    """Return a version number for `view`. It changes when a dataset in the view is refreshed."""
-    routes = (table.datasets.get(DatasetId(view.id.tenant, name)) for name in sorted(view.datasets))
+def _check_current(
+    controlling: Set[DatasetId],
+    wanted: Wanted,
+    transaction: Transaction | None,
+    pinned: RoutingTable,
+    table: RoutingTable,
+) -> None:
+    """Raise `EpochRetired` if an old epoch of a dataset in `controlling` could undo a revocation.
+
+    `wanted` are the epochs that the query requests. `pinned` is the routing table that the query
+    would read, and `table` is the current one.
+    """
+    epochs = {key: pinned.datasets[key].epoch for key in controlling if key in pinned.datasets}
+    if any(
+        not table.datasets[key].has_rows_of(epochs[key]) for key in epochs.keys() & wanted.keys()
+    ):
+        raise EpochRetired(
+            "The query requests an older epoch of a dataset that a row policy or view uses to "
+            "decide which rows are visible. Run the query without requesting an epoch of that "
+            "dataset."
+        )
+    if transaction is not None:
+        transaction.ages.check(epochs, table)
+
+
+def _view_version(view: Relation, table: RoutingTable) -> int:
+    return _version_of({DatasetId(view.id.tenant, name) for name in view.datasets}, table)
+
+
+def _version_of(datasets: Set[DatasetId], table: RoutingTable) -> int:
+    """Return a version number that changes when one of `datasets` is refreshed."""
+    routes = map(table.datasets.get, sorted(datasets))
     epochs = [route and (route.same_rows_as or route.epoch) for route in routes]
     return binascii.crc32(repr(epochs).encode()) + 1
 
@@ -366,7 +396,7 @@ def _check_view_versions(relations: Sequence[Relation], pins: Pins, table: Routi
     views = {folded(view.id.name): view for view in relations if view.is_view} if pins else {}
     for name, version in pins:
         view = views.get(folded(name))
-        if view is not None and version != _version_of(view, table):
+        if view is not None and version != _view_version(view, table):
             raise EpochRetired(
                 f"The data of view {view.id.name} has been refreshed since the client pinned its "
                 "version, for example with session.snapshot(). Start a new snapshot and retry "

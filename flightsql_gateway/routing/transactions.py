@@ -9,14 +9,45 @@ which is set by `transaction_hold_ms`. After that, queries that need the epoch f
 from __future__ import annotations
 
 import threading
+import time
 import weakref
-from collections.abc import Container
+from collections.abc import Container, Mapping
+from typing import Final
 
 from accel_dask.errors import EpochRetired
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.routing.cache import RoutingCache
+
+
+class EpochAges:
+    """Limits how long a transaction or cursor uses replaced epochs that control its user's access.
+
+    The master's limit is not enough, because a retained epoch stays in memory for longer.
+    """
+
+    def __init__(self) -> None:
+        self._created_at = time.monotonic()
+        self._current_at: dict[tuple[DatasetId, EpochNumber], float] = {}
+        """The time at which each epoch was last seen to be current."""
+
+    def check(self, epochs: Mapping[DatasetId, EpochNumber], table: RoutingTable) -> None:
+        """Raise `EpochRetired` if an epoch may have been replaced over `transaction_hold_ms` ago.
+
+        `epochs` must have been current at some time since this object was created.
+        """
+        now = time.monotonic()
+        for dataset, epoch in epochs.items():
+            hold_ms = table.quota_of(dataset.tenant).transaction_hold_ms
+            if (serving := table.datasets.get(dataset)) is not None and serving.has_rows_of(epoch):
+                self._current_at[dataset, epoch] = now
+            elif now - self._current_at.get((dataset, epoch), self._created_at) >= hold_ms / 1000:
+                raise EpochRetired(
+                    "A dataset that a row policy or view reads has been refreshed. A transaction "
+                    f"or cursor can use the replaced epoch for at most {hold_ms} ms "
+                    "(transaction_hold_ms). Run ROLLBACK and retry."
+                )
 
 
 class Transaction:
@@ -27,6 +58,7 @@ class Transaction:
         self._lock = lock
         self.epochs: dict[DatasetId, EpochNumber] = {}
         """The pinned epoch of each dataset. The dictionary is replaced, never mutated."""
+        self.ages: Final = EpochAges()
 
     def pin(
         self, plan: QueryPlan, planned_on: RoutingTable, apart: Container[DatasetId] = ()

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 import pyarrow as pa
 
-from accel_dask.model.ids import TenantId
+from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import QueryPlan
@@ -45,6 +45,8 @@ class Authorization:
     Such a statement must not run on a fallback engine. That engine might evaluate the conditions on
     hidden rows, and an error could reveal those rows.
     """
+    controlling: frozenset[DatasetId] = frozenset()
+    """The datasets that can hold the user's permissions; see `Schema.controlling`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

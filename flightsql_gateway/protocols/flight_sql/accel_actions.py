@@ -76,13 +76,15 @@ def datasets(body: bytes, call: FlightCall) -> bytes:
 def access_version(body: bytes, call: FlightCall) -> bytes:
     """Return a string that changes whenever the caller's roles or claims, or any views, change.
 
+    It also changes when a dataset that the caller's row policies or views read is refreshed.
     Clients use it in cache keys. It is a keyed hash, because policies are secret. The request body
     is ignored.
     """
     del body
     access = call.table.access_of(call.principal.tenant)
     roles = [access.roles.get(name) for name in call.principal.roles]
-    described = encode((call.principal, roles, sorted(access.views.items())))
+    data = call.pipeline.access.controlling_version(call.principal, call.table)
+    described = encode((call.principal, roles, sorted(access.views.items()), data))
     key = purpose_key(call.handle_keys[0], "access version")
     return json.dumps(hmac.new(key, described, "sha256").hexdigest()).encode()
 

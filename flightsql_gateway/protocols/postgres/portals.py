@@ -33,8 +33,10 @@ class Prepared:
 class Rows:
     """A result that is fetched incrementally. The query starts on the first fetch."""
 
-    def __init__(self, batches: Batches) -> None:
+    def __init__(self, batches: Batches, check: Callable[[], None] = lambda: None) -> None:
+        """Wrap `batches`. Each fetch first calls `check`, which can raise an AccelError."""
         self._batches = batches
+        self._check = check
         self._rest: pa.RecordBatch | None = None
         self._has_failed = self._is_revoked = False
 
@@ -79,6 +81,7 @@ class Rows:
                 "The user's permissions have changed since this cursor or portal was opened. Run "
                 "the query again."
             )
+        self._check()
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.access.roles import NO_DEFINITIONS
+from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.settings import (
     REPORTED,
@@ -42,12 +43,14 @@ from accel_dask.sql_dialects.postgres.types import Field
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
 from flightsql_gateway.protocols.postgres.portals import Batches, Portal, Prepared, Registry, Rows
 from flightsql_gateway.protocols.postgres.transaction import TransactionState
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.routing.pins import split_as_of
+from flightsql_gateway.routing.transactions import EpochAges
 
 _MAX_STATEMENTS: Final = 1024
 _MAX_PORTALS: Final = 64
@@ -207,7 +210,24 @@ class Runner:
 
     def _query(self, text: str, parameters: Parameters) -> Portal:
         query, columns = self._translate(text, parameters)
-        return Portal(None, columns, Rows(self._batches(query)))
+        epochs: dict[DatasetId, EpochNumber] = {}
+        ages = EpochAges()
+
+        def on_start(result: QueryResult) -> None:
+            nonlocal ages
+            ran = result.record.query
+            if ran.is_protected and ran.authorization is not None:
+                read = {used.dataset_id: used.epoch for used in result.plan.datasets}
+                epochs.update(
+                    (key, read[key]) for key in ran.authorization.controlling & read.keys()
+                )
+                ages = ran.transaction.ages if ran.transaction else ages
+
+        def check() -> None:
+            if epochs:
+                ages.check(epochs, self.session.pipeline.routing.current())
+
+        return Portal(None, columns, Rows(self._batches(query, on_start), check))
 
     def _explain(self, statement: Explain, text: str, parameters: Parameters) -> Portal:
         plan, columns = self._translate(text, parameters, explain=True)
@@ -236,7 +256,9 @@ class Runner:
         )
         return session.pipeline.translate(request, self._backend.is_cancelled)
 
-    def _batches(self, query: Query) -> Batches:
+    def _batches(
+        self, query: Query, on_start: Callable[[QueryResult], None] = lambda _: None
+    ) -> Batches:
         """Yield the result batches of `query`.
 
         The query starts when the first batch is requested, and uses the session's settings at that
@@ -254,6 +276,7 @@ class Runner:
         if query.constants is None:
             self.transaction.before_reading()
         with self.session.run(query, self._backend.is_cancelled) as result:
+            on_start(result)
             yield from result.batches()
         self.last_query = result.record
 
