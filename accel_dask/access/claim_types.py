@@ -97,7 +97,7 @@ def _is_string_expression(node: exp.Expr, names: Names, root: exp.Expr, root_typ
         node = node.parent
     if node.find(exp.Query) is not None:
         return False
-    converted = [
+    converted: list[exp.Expr] = [
         one
         for one in node.find_all(exp.Column, exp.Cast)
         if not isinstance(one.parent, exp.Cast)

@@ -323,6 +323,16 @@ def test_users_and_quotas_are_not_deferred(site: Site) -> None:
     assert site.value("t") == 1
 
 
+@as_viewers("policy")
+def test_revoked_grant_is_not_deferred(site: Site) -> None:
+    site.begin_slow_switch("t")
+    put_record(site.world.store, Role(tenant=ACME, name="viewer"))
+    site.wait_seen()
+    assert site.routing.deferred()
+    with pytest.raises(UnknownTable):
+        site.value("t")
+
+
 def test_epoch_set_is_deferred_as_a_whole(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("t", "u"):
         dataset = read_view(site.world.store).dataset(DatasetId(ACME, name))
