@@ -308,14 +308,17 @@ class GatewaySettings:
     max_subscriptions: int = 10_000
     """Maximum number of open subscriptions at one gateway."""
     max_tenant_subscriptions: int = 5000
-    """Maximum number of open subscriptions of one tenant at one gateway."""
+    """Maximum number of open subscriptions of one tenant at one gateway. Users who have few
+    subscriptions can exceed it by an eighth in total.
+    """
     max_subscription_tiles: int = 64
     """Maximum number of tiles in one subscription."""
     max_tile_bytes: int = 1024 * 1024
     """Maximum size, as JSON, of the result of one tile. A tile is one query of a subscription."""
     subscription_bytes_per_tenant: int = 128 * 1024 * 1024
     """Maximum memory for the SQL and the results of the queries in one tenant's subscriptions. A
-    query that several subscriptions share counts once.
+    query that several subscriptions share counts once. Users who have little memory can exceed the
+    limit by an eighth in total.
     """
     subscription_refresh_seconds: float = 60.0
     """How often a subscribed query is rerun if its result can change while the data stays the same,
@@ -344,7 +347,9 @@ class GatewaySettings:
     max_connections: int = 4096
     """Maximum total number of PostgreSQL and MySQL connections to one gateway."""
     max_tenant_connections: int = 1024
-    """Maximum total number of PostgreSQL and MySQL connections from one tenant to one gateway."""
+    """Maximum total number of PostgreSQL and MySQL connections from one tenant to one gateway.
+    Users who have few connections can exceed it by an eighth in total.
+    """
     login_seconds: float = 20.0
     """Time limit for a PostgreSQL or MySQL client to log in after connecting."""
     metrics_port: int = 0

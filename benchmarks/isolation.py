@@ -2,6 +2,7 @@
 
     python benchmarks/isolation.py [--rounds 3] [--seconds 30] [--rows 6000000] [--policy default]
         [--noise heavy] [--plot FILE] [--json FILE] [--markdown]
+    python benchmarks/isolation.py --subjects [--seconds 10] [--concurrency 4] [--gateways 1]
 
 This runs the drill of `accel-dask drill noisy-neighbour` on a new cluster for each CPU policy: the
 default, equal fixed weights, nice values only, one process per tenant without weights, and one
@@ -15,6 +16,8 @@ can determine the 99th percentile. Each drill therefore runs for several rounds 
 the limits apply to the median of the rounds' ratios, computed over all queries. The output for each
 round also shows the number of machine stalls (a real-time thread was delayed by 3 ms or more) and
 the 99th percentile of the queries that did not overlap a stall.
+
+With `--subjects`, the load comes from other users of the same tenant; see `subject_flood.py`.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
+import subject_flood
 from machine_stalls import StallMonitor
 
 from accel_dask.demo.drill.arrivals import percentile
@@ -42,6 +46,7 @@ from accel_dask.demo.drill.verdicts import Limits, Measurement, Verdict, verdict
 from accel_dask.demo.drill.workload import Attack
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.member import Worker
+from accel_dask.model.tenant import Quota
 
 
 @dataclass(frozen=True)
@@ -186,7 +191,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=3, help="rounds per policy")
-    parser.add_argument("--seconds", type=float, default=30.0, help="duration of each measurement")
+    parser.add_argument("--seconds", type=float, help="duration of each measurement")
     parser.add_argument("--rows", type=int, default=6_000_000)
     parser.add_argument("--rate", type=float, default=30.0, help="victim's queries per second")
     parser.add_argument("--policy", help="run only policies whose name contains this string")
@@ -196,8 +201,19 @@ def main() -> None:
     parser.add_argument("--plot", type=Path, help="write a plot of the first policy to this file")
     parser.add_argument("--json", type=Path, help="write all measurements to this file")
     parser.add_argument("--markdown", action="store_true", help="also print a Markdown table")
+    parser.add_argument("--subjects", action="store_true", help="measure users of one tenant")
+    parser.add_argument(
+        "--concurrency", type=int, default=Quota().concurrency, help="with --subjects: the quota"
+    )
+    parser.add_argument("--gateways", type=int, default=1, help="with --subjects: the gateways")
+    parser.add_argument("--flood", default="", help="with --subjects: part of a flood's name")
     options = parser.parse_args()
     print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
+    if options.subjects:
+        is_met = subject_flood.run(
+            options.seconds or 10.0, options.concurrency, options.gateways, options.flood
+        )
+        raise SystemExit(int(not is_met))
     print(
         f"{'policy':28} {'beside':9} {'p50 ms':>7} {'p95 ms':>7} {'p99 ms':>7} {'x p99':>6} "
         f"{'failed':>7}  the noisy tenant"
@@ -212,7 +228,7 @@ def main() -> None:
     rows = [f"|{head}|", "|---" * 7 + "|"]
     for policy in chosen:
         attacks = tuple(options.noise) if options.noise else policy.attacks
-        plan = Plan(attacks=attacks, seconds=options.seconds, rate=options.rate)
+        plan = Plan(attacks=attacks, seconds=options.seconds or 30.0, rate=options.rate)
         with StallMonitor() as stalls:
             rounds = run_policy(policy, plan, options.rows, options.rounds)
         print(*stall_report(policy, rounds, stalls), sep="\n", flush=True)

@@ -120,7 +120,10 @@ class GatewayApp:
         )
         self._shares = Shares(store)
         self._admission = AdmissionController(
-            settings.concurrency, self._shares.limit, self._shares.wake
+            settings.concurrency,
+            self._shares.limit,
+            self._shares.wake,
+            self._shares.users_elsewhere,
         )
         self._fallback = Fallback(tenants)
         collectors = SlotCollector(self._admission), FallbackCollector(self._fallback)

@@ -308,6 +308,10 @@ class Share:
     """How many of the tenant's queries the gateway would run at once if there were no limit."""
     served_at: Revision = _NEVER
     """The metastore revision at which this gateway last went from having no slot to having some."""
+    busiest_user: str = ""
+    """The user who recently occupied the most slots of this share. Other gateways let other users
+    run queries in their reserve slots.
+    """
 
     @property
     def path(self) -> Path:

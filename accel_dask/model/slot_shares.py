@@ -10,7 +10,9 @@ deleted when the gateway's lease expires. Two rules apply:
 - A share shrinks only when the gateway's running queries fit in the smaller share.
 
 The total of the shares therefore never exceeds `concurrency`. If `concurrency` was just lowered,
-the total does not exceed its previous value. A gateway with a live lease never exceeds its share.
+the total does not exceed its previous value. A gateway with a live lease exceeds its share only by
+its reserve slots (see `fair_slots.py`).
+
 Every gateway computes the target shares from the same metastore records (see `divide`), so the
 gateways agree without communicating with each other.
 """
@@ -80,6 +82,8 @@ class Holding:
     running: int
     wanted: int
     """How many of the tenant's queries the gateway would run at once if there were no limit."""
+    busiest_user: str = ""
+    """The user to record as `Share.busiest_user`, or "" to leave the record as it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +112,8 @@ def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) ->
     """
     concurrency = concurrency_of(view, holding.tenant)
     stored = _own(shares, holding)
-    own = replace(stored, wanted=min(holding.wanted, concurrency))
+    user = holding.busiest_user or stored.busiest_user
+    own = replace(stored, wanted=min(holding.wanted, concurrency), busiest_user=user)
     claims = _claims(view, concurrency, shares, own)
     division = divide(concurrency, claims)
     target = division[holding.gateway]
@@ -118,7 +123,8 @@ def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) ->
     else:
         slots = min(target, stored.slots + free)
     changes_division = division != divide(concurrency, _claims(view, concurrency, shares, stored))
-    if slots == stored.slots and holding.held >= min(target, slots) and not changes_division:
+    is_current = slots == stored.slots and user == stored.busiest_user
+    if is_current and holding.held >= min(target, slots) and not changes_division:
         return Move(target, None)
     turn = view.revision if stored.slots == 0 and slots > 0 else stored.served_at
     return Move(target, replace(own, slots=slots, served_at=turn))

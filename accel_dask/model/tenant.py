@@ -31,6 +31,11 @@ class Quota:
     concurrency: int = 4
     """The maximum number of concurrent queries across all gateways. Each executor enforces the same
     limit."""
+    reserve_concurrency: int = 4
+    """The number of queries by which each gateway and each executor can exceed `concurrency`. Only
+    a user who has less than an equal share of the slots can use this reserve, and only while other
+    users of the tenant occupy slots. With 0, such a user waits for the next free slot.
+    """
     queue_length: int = 64
     """The maximum number of queries that can wait for a slot in each gateway."""
     queue_wait_ms: int = 2_000
@@ -45,7 +50,7 @@ class Quota:
     """
     client_idle_ms: int = 60_000
     """How long a query waits for the client to read more of its result. The query occupies its slot
-    while it waits.
+    while it waits, but loses the slot earlier if another user cannot get one.
     """
     transaction_hold_ms: int = 30_000
     """How long a replaced epoch stays in memory for open transactions that have read it."""
@@ -124,6 +129,7 @@ class Quota:
             executor_memory_bytes=self.cold_memory_bytes,
             threads=self.cold_threads,
             concurrency=self.cold_concurrency,
+            reserve_concurrency=min(self.reserve_concurrency, self.cold_concurrency),
         )
 
     @property

@@ -152,7 +152,7 @@ class Pipeline:
                         return running.unchanged(plan)
                     with self.results.lookup(query, plan, running.scope) as cached:
                         if (stream := running.cached_result(cached)) is None:
-                            self._admit(running)
+                            self._admit(running, cached.stop_sharing)
                             stream = running.store(cached, self._execute(running, plan))
                 except AccelError as error:
                     if (fallback := self._fallback_for(running, error)) is None:
@@ -244,8 +244,8 @@ class Pipeline:
             self.user_rates.admit(query.principal, self.routing.current())
             plan = self.planner.plan(query, record)
             context = TicketContext(
-                query_id=record.query_id, parameters=b"", describe_only=False,
-                key=self.routing.ticket_key(),
+                query_id=record.query_id, user=query.principal.user, parameters=b"",
+                describe_only=False, key=self.routing.ticket_key(),
             )  # fmt: skip
             signed = ticket_of(plan, plan.fragments[0], context, plan.limits.deadline_ms / 1000)
         except BaseException as error:
@@ -312,10 +312,10 @@ class Pipeline:
             and not self.results.has(query, plan)
         )
 
-    def _admit(self, running: RunningQuery) -> None:
-        """Wait for one of the tenant's slots."""
-        tenant = running.query.principal.tenant
-        running.slot = self.admission.admit(tenant, running.quota, running.scope)
+    def _admit(self, running: RunningQuery, on_backlog: Callable[[], None] = lambda: None) -> None:
+        """Wait for one of the tenant's slots; see `AdmissionController.admit`."""
+        tenant, user = running.query.principal.owner
+        running.slot = self.admission.admit(tenant, running.quota, running.scope, user, on_backlog)
         running.record.queue_ms = running.slot.queue_ms
 
     def _execute(self, running: RunningQuery, plan: QueryPlan | None) -> BatchStream:
@@ -323,6 +323,7 @@ class Pipeline:
         query, record = running.query, running.record
         order = Order(
             query_id=record.query_id,
+            user=query.principal.user,
             parameters=query.parameters,
             describe_only=query.describe_only,
             plan=plan,

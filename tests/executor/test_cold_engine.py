@@ -246,7 +246,8 @@ def test_file_changed_during_read_fails_the_query(
     with pytest.raises(ColdReadFailed, match="replaced"):
         for _ in query:
             pass
-    assert len(engine.threads.free) == engine.spec.quota.concurrency
+    quota = engine.spec.quota
+    assert len(engine.threads.free) == quota.concurrency + quota.reserve_concurrency
 
 
 def test_corrupt_file_content_is_an_error(engine: ColdEngine, tasks: tuple[LoadTask, ...]) -> None:

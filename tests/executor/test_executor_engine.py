@@ -70,7 +70,7 @@ class World:
     def assert_idle(self) -> None:
         """Assert that every query thread is free and the watchdog has no queries."""
         assert self.engine.watchdog._watched == set()
-        assert len(self.engine.threads.free) == 2
+        assert len(self.engine.threads.free) == 2 + self.engine.spec.quota.reserve_concurrency
 
 
 @pytest.fixture(scope="module")

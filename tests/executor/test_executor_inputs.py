@@ -291,7 +291,7 @@ def test_waiting_for_parts_uses_no_part_thread(world: World) -> None:
     for thread in threads:
         thread.start()
     deadline = time.monotonic() + 10
-    while len(world.engine.threads.free):
+    while len(world.engine.threads.slots.running) < 2:
         assert time.monotonic() < deadline
         time.sleep(0.005)
     part = world.engine.run(make_ticket("SELECT 1 AS x", is_part=True))
@@ -513,6 +513,7 @@ def test_type_name_inside_an_identifier_is_ignored() -> None:
 
 def test_threads_are_assigned_in_arrival_order() -> None:
     class Query:
+        user = "ann"
         deadline = time.monotonic() + 20
 
         def check_stopped(self) -> None:
@@ -531,7 +532,7 @@ def test_threads_are_assigned_in_arrival_order() -> None:
     for number in range(8):
         waiting.append(threading.Thread(target=wait, args=(number,)))
         waiting[-1].start()
-        while len(threads._queue) <= number:
+        while len(threads.slots.waiting) <= number:
             time.sleep(0.001)
     threads.release(first)
     for each in waiting:
@@ -543,6 +544,8 @@ def test_threads_are_assigned_in_arrival_order() -> None:
 
 def test_leaving_the_queue_passes_the_thread_on() -> None:
     class Query:
+        user = "ann"
+
         def __init__(self, seconds: float) -> None:
             self.deadline = time.monotonic() + seconds
 
@@ -553,7 +556,7 @@ def test_leaving_the_queue_passes_the_thread_on() -> None:
     taken = threads.acquire(Query(1))
     with pytest.raises(ResourceExhausted, match="deadline"):
         threads.acquire(Query(0.03))
-    assert len(threads._queue) == 0
+    assert len(threads.slots.waiting) == 0
     threads.release(taken)
     assert threads.acquire(Query(1)) is taken
     threads.release(taken)

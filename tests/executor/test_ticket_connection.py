@@ -40,6 +40,7 @@ class Query:
 
     def __init__(self, threads: EngineThreads) -> None:
         self.deadline = time.monotonic() + DEADLINE
+        self.user = "ann"
         self.is_complete = False
         self.on: set[int] = set()
         self._threads = threads
@@ -176,13 +177,13 @@ def one() -> Iterator[Site]:
 
 
 def lingers(site: Site) -> bool:
-    return any(thread.is_parked for thread in site.threads._all)
+    return any(thread.is_parked for thread in site.threads._by_ident.values())
 
 
 def test_one_query_thread_serves_consecutive_tickets(one: Site) -> None:
     gateway = one.connect()
     assert [gateway.ask(number) for number in range(20)] == list(range(20))
-    assert set(one.served_on) == {one.threads._all[0].ident}
+    assert set(one.served_on) == {*one.threads._by_ident}
 
 
 def test_large_ticket_is_authenticated_by_its_header(one: Site) -> None:
@@ -198,7 +199,7 @@ def test_parts_use_their_own_pool_on_any_connection(one: Site) -> None:
     asker = one.connect()
     numbers = [1, 2, -1, -2, 3, -3, -4, 4, 5]
     assert [asker.ask(number) for number in numbers] == numbers
-    idents = {kind: threads._all[0].ident for kind, threads in one.by_kind.items()}
+    idents = {kind: next(iter(threads._by_ident)) for kind, threads in one.by_kind.items()}
     assert one.served_on == [
         idents[FrameKind.TICKET if number > 0 else FrameKind.PART] for number in numbers
     ]
@@ -236,7 +237,7 @@ def test_tickets_wait_on_the_connection_thread_when_busy(one: Site) -> None:
     first.send(b"1")
     assert began.wait(DEADLINE)
     second.send(b"2")
-    eventually(lambda: len(one.threads._queue) == 1)
+    eventually(lambda: len(one.threads.slots.waiting) == 1)
     assert one.served_on[-1] == one.own[1].ident
     may_end.set()
     assert first.read().column(0)[0].as_py() == 1
@@ -343,5 +344,5 @@ def test_responses_match_tickets_under_thread_contention() -> None:
         assert not client.is_alive()
     assert wrong == []
     eventually(lambda: len(site.threads.free) == 3)
-    assert sorted(t.ident for t in site.threads.free) == sorted(t.ident for t in site.threads._all)
+    assert sorted(t.ident for t in site.threads.free) == sorted(site.threads._by_ident)
     site.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -44,8 +45,14 @@ class Waiting:
     """A query that waits for admission on a separate thread."""
 
     def __init__(
-        self, admission: AdmissionController, tenant: TenantId, quota: Quota, call: CancelScope
+        self,
+        admission: AdmissionController,
+        tenant: TenantId,
+        quota: Quota,
+        call: CancelScope,
+        user: str = "",
     ) -> None:
+        self._user = user
         self.slot: Slot | None = None
         self.error: Exception | None = None
         before = admission.load(tenant)
@@ -59,7 +66,7 @@ class Waiting:
         self, admission: AdmissionController, tenant: TenantId, quota: Quota, call: CancelScope
     ) -> None:
         try:
-            self.slot = admission.admit(tenant, quota, call)
+            self.slot = admission.admit(tenant, quota, call, self._user)
         except Exception as error:  # noqa: BLE001  the test looks at it
             self.error = error
 
@@ -73,9 +80,9 @@ def measured(queue: FairQueue[str], seconds: float, count: int = 10) -> None:
     """Record `count` queries of the given duration for tenant acme."""
     line = queue.line(ACME, PATIENT)
     for _ in range(count):
-        predicted = queue.enter(line)
+        predicted = queue.enter(line, "query")
         assert predicted is not None
-        queue.end(line, predicted, seconds)
+        queue.end(line, "query", predicted, seconds)
 
 
 def with_history(admission: AdmissionController, seconds: float) -> AdmissionController:
@@ -94,6 +101,19 @@ def test_long_predicted_wait_is_rejected_immediately_with_retry_delay(
     assert rejected.value.retry_after_ms == 8000
     assert admission.shed() == {(ACME, ShedReason.PREDICTED_WAIT): 1}
     assert Waiting(admission, ACME, PATIENT, open_call(watch, 9)).error is None
+
+
+def test_slow_queries_of_one_user_do_not_predict_the_wait_of_another(watch: CancelMonitor) -> None:
+    admission, quota = AdmissionController(), replace(PATIENT, reserve_concurrency=0)
+    for user, seconds in [("flood", 60.0), ("ann", 0.01)] * 10:
+        admission._queue.line(ACME, quota).measured(user, seconds)
+    slot = admission.admit(ACME, quota, open_call(watch), "flood")
+    with pytest.raises(ResourceExhausted):
+        admission.admit(ACME, quota, open_call(watch), "flood")
+    waiting = Waiting(admission, ACME, quota, open_call(watch), "ann")
+    slot.release()
+    assert waiting.end().slot is not None
+    assert admission.shed() == {(ACME, ShedReason.PREDICTED_WAIT): 1}
 
 
 def test_slow_tenant_is_admitted_when_idle(watch: CancelMonitor) -> None:

@@ -155,12 +155,12 @@ def test_failed_queries_do_not_change_the_predicted_wait(world: World, blocked: 
     assert count(world) == 7
     line = world.app.pipeline.admission._queue.lines["acme"]
     wait_until(lambda: not line.running)
-    before = line.ended, line.mean_seconds
+    before = line.durations.count, line.durations.mean_seconds
     blocked.add(world.executors[0].address)
     with pytest.raises(psycopg.Error):
         count(world)
     assert before[0] > 0
-    assert (line.ended, line.mean_seconds) == before
+    assert (line.durations.count, line.durations.mean_seconds) == before
 
 
 class TestWithoutMetastore:

@@ -42,47 +42,52 @@ TENANTS = st.lists(
 )
 
 
+@dataclass(frozen=True, eq=False)
+class Query:
+    tenant: TenantId
+
+
 class Simulation:
     """Simulates tenants that always have a query waiting."""
 
     def __init__(self, tenants: list[Tenant], slots: int, seed: int) -> None:
         self.tenants = {TenantId(f"t{i}"): tenant for i, tenant in enumerate(tenants)}
-        self.queue: FairQueue[TenantId] = FairQueue(slots, lambda _, quota: quota.concurrency)
+        self.queue: FairQueue[Query] = FairQueue(slots, lambda _, quota: quota.concurrency)
         self.now = 0.0
         self.held: Counter[TenantId] = Counter()
         """The slot time that each tenant has used, in seconds."""
         self.longest_wait: Counter[TenantId] = Counter()
         self.last: dict[TenantId, float] = dict.fromkeys(self.tenants, 0.0)
         self._random = random.Random(seed)
-        self._ends: list[tuple[float, int, TenantId, float, float]] = []
+        self._ends: list[tuple[float, int, Query, float, float]] = []
         self._count = 0
         for tenant in self.tenants:
             self._wait(tenant)
 
     def _wait(self, tenant: TenantId) -> None:
         line = self.queue.line(tenant, self.tenants[tenant].quota)
-        while len(line.waiting) < 3:
-            self.queue.join(line, tenant)
+        while line.waiting < 3:
+            self.queue.join(line, Query(tenant))
 
     def run(self, queries: int) -> None:
         for _ in range(queries):
             self._begin_all()
-            ends, _, tenant, predicted, seconds = heapq.heappop(self._ends)
+            ends, _, query, predicted, seconds = heapq.heappop(self._ends)
+            tenant = query.tenant
             self.now = ends
             self.held[tenant] += seconds
             line = self.queue.lines[tenant]
-            self.queue.end(line, predicted, seconds)
+            self.queue.end(line, query, predicted, seconds)
 
     def _begin_all(self) -> None:
         while (found := self.queue.next()) is not None:
-            tenant, predicted = found
+            query, predicted = found
+            tenant = query.tenant
             self.longest_wait[tenant] = max(self.longest_wait[tenant], self.now - self.last[tenant])
             self.last[tenant] = self.now
             seconds = self.tenants[tenant].seconds * self._random.uniform(0.5, 1.5)
             self._count += 1
-            heapq.heappush(
-                self._ends, (self.now + seconds, self._count, tenant, predicted, seconds)
-            )
+            heapq.heappush(self._ends, (self.now + seconds, self._count, query, predicted, seconds))
             self._wait(tenant)
         self._check_nothing_idles()
 
@@ -140,9 +145,9 @@ def test_returning_tenant_has_no_credit_or_debt() -> None:
     queue: FairQueue[str] = FairQueue(1, lambda _, quota: quota.concurrency)
     busy, idle = (queue.line(TenantId(name), Quota()) for name in ("busy", "idle"))
     for _ in range(1000):
-        predicted = queue.enter(busy)
+        predicted = queue.enter(busy, "query")
         assert predicted is not None
-        queue.end(busy, predicted, 1.0)
+        queue.end(busy, "query", predicted, 1.0)
     queue.join(busy, "first")
     for number in range(3):
         queue.join(idle, f"idle {number}")
@@ -151,6 +156,6 @@ def test_returning_tenant_has_no_credit_or_debt() -> None:
     while (found := queue.next()) is not None:
         who, predicted = found
         order.append(who)
-        queue.end(idle if who.startswith("idle") else busy, predicted, 1.0)
+        queue.end(idle if who.startswith("idle") else busy, who, predicted, 1.0)
     assert {"first", "busy 0"} & set(order[:3])
     assert {"idle 0"} <= set(order[:2])

@@ -40,6 +40,7 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.fair_slots import Capacity
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.query_planner.fallback_sql.dialects import DIALECTS
 from accel_dask.query_planner.fallback_sql.from_clause import Table
@@ -124,14 +125,14 @@ def test_breaker_opens_after_consecutive_failures_and_probes_serially() -> None:
 def test_slots_are_assigned_in_order() -> None:
     fallback = Fallback()
     slots = fallback.of(TenantId("a"))._slots
-    assert slots.acquire("first", 1, time.monotonic() + 1, lambda: None)
+    assert slots.acquire("first", Capacity(1), time.monotonic() + 1, lambda: None)
     other_tenant = fallback.of(TenantId("b"))._slots
-    assert other_tenant.acquire("first", 1, time.monotonic() + 1, lambda: None)
-    assert not slots.acquire("late", 1, time.monotonic() + 0.05, lambda: None)
+    assert other_tenant.acquire("first", Capacity(1), time.monotonic() + 1, lambda: None)
+    assert not slots.acquire("late", Capacity(1), time.monotonic() + 0.05, lambda: None)
     order: list[int] = []
 
     def wait(number: int) -> None:
-        assert slots.acquire(number, 1, time.monotonic() + 10, lambda: None)
+        assert slots.acquire(number, Capacity(1), time.monotonic() + 10, lambda: None)
         order.append(number)
         slots.release(number)
 
@@ -150,15 +151,22 @@ def test_slots_are_assigned_in_order() -> None:
     assert (slots.queue, other_tenant.queue) == ([], ["first"])
 
 
+def test_user_with_all_slots_does_not_block_another_user() -> None:
+    slots, capacity = EngineSlots(), Capacity(2, 2)
+    users = ["flood", "flood", "flood", "ann"]
+    found = [slots.acquire(n, capacity, 0, lambda: None, user) for n, user in enumerate(users)]
+    assert found == [True, True, False, True]
+
+
 def test_abandoned_wait_leaks_no_slot() -> None:
     slots = EngineSlots()
-    assert slots.acquire("first", 1, time.monotonic() + 1, lambda: None)
+    assert slots.acquire("first", Capacity(1), time.monotonic() + 1, lambda: None)
 
     def gone() -> None:
         raise QueryCancelled("gone")
 
     with pytest.raises(QueryCancelled):
-        slots.acquire("second", 1, time.monotonic() + 5, gone)
+        slots.acquire("second", Capacity(1), time.monotonic() + 5, gone)
     slots.release("first")
     assert slots.queue == []
 

@@ -345,7 +345,9 @@ def test_long_predicted_wait_falls_back(world: FallbackWorld, engine: EngineWorl
         try:
             assert is_running.wait(10)
             line = world.app._admission._queue.lines[TENANT]
-            line.ended, line.mean_seconds = 100, 60.0
+            (running_slot,) = line.slots.running
+            for _ in range(100):
+                line.measured(running_slot.user, 60.0)
             assert not difference(expected, world.run_query())
             receipt = world.receipt()
             assert (receipt.route, receipt.fallback) == ("olap", "overload")

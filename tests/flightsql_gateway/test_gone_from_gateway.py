@@ -13,6 +13,7 @@ from simulated_world import World, make_dataset
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import ResourceExhausted
+from accel_dask.model.fair_slots import Capacity
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import ExecutorRoute, build_routing
@@ -148,7 +149,7 @@ def test_new_tenant_sees_no_receipts_while_its_predecessor_still_runs_a_query() 
         app._applied(world.view)
         started_at = time.time()
         app._observe(principal, receipt("finished", started_at))
-        app._admission._queue.line(tenant, Quota()).running = 1
+        app._admission._queue.line(tenant, Quota()).slots.try_start("query", "ann", Capacity(1))
         (record,) = world.view.records(Tenant)
         world.write(delete=[record.path])
         world.write(replace(record, quota=Quota()))

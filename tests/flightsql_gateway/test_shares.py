@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 from memory_store import MemoryStore
 
+from accel_dask.errors import ResourceExhausted
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.slot_shares import Holding, next_move
 from accel_dask.model.tenant import Quota, Tenant
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
-from flightsql_gateway.pipeline.admission.slots import AdmissionController
+from flightsql_gateway.pipeline.admission.slots import AdmissionController, Slot
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 
 ACME = TenantId("acme")
 
@@ -84,6 +87,46 @@ def test_scarce_slot_moves_from_idle_holder_to_waiting_gateway() -> None:
         turns = {name: served.count(name) for name in "abc"}
         assert min(turns.values()) >= 5
         assert max(turns.values()) - min(turns.values()) <= 2, turns
+
+
+@pytest.mark.parametrize("concurrency", [1, 2, 4])
+def test_user_who_fills_one_gateway_does_not_block_others_at_another(
+    concurrency: int, lease: FakeLease
+) -> None:
+    quota = Quota(concurrency=concurrency, queue_wait_ms=0)
+    with MemoryStore() as store, closing(CancelMonitor()) as monitor:
+        put_record(store, Tenant(tenant=ACME, quota=quota))
+        gateways: dict[str, tuple[Shares, AdmissionController]] = {}
+
+        def add(name: str) -> None:
+            gateway, shares = GatewayId(name), Shares(store)
+            put_record(store, Gateway(gateway=gateway, address="", applied_revision=Revision(0)))
+            admission = AdmissionController(
+                limit=shares.limit, users_elsewhere=shares.users_elsewhere
+            )
+            shares.serve(gateway, admission)
+            shares.leased(lease)  # type: ignore[arg-type]
+            gateways[name] = shares, admission
+            for one, _ in [*gateways.values()] * 3:
+                one.applied(read_view(store))
+                one.decide()
+
+        def admit(name: str, user: str) -> Slot:
+            scope = monitor.open(lambda: False, time.monotonic() + 100, "")
+            return gateways[name][1].admit(ACME, quota, scope, user)
+
+        add("a")
+        for _ in range(concurrency):
+            admit("a", "flood")
+        add("b")
+        assert gateways["b"][0].limit(ACME, quota) == 0
+        with pytest.raises(ResourceExhausted):
+            admit("b", "flood")
+        admit("b", "ann").release()
+        lease.is_gone = True
+        for name in gateways:
+            with pytest.raises(ResourceExhausted):
+                admit(name, "ann")
 
 
 def test_share_applies_while_lease_is_valid(shares: Shares, lease: FakeLease) -> None:

@@ -98,7 +98,7 @@ class FakeExecutor:
             self.database.register("rows", rows)
             self.database.execute(f'CREATE TABLE "{name}".main.data AS FROM rows')
             self.database.unregister("rows")
-        self.threads = EngineThreads(tenant, "queries", 4, None)
+        self.threads = EngineThreads(tenant, "queries", 4, None, Quota().reserve_concurrency)
         self.ticket_server = TicketServer(
             "127.0.0.1",
             self._answer,

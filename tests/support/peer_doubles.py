@@ -194,8 +194,8 @@ class PeerWorld:
         """Assert that no resources have leaked, then shut down."""
         for peer in self.peers:
             peer.go_on.set()
-        assert len(self.engine.threads.free) == 2
-        assert len(self.engine.part_threads.free) == 2
+        assert len(self.engine.threads.free) == 2 + self.engine.spec.quota.reserve_concurrency
+        assert len(self.engine.part_threads.free) == 2 + self.engine.spec.quota.reserve_concurrency
         assert self.engine.watchdog._watched == set()
         assert self.engine.peers.memory.used_bytes == 0
         self.engine.close()

@@ -7,6 +7,7 @@ import pkgutil
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,7 @@ from accel_dask.executor.engine.connections import ConnectionPool
 from accel_dask.executor.engine.cpu_time import CpuMeter
 from accel_dask.executor.engine.errors import clean_text, kind_of, may_be_broken, translate
 from accel_dask.executor.engine.running import RunningQuery
-from accel_dask.executor.engine.threads import EngineThreads
+from accel_dask.executor.engine.threads import EngineThreads, share_cpu
 from accel_dask.executor.engine.watchdog import Watchdog
 from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.executor.parts.inputs import Peers
@@ -84,17 +85,24 @@ class Engine:
         self._cursor_lock = threading.Lock()
         self._hook = pkgutil.resolve_name(spec.statement_hook) if spec.statement_hook else None
         quota = spec.quota
-        self.threads = EngineThreads(spec.tenant, "queries", quota.concurrency, quota.queue_length)
+        count, reserve = quota.concurrency, quota.reserve_concurrency
+        self.threads = EngineThreads(spec.tenant, "queries", count, quota.queue_length, reserve)
         # Parts (partial results for other executors) run in a separate thread pool. With a single
         # pool, two executors could deadlock, each using all of its threads to wait for parts from
         # the other.
-        self.part_threads = EngineThreads(spec.tenant, "query parts", quota.concurrency, None)
+        self.part_threads = EngineThreads(spec.tenant, "query parts", count, None, reserve)
         self.peers = Peers(spec.tenant, quota, spec.secrets.decoded_keys())
         self.connections = ConnectionPool(self.cursor)
         self.zone_offsets = ZoneOffsets(self.cursor)
         self.sent_schemas = SentSchemas()
         self.cpu = CpuMeter()
-        self.watchdog = Watchdog(spec.stuck_seconds, on_stuck, cpu=self.cpu, die_frozen=die_frozen)
+        self.watchdog = Watchdog(
+            spec.stuck_seconds,
+            on_stuck,
+            cpu=self.cpu,
+            die_frozen=die_frozen,
+            on_tick=partial(share_cpu, (self.threads, self.part_threads)),
+        )
         self._on_stuck = on_stuck
 
     def _attach_all(self) -> None:

@@ -91,6 +91,7 @@ class RunningQuery:
         """Create the query. `started_at` is the monotonic time at which its ticket arrived."""
         self._engine: Final = engine
         self._ticket: Final = ticket
+        self.user = ticket.user
         self._is_cancelled: Final = is_cancelled
         self.deadline = started_at + ticket.timeout_ms / 1000
         """The monotonic time at which the query is stopped. Normally this is the end of the query's
@@ -136,6 +137,10 @@ class RunningQuery:
     @property
     def is_computing(self) -> bool:
         return self._lock.locked()
+
+    @property
+    def cpu_ms(self) -> float:
+        return self._cpu.ms
 
     @property
     def cpu_seconds_since_stop(self) -> float:

@@ -1,30 +1,37 @@
 """The pools of query threads. All calls into DuckDB run on these threads.
 
-An executor has two pools. The size of each pool is the tenant's limit on concurrent queries. The
-first pool runs whole queries, and the second computes partial results for other executors. DuckDB
-needs a large stack for deeply nested plans, but the address space is too small to give every thread
-one. Therefore only the few query threads have large stacks. The many threads that serve network
-connections have small stacks.
+An executor has two pools. The size of each pool is the tenant's limit on concurrent queries, plus
+the reserve. The first pool runs whole queries, and the second computes partial results for other
+executors. DuckDB needs a large stack for deeply nested plans, but the address space is too small to
+give every thread one. Therefore only the few query threads have large stacks. The many threads that
+serve network connections have small stacks.
 
 A free query thread can be *parked* on a connection, which means that it waits for that connection's
 next ticket. It then reads and runs the ticket itself, which saves a switch between threads. Other
 queries can still take a parked thread.
+
+The tenant's users share a pool as `accel_dask.model.fair_slots` describes. A thread can be given a
+lower CPU priority for the rest of its query. An unprivileged process cannot raise the priority
+again, so the thread is replaced after that query.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import select
 import socket
 import threading
 import time
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container, Sequence
 from queue import SimpleQueue
 from typing import Final, Protocol
 
 from accel_dask.errors import AccelError, ResourceExhausted
+from accel_dask.executor.confinement.limits import ENGINE_STACK_BYTES
+from accel_dask.model.fair_slots import NO_USER, Capacity, FairSlots, heavy_users
+from accel_dask.system.priority import BACKGROUND_NICE
 from accel_dask.system.speedups import Speedup, is_on
 
 log = logging.getLogger(__name__)
@@ -34,9 +41,18 @@ _RETRY_AFTER_MS = 100
 
 
 class Waiting(Protocol):
-    """A query that is waiting for a thread."""
+    """A query that is waiting for a thread, or has one."""
 
     deadline: float
+    user: str
+
+    @property
+    def cpu_ms(self) -> float:
+        """The CPU time that the query has used so far."""
+
+    @property
+    def is_computing(self) -> bool:
+        """Whether DuckDB is working on the query."""
 
     def check_stopped(self) -> None:
         """Raise an error if the query was canceled or has exceeded its time or CPU limit."""
@@ -52,10 +68,19 @@ class EngineThread:
         self.reservation: Reservation | None = None
         self.is_parked = False
         """Whether the thread is free and waiting for data on a connection."""
+        self.has_low_priority = False
+        self.name: Final = name
         self._work: SimpleQueue[tuple[Callable[[], None], _Done] | None] = SimpleQueue()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._thread.start()
+        usual_bytes = threading.stack_size(ENGINE_STACK_BYTES)
+        try:
+            self._thread.start()
+        except RuntimeError:
+            os.close(self._wake_fd)
+            raise
+        finally:
+            threading.stack_size(usual_bytes)
         assert self._thread.ident is not None
         self.ident: Final = self._thread.ident
         self.cpu_clock: Final = time.pthread_getcpuclockid(self._thread.ident)
@@ -89,8 +114,25 @@ class EngineThread:
         """Consume a pending wake-up, so that the next `wait_for` blocks again."""
         os.eventfd_read(self._wake_fd)
 
-    def end(self) -> None:
+    def lower_priority(self) -> None:
+        """Permanently give this thread about a ninth of its CPU weight."""
+        if not self.has_low_priority:
+            self.has_low_priority = True
+            thread = self._thread.native_id
+            assert thread is not None
+            with contextlib.suppress(OSError):  # A sandbox may forbid the change.
+                nice = os.getpriority(os.PRIO_PROCESS, thread)
+                os.setpriority(os.PRIO_PROCESS, thread, nice + BACKGROUND_NICE)
+
+    def stop(self) -> None:
+        """Make the thread exit after its current work."""
         self._work.put(None)
+
+    def is_alive(self) -> bool:
+        return self._thread.is_alive()
+
+    def end(self) -> None:
+        self.stop()
         self._thread.join()
         os.close(self._wake_fd)
 
@@ -117,19 +159,26 @@ class Reservation:
         self.thread: Final = thread
 
 
-class _Waiter:
-    """A query's entry in the wait queue."""
+class _Claim:
+    """A query's entry in the wait queue, which later holds the query's thread."""
 
-    def __init__(self) -> None:
+    __slots__ = ("query", "thread", "turn")
+
+    def __init__(self, query: Waiting | None) -> None:
+        self.query = query
+        """The query, or None for a reservation."""
         self.thread: EngineThread | None = None
-        self.is_assigned = threading.Event()
+        self.turn: threading.Event | None = None
+        """An event that is set when a waiting query gets a thread or is removed from the queue."""
 
 
 class EngineThreads:
     """A pool of query threads. When all are busy, queries wait in a queue until their deadline."""
 
-    def __init__(self, tenant: str, what: str, count: int, queue_length: int | None) -> None:
-        """Start `count` threads.
+    def __init__(
+        self, tenant: str, what: str, count: int, queue_length: int | None, reserve: int = 0
+    ) -> None:
+        """Start `count` threads, and `reserve` more for users who have less than their share.
 
         `what` is a plural noun that names the work in messages. If `queue_length` is None, the
         queue is unbounded.
@@ -137,14 +186,17 @@ class EngineThreads:
         self._tenant = tenant
         self._what = what
         self._queue_length = queue_length
-        self._all = tuple(EngineThread(f"{what}-{i}") for i in range(count))
-        self._by_ident = {thread.ident: thread for thread in self._all}
-        self._lock = threading.Lock()
-        self.free = list(self._all)
+        self._capacity: Final = Capacity(count, reserve)
+        self.free = [EngineThread(f"{what}-{i}") for i in range(count + reserve)]
         """The free threads. The pool takes threads from the end of this list. Threads that are
         waiting on a connection are kept at the front, so they are taken last.
         """
-        self._queue: deque[_Waiter] = deque()
+        self._by_ident = {thread.ident: thread for thread in self.free}
+        self._lock = threading.Lock()
+        self.slots: Final = FairSlots[_Claim]()
+        self._claims: dict[EngineThread, _Claim] = {}
+        self._retired: list[EngineThread] = []
+        """The released threads with a low priority. Each keeps its slot until it is replaced."""
         self._is_closed = False
         self._can_park: Final = is_on(Speedup.PARKED_THREADS)
 
@@ -152,33 +204,86 @@ class EngineThreads:
         """Return a thread for the exclusive use of `query`.
 
         If this method is called on a query thread that `reserve` or `park` has reserved, return
-        that same thread. Otherwise, waiting queries receive threads in order of arrival.
+        that same thread.
 
         Raises:
             ResourceExhausted: If the queue is full, or no thread became free before the deadline.
             AccelError: If the query was stopped while waiting.
         """
-        here = self._by_ident.get(threading.get_ident())
-        if here is not None and here.reservation is not None:
-            here.reservation = None
-            return here
         with self._lock:
-            if self.free:
-                return self._take_free()
-            if self._queue_length is not None and len(self._queue) >= self._queue_length:
-                raise self._limit_error(f"{len(self._queue)} more are waiting")
-            waiter = _Waiter()
-            self._queue.append(waiter)
-        return self._wait(query, waiter)
+            here = self._by_ident.get(threading.get_ident())
+            if here is not None and here.reservation is not None:
+                here.reservation = None
+                claim = self._claims[here]
+                claim.query = query
+                self.slots.reassign(claim, query.user)
+                self._start_waiting()
+                return here
+            claim = _Claim(query)
+            if self.slots.try_start(claim, query.user, self._capacity):
+                return self._assign(claim, self.free[-1])
+            if self._queue_length is not None and len(self.slots.waiting) >= self._queue_length:
+                if (displaced := self.slots.displaced_by(query.user)) is None:
+                    raise self._queue_error()
+                self.slots.remove(displaced)
+                assert displaced.turn is not None
+                displaced.turn.set()
+            claim.turn = threading.Event()
+            self.slots.join(claim, query.user)
+        return self._wait(query, claim, claim.turn)
 
     def release(self, thread: EngineThread) -> None:
         with self._lock:
-            if self._queue:
-                waiter = self._queue.popleft()
-                waiter.thread = thread
-                waiter.is_assigned.set()
+            if thread.has_low_priority:
+                self._claims[thread].query = None
+                self._retired.append(thread)
+                thread.stop()
             else:
-                self.free.append(thread)
+                self._release(thread, thread)
+
+    def _release(self, thread: EngineThread, successor: EngineThread) -> None:
+        self.slots.remove(self._claims.pop(thread))
+        self.free.append(successor)
+        self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        while self.slots.waiting and (claim := self.slots.start_next(self._capacity)) is not None:
+            self._assign(claim, self.free[-1])
+            assert claim.turn is not None
+            claim.turn.set()
+
+    def queries(self) -> list[Waiting]:
+        """Return the queries that have a thread."""
+        with self._lock:
+            return [claim.query for claim in self._claims.values() if claim.query is not None]
+
+    def lower_priority_of(self, users: Container[str]) -> None:
+        """Lower the CPU priority of the running queries of `users`."""
+        with self._lock:
+            for thread, claim in self._claims.items():
+                # While a query fetches its inputs, it starts helper threads that outlive it.
+                query = claim.query
+                if query is not None and query.user in users and query.is_computing:
+                    thread.lower_priority()
+
+    def replace_retired(self) -> None:
+        """Replace the threads with a low priority that have exited.
+
+        The caller must have the normal priority, because a new thread inherits it.
+        """
+        for thread in [one for one in self._retired if not one.is_alive()]:
+            try:
+                successor = EngineThread(thread.name)
+            except (RuntimeError, OSError, MemoryError):  # The next call tries again.
+                return
+            thread.end()
+            with self._lock:
+                self._retired.remove(thread)
+                # A new thread can have the identifier of any thread that has exited.
+                if self._by_ident.get(thread.ident) is thread:
+                    del self._by_ident[thread.ident]
+                self._by_ident[successor.ident] = successor
+                self._release(thread, successor)
 
     def close(self) -> None:
         with self._lock:
@@ -186,7 +291,8 @@ class EngineThreads:
             for thread in self.free:
                 if thread.is_parked:
                     thread.wake()
-        for thread in self._all:
+            threads = [*self.free, *self._claims]
+        for thread in threads:
             thread.end()
 
     # Parking threads on connections
@@ -196,7 +302,14 @@ class EngineThreads:
         with self._lock:
             if not self.free or self._is_closed or not self._can_park:
                 return None
-            return _reserved(self._take_free())
+            return self._reserve(self.free[-1])
+
+    def _reserve(self, thread: EngineThread) -> Reservation | None:
+        claim = _Claim(None)
+        if not self.slots.try_start(claim, NO_USER, self._capacity):
+            return None
+        thread.reservation = Reservation(self._assign(claim, thread))
+        return thread.reservation
 
     def cancel_reservation(self, reservation: Reservation) -> None:
         """Release the reserved thread, unless a query has acquired it."""
@@ -208,7 +321,7 @@ class EngineThreads:
         """Make the idle `thread` wait for data on `connection`. Call this on `thread` itself.
 
         When data arrives, reserve the thread and return the reservation. Return None if another
-        query took the thread in the meantime.
+        query took the thread in the meantime, or if all regular slots are in use.
         """
         with self._lock:
             if self._is_closed or thread not in self.free:
@@ -220,49 +333,60 @@ class EngineThreads:
         with self._lock:
             if thread.is_parked and not self._is_closed:
                 thread.is_parked = False
-                self.free.remove(thread)
-                return _reserved(thread)
+                return self._reserve(thread)
             thread.is_parked = False
         thread.clear_wakeup()
         return None
 
-    def _take_free(self) -> EngineThread:
+    def _assign(self, claim: _Claim, thread: EngineThread) -> EngineThread:
         """Take a free thread, and wake it if it is waiting on a connection. Requires the lock."""
-        thread = self.free.pop()
+        self.free.remove(thread)
         if thread.is_parked:
             thread.is_parked = False
             thread.wake()
+        claim.thread, self._claims[thread] = thread, claim
         return thread
 
-    def _wait(self, query: Waiting, waiter: _Waiter) -> EngineThread:
+    def _wait(self, query: Waiting, claim: _Claim, turn: threading.Event) -> EngineThread:
         try:
-            while not waiter.is_assigned.wait(_CLIENT_POLL_SECONDS):
+            while not turn.wait(_CLIENT_POLL_SECONDS):
                 if time.monotonic() >= query.deadline:
                     raise self._limit_error("none of them finished before this query's deadline")
                 query.check_stopped()
         except BaseException:
-            self._leave(waiter)
+            self._leave(claim)
             raise
-        assert waiter.thread is not None
-        return waiter.thread
+        if claim.thread is None:
+            raise self._queue_error()
+        return claim.thread
 
-    def _leave(self, waiter: _Waiter) -> None:
+    def _leave(self, claim: _Claim) -> None:
         with self._lock:
-            if waiter.thread is None:
-                self._queue.remove(waiter)
+            if claim.thread is None:
+                self.slots.remove(claim)
                 return
-        self.release(waiter.thread)  # A thread was assigned just as the query gave up.
+        self.release(claim.thread)  # A thread was assigned just as the query gave up.
+
+    def _queue_error(self) -> ResourceExhausted:
+        return self._limit_error(f"{self._queue_length} more are waiting")
 
     def _limit_error(self, detail: str) -> ResourceExhausted:
         return ResourceExhausted(
-            f"Tenant {self._tenant} is at its limit of {len(self._all)} concurrent {self._what} "
-            f"on this executor, and {detail}; retry after {_RETRY_AFTER_MS} ms."
+            f"Tenant {self._tenant} is at its limit of {self._capacity.limit} concurrent "
+            f"{self._what} on this executor, and {detail}; retry after {_RETRY_AFTER_MS} ms."
         )
 
 
-def _reserved(thread: EngineThread) -> Reservation:
-    thread.reservation = Reservation(thread)
-    return thread.reservation
+def share_cpu(pools: Sequence[EngineThreads]) -> None:
+    """Lower the priority of the users who use far more CPU time than another user.
+
+    Call this periodically while queries are running, on a thread with the normal priority.
+    """
+    users = heavy_users((query.user, query.cpu_ms) for pool in pools for query in pool.queries())
+    for pool in pools:
+        if users:
+            pool.lower_priority_of(users)
+        pool.replace_retired()
 
 
 def _run_catching(work: Callable[[], None]) -> BaseException | None:

@@ -78,6 +78,7 @@ class Watchdog:
         *,
         cpu: CpuMeter | None = None,
         die_frozen: bool = False,
+        on_tick: Callable[[], None] = lambda: None,
     ) -> None:
         """Start the watchdog thread.
 
@@ -86,9 +87,11 @@ class Watchdog:
             on_stuck: Called with the reason when a query is stuck.
             die_frozen: Whether the kernel should terminate a frozen process. A process is frozen if
                 another thread holds the GIL and keeps the watchdog from running.
+            on_tick: Called periodically while queries are running, and for a while afterward.
         """
         self._stuck_seconds = stuck_seconds
         self._on_stuck = on_stuck
+        self._on_tick = on_tick
         self._cpu = cpu or CpuMeter()
         self._die_frozen = die_frozen
         self._lock = threading.RLock()
@@ -130,6 +133,7 @@ class Watchdog:
                     idle_since = time.monotonic()
                     continue
                 self._tick(now)
+            self._on_tick()
             self._arm(FROZEN_SECONDS)
             time.sleep(TICK_SECONDS)
 

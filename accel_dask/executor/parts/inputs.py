@@ -85,7 +85,8 @@ class Peers:
         """The tenant's keys for verifying tickets. They are replaced during a rotation."""
         # The threads are started on demand, and are used only for blocking calls to peers.
         self._threads = ThreadPoolExecutor(
-            quota.concurrency * _THREADS_PER_QUERY + _SPARE_THREADS, "peer"
+            (quota.concurrency + quota.reserve_concurrency) * _THREADS_PER_QUERY + _SPARE_THREADS,
+            "peer",
         )
 
     def submit(self, work: Callable[[], None]) -> None:

@@ -109,6 +109,8 @@ class Ticket:
     """The sender's protocol version. See `model/versions.py`."""
     query_id: str
     tenant: TenantId
+    user: str = ""
+    """The user who runs the query. An executor shares its threads fairly among users."""
     sql: str
     """The SQL to run. It can read only `inputs` and shards (see `shard_relation`)."""
     parameters: bytes = b""

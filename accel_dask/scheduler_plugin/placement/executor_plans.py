@@ -224,7 +224,12 @@ def _fixed_limits(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
     """Return the quota values that are fixed for the lifetime of an executor."""
     if kind is ExecutorKind.COLD:
         quota = quota.for_cold()
-    return (quota.executor_memory_bytes, quota.threads, quota.concurrency)
+    return (
+        quota.executor_memory_bytes,
+        quota.threads,
+        quota.concurrency,
+        quota.reserve_concurrency,
+    )
 
 
 def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:

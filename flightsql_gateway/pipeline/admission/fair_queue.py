@@ -1,7 +1,7 @@
 """Chooses which waiting query runs next.
 
-Each tenant's queries run in order of arrival. Tenants share the slots in proportion to their
-weights.
+Tenants share the slots in proportion to their weights. `accel_dask.model.fair_slots` decides which
+of a tenant's queries runs next.
 
 This module uses no locks, threads or clocks; `slots.py` adds them.
 
@@ -15,26 +15,31 @@ credit.
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Generic, TypeVar
 
+from accel_dask.model.fair_slots import NO_USER, Capacity, FairSlots
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 
-W = TypeVar("W")
+W = TypeVar("W", bound=Hashable)
 
 _INITIAL_SECONDS: Final = 0.01
 """The assumed duration of a tenant's first query."""
 _SMOOTHING: Final = 0.1
 """The weight of the latest query in the moving average of a tenant's query durations."""
 _MIN_SAMPLES: Final = 5
-"""Waiting times are predicted only after this many queries have finished."""
+"""Waiting times are predicted only after this many of the user's queries have finished."""
+_MAX_USERS: Final = 256
+"""The number of each tenant's most recent users for whom waiting times are predicted."""
 
 Limit = Callable[[TenantId, Quota], int]
 """A function that returns how many queries a tenant can currently run in this gateway."""
+UsersElsewhere = Callable[[TenantId], frozenset[str]]
+"""A function that returns the users who are known to occupy a tenant's slots in other gateways."""
 
 
 class ShedReason(StrEnum):
@@ -46,53 +51,86 @@ class ShedReason(StrEnum):
 
 
 @dataclass(slots=True)
+class Durations:
+    """The moving average of the time that a query holds its slot."""
+
+    mean_seconds: float = _INITIAL_SECONDS
+    count: int = 0
+
+    def add(self, seconds: float) -> None:
+        self.count += 1
+        self.mean_seconds += max(_SMOOTHING, 1 / self.count) * (seconds - self.mean_seconds)
+
+
+@dataclass(slots=True)
 class Line(Generic[W]):
     """The running and waiting queries of one tenant."""
 
     tenant: TenantId
     quota: Quota = field(default_factory=Quota)
-    running: int = 0
+    slots: FairSlots[W] = field(default_factory=FairSlots)
     peak: int = 0
     """The peak number of running and waiting queries since `take_peak` was last called."""
-    waiting: deque[W] = field(default_factory=deque)
     finish: float = 0.0
     """The tenant's virtual finish time. The waiting tenant with the lowest value runs next."""
-    mean_seconds: float = _INITIAL_SECONDS
-    """The moving average of the time that a query holds its slot."""
-    ended: int = 0
+    durations: Durations = field(default_factory=Durations)
+    user_durations: dict[str, Durations] = field(default_factory=dict)
+    """The durations by user. The user whose query finished most recently comes last."""
     shed: Counter[ShedReason] = field(default_factory=Counter)
 
-    def predicted_seconds(self, slots: int) -> float:
-        """Predict how long a new query would wait. Return 0 if there are too few samples."""
-        if self.ended < _MIN_SAMPLES:
+    @property
+    def running(self) -> int:
+        return len(self.slots.running)
+
+    @property
+    def waiting(self) -> int:
+        return len(self.slots.waiting)
+
+    def predicted_seconds(self, user: str, slots: int) -> float:
+        """Predict how long a new query of `user` would wait. Return 0 if that is unknown.
+
+        Only the user's own queries count, so that one user's slow queries never cause the
+        rejection of another user's query.
+        """
+        own, running = self.user_durations.get(user), self.slots.running_of(user)
+        if running + self.slots.running_of(NO_USER) < self.running:
+            if not running:
+                return 0.0
+            slots = running
+        if own is None or own.count < _MIN_SAMPLES:
             return 0.0
-        return self.mean_seconds * (len(self.waiting) + 1) / max(slots, 1)
+        return own.mean_seconds * (self.slots.waiting_of(user) + 1) / max(slots, 1)
 
     def take_peak(self) -> int:
         """Return the peak number of running and waiting queries, and reset it."""
-        now = self.running + len(self.waiting)
+        now = self.running + self.waiting
         peak, self.peak = max(self.peak, now), now
         return peak
 
-    def measured(self, seconds: float) -> None:
-        """Add the duration of a finished query to the moving average."""
-        self.ended += 1
-        weight = max(_SMOOTHING, 1 / self.ended)
-        self.mean_seconds += weight * (seconds - self.mean_seconds)
+    def measured(self, user: str, seconds: float) -> None:
+        """Add the duration of a finished query to the moving averages."""
+        own = self.user_durations[user] = self.user_durations.pop(user, Durations())
+        own.add(seconds)
+        self.durations.add(seconds)
+        if len(self.user_durations) > _MAX_USERS:
+            del self.user_durations[next(iter(self.user_durations))]
 
 
 class FairQueue(Generic[W]):
     """The query slots of one gateway, and each tenant's queue of waiting queries.
 
-    The type parameter `W` represents a waiting query.
+    The type parameter `W` represents a query.
     """
 
-    def __init__(self, slots: int, limit: Limit) -> None:
+    def __init__(
+        self, slots: int, limit: Limit, users_elsewhere: UsersElsewhere = lambda _: frozenset()
+    ) -> None:
         self.slots: Final = slots
         self.running = 0
         self.lines: Final[dict[TenantId, Line[W]]] = {}
         self._waiting: dict[TenantId, Line[W]] = {}
         self._limit = limit
+        self._users_elsewhere = users_elsewhere
         self._now = 0.0
         """The current virtual time. It advances whenever a query starts."""
 
@@ -107,30 +145,35 @@ class FairQueue(Generic[W]):
     def limit_of(self, line: Line[W]) -> int:
         return self._limit(line.tenant, line.quota)
 
-    def enter(self, line: Line[W]) -> float | None:
+    def capacity_of(self, line: Line[W]) -> Capacity:
+        """Return the slots that this gateway can currently assign to a tenant."""
+        limit, quota = self.limit_of(line), line.quota
+        elsewhere = self._users_elsewhere(line.tenant)
+        # A gateway that has lost its lease has neither, and must not start any query.
+        reserve = quota.reserve_concurrency if limit or elsewhere else 0
+        return Capacity(limit, reserve, quota.concurrency, elsewhere)
+
+    def enter(self, line: Line[W], query: W, user: str = NO_USER) -> float | None:
         """Take a slot without waiting, and return the query's predicted duration in seconds.
 
-        Return None if no slot is free, or if the tenant already has waiting queries.
+        Return None if the query must wait.
         """
-        if line.waiting or self.running >= self.slots or line.running >= self.limit_of(line):
-            line.peak = max(line.peak, line.running + len(line.waiting) + 1)
-            return None
-        return self._begin(line)
+        line.peak = max(line.peak, line.running + line.waiting + 1)
+        if self.running < self.slots and line.slots.try_start(query, user, self.capacity_of(line)):
+            return self._begin(line)
+        return None
 
-    def join(self, line: Line[W], waiter: W) -> None:
-        """Append `waiter` to the tenant's queue."""
-        line.waiting.append(waiter)
+    def join(self, line: Line[W], query: W, user: str = NO_USER) -> None:
+        """Append `query` to the tenant's queue."""
+        line.slots.join(query, user)
         self._waiting[line.tenant] = line
 
-    def leave(self, line: Line[W], waiter: W) -> bool:
-        """Remove `waiter` from the tenant's queue. Return False if it was not queued."""
-        try:
-            line.waiting.remove(waiter)
-        except ValueError:
-            return False
-        if not line.waiting:
-            self._waiting.pop(line.tenant, None)
-        return True
+    def leave(self, line: Line[W], query: W) -> None:
+        """Remove `query` from the tenant's queue, if it is still waiting."""
+        if query in line.slots.waiting:
+            line.slots.remove(query)
+            if not line.waiting:
+                self._waiting.pop(line.tenant, None)
 
     def next(self) -> tuple[W, float] | None:
         """Assign a free slot to the next waiting query.
@@ -139,20 +182,21 @@ class FairQueue(Generic[W]):
         """
         if not self._waiting or self.running >= self.slots:
             return None
-        first: Line[W] | None = None
-        for line in self._waiting.values():
-            is_behind = first is None or line.finish < first.finish
-            if is_behind and line.running < self.limit_of(line):
-                first = line
-        if first is None:
-            return None  # Every waiting tenant is at its limit.
-        waiter = first.waiting.popleft()
-        if not first.waiting:
-            del self._waiting[first.tenant]
-        return waiter, self._begin(first)
+        for line in sorted(self._waiting.values(), key=lambda line: line.finish):
+            if (query := line.slots.start_next(self.capacity_of(line))) is not None:
+                if not line.waiting:
+                    del self._waiting[line.tenant]
+                return query, self._begin(line)
+        return None  # Every waiting tenant is at its limit.
 
     def end(
-        self, line: Line[W], predicted_seconds: float, seconds: float, *, is_typical: bool = True
+        self,
+        line: Line[W],
+        query: W,
+        predicted_seconds: float,
+        seconds: float,
+        *,
+        is_typical: bool = True,
     ) -> None:
         """Release a query's slot. `seconds` is how long the query ran.
 
@@ -160,26 +204,26 @@ class FairQueue(Generic[W]):
         that charge to the actual duration. The duration affects later predictions only if
         `is_typical` is True.
         """
-        self.running -= 1
-        line.running -= 1
-        line.finish += (seconds - predicted_seconds) / max(line.quota.cpu_weight, 1)
         if is_typical:
-            line.measured(seconds)
+            line.measured(line.slots.running[query].user, seconds)
+        self.running -= 1
+        line.slots.remove(query)
+        line.finish += (seconds - predicted_seconds) / max(line.quota.cpu_weight, 1)
 
     def forget(self, tenant: TenantId) -> tuple[W, ...]:
         """Remove a deleted tenant and return its waiting queries."""
         line = self.lines.pop(tenant, None)
-        self._waiting.pop(tenant, None)
         if line is None:
             return ()
-        waiting = tuple(line.waiting)
-        line.waiting.clear()
+        waiting = tuple(line.slots.waiting)
+        for query in waiting:
+            self.leave(line, query)
         return waiting
 
     def _begin(self, line: Line[W]) -> float:
         self.running += 1
-        line.running += 1
-        line.peak = max(line.peak, line.running + len(line.waiting))
+        line.peak = max(line.peak, line.running + line.waiting)
         self._now = max(self._now, line.finish)
-        line.finish = self._now + line.mean_seconds / max(line.quota.cpu_weight, 1)
-        return line.mean_seconds
+        seconds = line.durations.mean_seconds
+        line.finish = self._now + seconds / max(line.quota.cpu_weight, 1)
+        return seconds

@@ -82,6 +82,8 @@ class Shares:
         self._held: dict[TenantId, int] = {}
         """The number of slots that this gateway holds for each tenant under the current lease."""
         self._written: dict[TenantId, Revision] = {}
+        self._users_elsewhere: dict[TenantId, frozenset[str]] = {}
+        self._user_written_at: dict[TenantId, float] = {}
         self._recent_peaks: dict[TenantId, _RecentPeak] = {}
         self._unsettled: set[TenantId] = set()
         """The tenants whose shares must be checked in the next round."""
@@ -103,6 +105,11 @@ class Shares:
         if time.monotonic() < lease.valid_until():
             return min(held, quota.concurrency)
         return max(min(held, quota.concurrency), 1) if lease.is_unanswered() else 0
+
+    def users_elsewhere(self, tenant: TenantId) -> frozenset[str]:
+        """Return the users who are known to occupy the tenant's slots in other gateways."""
+        users = self._users_elsewhere.get(tenant)
+        return users if users and not self.store_unreachable() else frozenset()
 
     def store_unreachable(self) -> bool:
         """Return whether the gateway's lease is missing or might have expired.
@@ -220,6 +227,11 @@ class Shares:
         Return True if the adjustment is incomplete and must continue in the next round.
         """
         assert self._admission is not None
+        self._users_elsewhere[tenant] = frozenset(
+            share.busiest_user
+            for share in shares
+            if share.gateway != self._gateway and share.slots and share.busiest_user
+        )
         if view.revision < self._written.get(tenant, 0):
             return True  # The view does not yet include the last write.
         held = self._held.get(tenant, 0)
@@ -237,6 +249,14 @@ class Shares:
         demand = self._admission.demand(tenant)
         holding = replace(holding, held=held, running=demand.running)
         move = next_move(view, holding, shares)
+        # Other gateways need the user's name only if this one cannot release a slot. The busiest
+        # user can change with every query, so it causes at most one write per tick.
+        now = time.monotonic()
+        is_due = now >= self._user_written_at.get(tenant, 0.0) + _TICK_SECONDS
+        if len(view.of(Gateway)) > 1 and (move.share or (is_due and demand.running >= held)):
+            move = next_move(view, replace(holding, busiest_user=demand.busiest_user), shares)
+            if move.share is not None:
+                self._user_written_at[tenant] = now
         if move.share is not None:
             self._write(view, lease, move.share, move.target)
         own = next((share for share in shares if share.gateway == self._gateway), None)
@@ -269,7 +289,13 @@ class Shares:
         """Release the slots that this gateway holds for a deleted tenant, and forget the tenant."""
         assert self._admission is not None
         self._admission.keep_only(map(TenantId, self._view.names(Tenant)))
-        for state in (self._held, self._written, self._recent_peaks):
+        for state in (
+            self._held,
+            self._written,
+            self._recent_peaks,
+            self._users_elsewhere,
+            self._user_written_at,
+        ):
             state.pop(tenant, None)
         path = (Share.KIND, tenant, self._gateway)
         if view.get(path) is not None:

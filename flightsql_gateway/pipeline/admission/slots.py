@@ -2,6 +2,8 @@
 
 Other queries wait in a queue. A query is rejected immediately if its predicted wait is too long.
 Every rejection is a `ResourceExhausted` error that includes a retry delay.
+
+`accel_dask.model.fair_slots` describes how the users of one tenant share its slots and its queue.
 """
 
 from __future__ import annotations
@@ -20,10 +22,17 @@ from accel_dask.errors import (
     ResourceExhausted,
     Unauthenticated,
 )
+from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import TenantLoad
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.pipeline.admission.fair_queue import FairQueue, Limit, Line, ShedReason
+from flightsql_gateway.pipeline.admission.fair_queue import (
+    FairQueue,
+    Limit,
+    Line,
+    ShedReason,
+    UsersElsewhere,
+)
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 _MIN_RETRY_MS: Final = 50
@@ -34,54 +43,54 @@ _POLL_SECONDS: Final = 0.1
 Polling is needed because the limit can change without notice when the gateway's lease expires.
 """
 DEFAULT_SLOTS: Final = 64
+STALLED_SECONDS: Final = 1.0
+"""How long a query can wait for its client before another user can take over its slot.
 
-
-class _Waiter:
-    """A query that is waiting for a slot."""
-
-    __slots__ = ("error", "predicted_seconds", "turn")
-
-    def __init__(self) -> None:
-        self.turn: Final = threading.Event()
-        """An event that is set when the query gets a slot, or when the wait is aborted."""
-        self.predicted_seconds: float | None = None
-        """The query's predicted duration. It is set when the query gets a slot."""
-        self.error: AccelError | None = None
-        """The error that aborted the wait, if any."""
+The time is at most half of `queue_wait_ms`, so that the other user's query is not rejected first.
+"""
 
 
 class Slot:
-    """A slot, which lets one query run. Releasing a slot a second time has no effect."""
+    """A query's claim to a slot. Releasing a slot a second time has no effect."""
 
     __slots__ = (
         "_admission",
-        "is_held",
+        "error",
         "is_typical",
         "line",
         "predicted_seconds",
         "queue_ms",
+        "scope",
         "taken_at",
+        "turn",
+        "user",
     )
 
     def __init__(
-        self,
-        admission: AdmissionController,
-        line: Line[_Waiter],
-        predicted_seconds: float,
-        taken_at: float,
-        queue_ms: float,
+        self, admission: AdmissionController, line: Line[Slot], user: str, scope: CancelScope | None
     ) -> None:
-        self.queue_ms: Final = queue_ms
         self.line: Final = line
-        self.predicted_seconds: Final = predicted_seconds
-        self.taken_at: Final = taken_at
-        self.is_held = True
-        self.is_typical = True
+        self.user: Final = user
+        self.scope: Final = scope
+        """The query's scope, or None for a background query."""
+        self.queue_ms = 0.0
+        self.predicted_seconds = 0.0
+        """The query's predicted duration. It is set when the query gets the slot."""
+        self.taken_at = time.monotonic()
+        self.is_typical = scope is not None
         """Whether the query's duration is used to predict later waiting times.
 
         This is False for background queries, and for queries that were delayed by a failure.
         """
+        self.turn: threading.Event | None = None
+        """An event that is set when a waiting query gets the slot, or when the wait is aborted."""
+        self.error: AccelError | None = None
+        """The error that aborted the wait, if any."""
         self._admission = admission
+
+    def wake(self) -> None:
+        assert self.turn is not None
+        self.turn.set()
 
     def release(self) -> None:
         self._admission.end(self)
@@ -92,10 +101,12 @@ class Demand:
     """A tenant's demand for slots in this gateway."""
 
     running: int
+    """The number of running queries, except for those in reserve slots."""
     present: int
     """The number of running and waiting queries."""
     peak: int
     """The peak number of running and waiting queries since `demand` was last called."""
+    busiest_user: str = NO_USER
 
 
 class AdmissionController:
@@ -106,44 +117,62 @@ class AdmissionController:
         slots: int = DEFAULT_SLOTS,
         limit: Limit = lambda _, quota: quota.concurrency,
         on_wait: Callable[[], None] = lambda: None,
+        users_elsewhere: UsersElsewhere = lambda _: frozenset(),
     ) -> None:
         """Create a controller that calls `on_wait` whenever a query starts to wait."""
         self._lock = threading.Lock()
-        self._queue: FairQueue[_Waiter] = FairQueue(slots, limit)
+        self._queue: FairQueue[Slot] = FairQueue(slots, limit, users_elsewhere)
         self._on_wait = on_wait
 
-    def admit(self, tenant: TenantId, quota: Quota, scope: CancelScope) -> Slot:
-        """Return a slot for one query, waiting for it if necessary.
+    def admit(
+        self,
+        tenant: TenantId,
+        quota: Quota,
+        scope: CancelScope,
+        user: str = NO_USER,
+        on_backlog: Callable[[], None] = lambda: None,
+    ) -> Slot:
+        """Return a slot for one query of `user`, waiting for it if necessary.
+
+        `on_backlog` is called if the query must wait behind other queries of the same user.
 
         Raises:
             ResourceExhausted: If the queue is full or no slot becomes free in time.
             Unauthenticated: If the tenant is deleted during the wait.
             QueryCancelled: If the query is canceled during the wait.
         """
-        started = time.monotonic()
         with self._lock:
             line = self._queue.line(tenant, quota)
-            predicted = self._queue.enter(line)
-            if predicted is not None:
-                return Slot(self, line, predicted, started, 0.0)
-            self._check_queue(line, scope.deadline - started)
-            waiter = _Waiter()
-            self._queue.join(line, waiter)
+            slot = Slot(self, line, user, scope)
+            if self._enter(slot):
+                return slot
+            started = slot.taken_at
+            self._make_room(slot, scope.deadline - started)
+            has_backlog = line.slots.demand_of(user) > 0
+            turn = slot.turn = threading.Event()
+            self._queue.join(line, slot, user)
         until = min(started + quota.queue_wait_ms / 1000, scope.deadline)
         self._on_wait()
-        scope.on_end(waiter.turn.set)
+        if has_backlog:
+            on_backlog()
+        scope.on_end(turn.set)
         try:
-            while not waiter.turn.wait(min(max(until - time.monotonic(), 0.0), _POLL_SECONDS)):
+            self._cancel_stalled_for(slot)
+            while not turn.wait(min(max(until - time.monotonic(), 0.0), _POLL_SECONDS)):
                 if time.monotonic() >= until:
                     break
                 self.limits_changed()  # The limit depends on the lease's expiry time.
+                self._cancel_stalled_for(slot)
         finally:
             scope.on_end(None)
-            predicted = self._stop_waiting(line, waiter)
-        if predicted is None:
-            raise self._wait_error(line, waiter, scope)
-        now = time.monotonic()
-        return Slot(self, line, predicted, now, (now - started) * 1000)
+            with self._lock:
+                self._queue.leave(line, slot)
+                is_admitted = slot in line.slots.running
+        if not is_admitted:
+            raise self._wait_error(slot, scope)
+        slot.taken_at = time.monotonic()
+        slot.queue_ms = (slot.taken_at - started) * 1000
+        return slot
 
     def admit_spare(self, tenant: TenantId, quota: Quota) -> Slot | None:
         """Return a slot for a background query, or None if the tenant has no spare slot.
@@ -153,56 +182,85 @@ class AdmissionController:
         with self._lock:
             queue, line = self._queue, self._queue.line(tenant, quota)
             free = min(queue.limit_of(line) - line.running, queue.slots - queue.running)
-            if free <= 1 or (predicted := queue.enter(line)) is None:
-                return None
-            slot = Slot(self, line, predicted, time.monotonic(), 0.0)
-            slot.is_typical = False
-            return slot
+            slot = Slot(self, line, NO_USER, None)
+            return slot if free > 1 and self._enter(slot) else None
+
+    def _enter(self, slot: Slot) -> bool:
+        predicted = self._queue.enter(slot.line, slot, slot.user)
+        slot.predicted_seconds = predicted or 0.0
+        return predicted is not None
+
+    def _cancel_stalled_for(self, waiter: Slot) -> None:
+        """Cancel a result that is not being read, if it keeps `waiter` below its user's share."""
+        line, slots = waiter.line, waiter.line.slots
+        seconds = min(STALLED_SECONDS, line.quota.queue_wait_ms / 2000)
+        with self._lock:
+            if waiter not in slots.waiting or not slots.is_below_share(
+                waiter.user, self._queue.capacity_of(line)
+            ):
+                return
+            stalled = [
+                (count, slot.scope)
+                for slot in slots.running
+                if (count := slots.running_of(slot.user)) > slots.running_of(waiter.user)
+                and slot.scope is not None
+                and slot.scope.stalled_seconds() > seconds
+            ]
+        if stalled:
+            _, scope = max(stalled, key=lambda one: one[0])
+            scope.abort(
+                ResourceExhausted(
+                    f"The query was canceled, because it had waited more than {seconds * 1000:.0f} "
+                    "ms for the client to read its result while another user of tenant "
+                    f"{line.tenant} needed its slot. Read results without pausing, or raise the "
+                    f"tenant's concurrency, and retry after {seconds * 1000:.0f} ms."
+                )
+            )
 
     def share(self, tenant: TenantId, quota: Quota) -> int:
         """Return the number of queries that the tenant can currently run in this gateway."""
         with self._lock:
             return self._queue.limit_of(self._queue.line(tenant, quota))
 
-    def _check_queue(self, line: Line[_Waiter], seconds_left: float) -> None:
-        """Check that the query can join the queue.
+    def _make_room(self, slot: Slot, seconds_left: float) -> None:
+        """Check that a query can join the queue, and reject a busier user's query if it is full.
 
         Raises:
             ResourceExhausted: If the queue is full or the predicted wait is too long.
         """
-        quota, waiting = line.quota, len(line.waiting)
-        if waiting >= quota.queue_length:
-            raise self._shed(
-                line,
-                ShedReason.QUEUE_FULL,
-                f"The tenant's queue is full (queue_length is {quota.queue_length}).",
-            )
-        wait = line.predicted_seconds(self._slots_of(line))
+        line, quota = slot.line, slot.line.quota
+        full = f"The tenant's queue is full (queue_length is {quota.queue_length})."
+        displaced = None
+        if line.waiting >= quota.queue_length and not (
+            displaced := line.slots.displaced_by(slot.user)
+        ):
+            raise self._shed(slot, ShedReason.QUEUE_FULL, full)
+        wait = self._predicted_seconds(slot)
         allowed = min(quota.queue_wait_ms / 1000, seconds_left)
         if wait > allowed:
             raise self._shed(
-                line,
+                slot,
                 ShedReason.PREDICTED_WAIT,
-                f"The expected wait is {wait * 1000:.0f} ms (queries ahead: {waiting}). "
-                f"This query can wait only {allowed * 1000:.0f} ms, as limited by queue_wait_ms "
-                "or by its deadline.",
+                f"The expected wait is {wait * 1000:.0f} ms (queries ahead: "
+                f"{line.slots.waiting_of(slot.user)}). This query can wait only "
+                f"{allowed * 1000:.0f} ms, as limited by queue_wait_ms or by its deadline.",
             )
+        if displaced is not None:
+            self._queue.leave(line, displaced)
+            displaced.error = self._shed(displaced, ShedReason.QUEUE_FULL, full)
+            displaced.wake()
 
-    def _slots_of(self, line: Line[_Waiter]) -> int:
-        """Return how many of the tenant's queries can run concurrently under the current load."""
-        is_full = self._queue.running >= self._queue.slots
-        return line.running if is_full else self._queue.limit_of(line)
+    def _predicted_seconds(self, slot: Slot) -> float:
+        """Predict the wait of a new query of the slot's user under the current load."""
+        line, is_full = slot.line, self._queue.running >= self._queue.slots
+        slots = line.running if is_full else self._queue.limit_of(line)
+        return line.predicted_seconds(slot.user, slots)
 
-    def _stop_waiting(self, line: Line[_Waiter], waiter: _Waiter) -> float | None:
-        with self._lock:
-            self._queue.leave(line, waiter)
-            return waiter.predicted_seconds
-
-    def _wait_error(self, line: Line[_Waiter], waiter: _Waiter, scope: CancelScope) -> AccelError:
+    def _wait_error(self, slot: Slot, scope: CancelScope) -> AccelError:
         """Return the error to raise when a query stops waiting without getting a slot."""
-        if waiter.error is not None:
-            return waiter.error
-        detail = f"No slot became free within queue_wait_ms ({line.quota.queue_wait_ms} ms)."
+        if slot.error is not None:
+            return slot.error
+        detail = f"No slot became free within queue_wait_ms ({slot.line.quota.queue_wait_ms} ms)."
         try:
             scope.check()
         except DeadlineExceeded:
@@ -210,13 +268,14 @@ class AdmissionController:
         except QueryCancelled as error:
             return error
         with self._lock:
-            return self._shed(line, ShedReason.WAITED_TOO_LONG, detail)
+            return self._shed(slot, ShedReason.WAITED_TOO_LONG, detail)
 
-    def _shed(self, line: Line[_Waiter], reason: ShedReason, detail: str) -> ResourceExhausted:
+    def _shed(self, slot: Slot, reason: ShedReason, detail: str) -> ResourceExhausted:
         """Count a rejected query and return the error for it. The caller must hold the lock."""
+        line = slot.line
         line.shed[reason] += 1
         limit = self._queue.limit_of(line)
-        wait_ms = line.predicted_seconds(self._slots_of(line)) * 1000
+        wait_ms = self._predicted_seconds(slot) * 1000
         retry_ms = wait_ms or line.quota.queue_wait_ms / 2
         retry_ms = math.ceil(min(max(retry_ms, _MIN_RETRY_MS), _MAX_RETRY_MS))
         tenant, concurrency = line.tenant, line.quota.concurrency
@@ -245,10 +304,9 @@ class AdmissionController:
         """Release `slot`, unless it was already released."""
         seconds = time.monotonic() - slot.taken_at
         with self._lock:
-            if slot.is_held:
-                slot.is_held = False
+            if slot in slot.line.slots.running:
                 self._queue.end(
-                    slot.line, slot.predicted_seconds, seconds, is_typical=slot.is_typical
+                    slot.line, slot, slot.predicted_seconds, seconds, is_typical=slot.is_typical
                 )
                 self._admit_waiting()
 
@@ -261,7 +319,7 @@ class AdmissionController:
         while (next_query := self._queue.next()) is not None:
             waiter, predicted_seconds = next_query
             waiter.predicted_seconds = predicted_seconds
-            waiter.turn.set()
+            waiter.wake()
 
     def keep_only(self, tenants: Iterable[TenantId]) -> None:
         """Remove all tenants except `tenants`. The waiting queries of the removed tenants fail."""
@@ -270,7 +328,7 @@ class AdmissionController:
             for tenant in self._queue.lines.keys() - existing:
                 for waiter in self._queue.forget(tenant):
                     waiter.error = Unauthenticated(f"Tenant {tenant} no longer exists.")
-                    waiter.turn.set()
+                    waiter.wake()
 
     def demand(self, tenant: TenantId) -> Demand:
         """Return a tenant's running, waiting and peak query counts, and reset the peak.
@@ -282,7 +340,12 @@ class AdmissionController:
             line = self._queue.lines.get(tenant)
             if line is None:
                 return Demand(0, 0, 0)
-            return Demand(line.running, line.running + len(line.waiting), line.take_peak())
+            return Demand(
+                running=line.slots.regular_slots_needed(line.quota.reserve_concurrency),
+                present=line.running + line.waiting,
+                peak=line.take_peak(),
+                busiest_user=line.slots.busiest_user(),
+            )
 
     def busy(self) -> set[TenantId]:
         """Return the recently active tenants.
@@ -296,7 +359,12 @@ class AdmissionController:
         """Return how many of the tenant's queries are running, and how many are waiting."""
         with self._lock:
             line = self._queue.lines.get(tenant)
-            return (line.running, len(line.waiting)) if line is not None else (0, 0)
+            return (line.running, line.waiting) if line is not None else (0, 0)
+
+    def demand_of(self, tenant: TenantId, user: str) -> int:
+        """Return the number of a user's running and waiting queries. This method takes no lock."""
+        line = self._queue.lines.get(tenant)
+        return line.slots.demand_of(user) if line is not None else 0
 
     def others_have_slots(self, tenant: TenantId) -> bool:
         """Return whether any other tenant is running a query. This method takes no lock."""
@@ -329,7 +397,7 @@ class AdmissionController:
                     tenant=tenant,
                     share=self._queue.limit_of(line),
                     in_use=line.running,
-                    queued=len(line.waiting),
+                    queued=line.waiting,
                     shed=line.shed.total(),
                 )
                 for tenant, line in sorted(self._queue.lines.items())

@@ -24,6 +24,7 @@ from accel_dask.errors import (
     ResourceExhausted,
     StaleEpoch,
 )
+from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.routing import ExecutorRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.wire.ticket_calls import LOST_SECONDS, PATIENCE_SECONDS
@@ -52,6 +53,7 @@ class Order:
     """A request to execute one query."""
 
     query_id: str
+    user: str = NO_USER
     parameters: bytes
     describe_only: bool
     plan: QueryPlan | None
@@ -99,6 +101,7 @@ class Execution:
         """
         context = TicketContext(
             query_id=order.query_id,
+            user=order.user,
             parameters=order.parameters,
             describe_only=order.describe_only,
             key=self._routing.ticket_key(),

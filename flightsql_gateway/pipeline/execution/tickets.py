@@ -25,6 +25,7 @@ class TicketContext:
     """The fields that all tickets of one query share."""
 
     query_id: str
+    user: str
     parameters: bytes
     describe_only: bool
     key: bytes
@@ -43,6 +44,7 @@ def ticket_of(
         version=PROTOCOL,
         query_id=context.query_id,
         tenant=plan.tenant,
+        user=context.user,
         sql=fragment.sql,
         parameters=select_parameters(context.parameters, fragment.parameters),
         tokens=fragment.tokens,

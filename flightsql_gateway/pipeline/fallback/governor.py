@@ -25,6 +25,7 @@ from accel_dask.errors import (
     QueryCancelled,
     ResourceExhausted,
 )
+from accel_dask.model.fair_slots import Capacity
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.measured import Measured
@@ -180,7 +181,7 @@ class TenantFallback:
         query, target, quota, plan, note = planned
         if query.describe_only:
             return FallbackStream(plan, target.schema, note, None)
-        reader = self._join(target, quota)
+        reader = self._join(target, quota, query.principal.user)
         stream = FallbackStream(plan, target.schema, note, reader)
         scope.on_end(stream.cancel)
         try:
@@ -193,7 +194,7 @@ class TenantFallback:
             raise
         return stream
 
-    def _join(self, target: Target, quota: Quota) -> SharedReader:
+    def _join(self, target: Target, quota: Quota, user: str) -> SharedReader:
         """Return a reader for the result of the query `target`.
 
         If an identical query is already running, share its result. Otherwise start the query.
@@ -205,7 +206,7 @@ class TenantFallback:
             reader = running.join() if running is not None else None
             if reader is not None:
                 return reader
-            source = self._running[key] = self._create_query(key, engine, target, quota)
+            source = self._running[key] = self._create_query(key, engine, target, quota, user)
             reader = source.join()
             self.source_queries += 1
         assert reader is not None
@@ -219,7 +220,7 @@ class TenantFallback:
             return self._engines[key]
 
     def _create_query(
-        self, key: tuple[object, ...], engine: TenantEngine, target: Target, quota: Quota
+        self, key: tuple[object, ...], engine: TenantEngine, target: Target, quota: Quota, user: str
     ) -> SourceQuery:
         # The query has its own deadline, because readers with later deadlines may join it.
         ends_at = time.monotonic() + quota.fallback_deadline_ms / 1000
@@ -228,11 +229,13 @@ class TenantFallback:
 
         def start() -> EngineStream:
             nonlocal entered
+            limit = quota.fallback_concurrency
             has_slot = self._slots.acquire(
                 source,
-                quota.fallback_concurrency,
+                Capacity(limit, min(quota.reserve_concurrency, limit)),
                 min(ends_at, time.monotonic() + quota.queue_wait_ms / 1000),
                 source.check_wanted,
+                user,
             )
             if not has_slot:
                 raise ResourceExhausted(

@@ -7,27 +7,45 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from accel_dask.model.fair_slots import NO_USER, Capacity, FairSlots
+
 _POLL_SECONDS: Final = 0.05
 
 
 class EngineSlots:
-    """A first-in, first-out queue for slots. This class is thread-safe."""
+    """Slots that the tenant's users share fairly. This class is thread-safe."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self.queue: Final[list[object]] = []
-        """The queries in order of arrival. The first ones hold slots, and the rest are waiting."""
+        self._slots = FairSlots[object]()
 
-    def acquire(self, owner: object, limit: int, until: float, check: Callable[[], None]) -> bool:
-        """Wait for a free slot and assign it to `owner`. There are `limit` slots in total.
+    @property
+    def queue(self) -> list[object]:
+        """The queries that hold slots, followed by the waiting ones."""
+        with self._changed:
+            return [*self._slots.running, *self._slots.waiting]
+
+    def acquire(
+        self,
+        owner: object,
+        capacity: Capacity,
+        until: float,
+        check: Callable[[], None],
+        user: str = NO_USER,
+    ) -> bool:
+        """Wait for a free slot and assign it to `owner`, which is a query of `user`.
 
         Return False if no slot becomes free before the monotonic time `until`. The function `check`
         is called periodically, and can abort the wait by raising an exception.
         """
         with self._changed:
-            self.queue.append(owner)
+            self._slots.join(owner, user)
             try:
-                while owner in self.queue[limit:]:
+                while True:
+                    while self._slots.start_next(capacity) is not None:
+                        self._changed.notify_all()
+                    if owner not in self._slots.waiting:
+                        return owner in self._slots.running
                     check()
                     left = until - time.monotonic()
                     if left <= 0:
@@ -37,11 +55,9 @@ class EngineSlots:
             except BaseException:
                 self.release(owner)
                 raise
-            return owner in self.queue
 
     def release(self, owner: object) -> None:
         """Release the slot of `owner`. If `owner` is still waiting, remove it from the queue."""
         with self._changed:
-            if owner in self.queue:
-                self.queue.remove(owner)
-                self._changed.notify_all()
+            self._slots.remove(owner)
+            self._changed.notify_all()

@@ -83,7 +83,7 @@ class CancelScope:
         self._lock = threading.Lock()
         self._opened_at = self._clock()
         self._next_check = self._opened_at + _POLL_SECONDS
-        self._paused_at = 0.0
+        self._paused_at = self._client_seconds = 0.0
         self._ended: AccelError | None = None
         self._on_end: Callable[[], None] | None = None
         self._is_closed = False
@@ -130,6 +130,19 @@ class CancelScope:
             self.check()
         self.deadline += now - self._paused_at
         self._client_until = None
+        self._client_seconds += now - self._paused_at
+
+    def stalled_seconds(self) -> float:
+        """Return how long the query has waited for its client in total, or 0 if it is running."""
+        if self._client_until is None:
+            return 0.0
+        return self._client_seconds + self._clock() - self._paused_at
+
+    def abort(self, error: AccelError) -> None:
+        """End the scope with `error`, unless it has already ended or been closed."""
+        with self._lock:
+            if self._ended is None and not self._is_closed:
+                self._ended = error
 
     def on_end(self, action: Callable[[], None] | None) -> None:
         """Register `action` to be called if the query is canceled or times out.

@@ -111,6 +111,9 @@ class Bypass:
     def store(self, stream: BatchStream) -> BatchStream:
         return stream
 
+    def stop_sharing(self) -> None:
+        """Do nothing, since no other query waits for this one."""
+
     def __enter__(self) -> Bypass:
         return self
 
@@ -154,20 +157,35 @@ class Lookup:
         self._statement: Final[Statement] = statement_of(query)
         self._version: Final = version_of(plan, engine)
         self._may_store = True
-        self._computes: object | None = None
-        """The key of the result that this query is computing for identical queries, or None."""
+        self._computes: list[object] = []
+        """The keys that this query has claimed, so that identical queries wait for its result.
+
+        The first key applies to the same user's queries, and the second to those of all users.
+        """
 
     def __enter__(self) -> Lookup:
-        key = (self._statement, self._version.epochs)
-        while not self._find():
-            if self._computations.begin(key):
-                self._computes = key
-                if self._find():  # An identical query has finished since the first attempt.
-                    self._release()
-                break
-            if not self._computations.wait(key, self._scope):
-                break
+        shared = (self._statement, self._version.epochs)
+        keys = (shared, self._query.principal.user), shared
+        try:
+            while not self._find():
+                if len(self._computes) == len(keys):
+                    return self
+                key = keys[len(self._computes)]
+                if self._computations.begin(key):
+                    self._computes.append(key)
+                elif not self._computations.wait(key, self._scope):
+                    self._release(has_failed=True)
+                    break
+        except BaseException:
+            self._release()
+            raise
+        self._release()
         return self
+
+    def stop_sharing(self) -> None:
+        """Let other users compute the result themselves, because this user has a backlog."""
+        if len(self._computes) > 1:
+            self._computations.end(self._computes.pop(), has_failed=False)
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         self._release(has_failed=not isinstance(error, _CALLER_SPECIFIC) and error is not None)
@@ -239,9 +257,8 @@ class Lookup:
         return batches, size
 
     def _release(self, *, has_failed: bool = False) -> None:
-        key, self._computes = self._computes, None
-        if key is not None:
-            self._computations.end(key, has_failed=has_failed)
+        while self._computes:
+            self._computations.end(self._computes.pop(), has_failed=has_failed)
 
 
 def why_unusable(entry: CachedResult, plan: QueryPlan) -> str:

@@ -25,6 +25,7 @@ from accel_dask.errors import (
     ResourceExhausted,
     Unauthenticated,
 )
+from accel_dask.model.fair_slots import has_room
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
@@ -232,11 +233,12 @@ class RequestLimit:
 
     def _check(self, login: Login) -> None:
         principal, settings, counts = login.principal, self._parts.settings, self._counts
+        limit = getattr(settings, self._per_tenant)
         own_limit = self._parts.authenticator.connection_limit(login)
         if own_limit is not None and counts[principal.owner] >= own_limit:
             subject, limit = f"User {principal.user}", own_limit
             setting = "the identity provider's setting `connections`"
-        elif counts[principal.tenant] >= (limit := getattr(settings, self._per_tenant)):
+        elif not has_room(limit, counts[principal.tenant], counts[principal.owner]):
             subject, setting = f"Tenant {principal.tenant}", f"gateway.{self._per_tenant}"
         elif counts[None] >= (limit := getattr(settings, self._in_total)):
             subject, setting = "The gateway", f"gateway.{self._in_total}"

@@ -9,7 +9,9 @@ from typing import Final
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ResourceExhausted, Unauthenticated
+from accel_dask.model.fair_slots import has_room
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import Credential, Login
 from flightsql_gateway.observability.query_log.logins import LoginAudit
@@ -84,7 +86,7 @@ class ConnectionLimiter:
                     "unused connections, or raise the `connections` setting of the user's "
                     "identity provider."
                 )
-            self._check_limits(principal.tenant)
+            self._check_limits(principal)
             self.remove(link)
             self._logins[link] = login
             self._counts.update([principal.tenant, principal.owner])
@@ -109,13 +111,15 @@ class ConnectionLimiter:
             for link in self._logins:
                 link.drain()
 
-    def _check_limits(self, tenant: TenantId) -> None:
-        for subject, count, limit in (
-            (f"Tenant {tenant}", self._counts[tenant], "max_tenant_connections"),
-            ("The gateway", len(self._logins), "max_connections"),
-        ):
-            if count >= getattr(self._settings, limit):
-                raise ResourceExhausted(
-                    f"{subject} is at its limit of {count} connections. Close unused connections "
-                    f"or raise gateway.{limit}."
-                )
+    def _check_limits(self, principal: Principal) -> None:
+        settings, counts, tenant = self._settings, self._counts, principal.tenant
+        if not has_room(settings.max_tenant_connections, counts[tenant], counts[principal.owner]):
+            subject, setting = f"Tenant {tenant}", "max_tenant_connections"
+        elif len(self._logins) >= settings.max_connections:
+            subject, setting = "The gateway", "max_connections"
+        else:
+            return
+        raise ResourceExhausted(
+            f"{subject} is at its limit of {getattr(settings, setting)} connections. Close unused "
+            f"connections or raise gateway.{setting}."
+        )

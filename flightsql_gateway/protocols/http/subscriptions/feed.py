@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 import weakref
 from collections import Counter, deque
-from collections.abc import Coroutine, Hashable
+from collections.abc import AsyncIterator, Coroutine, Hashable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol, TypeVar
 
@@ -14,6 +16,7 @@ from anyio import CapacityLimiter, to_thread
 
 from accel_dask.access.claims import only_claims
 from accel_dask.errors import AccelError, ResourceExhausted
+from accel_dask.model.fair_slots import Capacity, FairSlots, has_room
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.requests.options import Options
@@ -71,9 +74,14 @@ class Tile:
     options: Options
     subscribers: Counter[str] = field(default_factory=Counter)
     """The number of subscriptions of each user. It has no zero counts."""
+    rights: dict[str, Principal] = field(default_factory=dict)
+    """The principal of each user in `subscribers`."""
     outcome: Outcome | None = None
     running: tuple[Snapshot, asyncio.Task[Outcome]] | None = None
     """The latest evaluation that has not finished."""
+    runs_as: Principal | None = None
+    """The subscriber whose share of the slots the current evaluation uses."""
+    has_slot: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Feed:
@@ -94,7 +102,9 @@ class Feed:
         """The names of the claims that each set of roles uses, under the current definitions."""
         self._definitions = weakref.WeakValueDictionary[bytes, Definition]()
         self._tiles: dict[Hashable, Tile] = {}
-        self._threads = CapacityLimiter(self._parallelism())
+        self._slots = FairSlots[Tile]()
+        self._threads = CapacityLimiter(math.inf)  # `_slots` bounds the number of threads.
+        self._claim_threads = CapacityLimiter(1)
         self._turns = asyncio.Semaphore(_TURNS)
         self._bytes = 0
         self._user_bytes = Counter[str]()
@@ -114,7 +124,7 @@ class Feed:
                 if latest.definitions is not self._snapshot.definitions:
                     self._claims = {}
                 self._snapshot = latest
-                self._threads.total_tokens = self._parallelism()
+                self._start_waiting()
                 for member in self.members:
                     member.wake()
         return self._snapshot
@@ -135,10 +145,6 @@ class Feed:
         async with self._turns:
             await asyncio.sleep(0)
 
-    def _parallelism(self) -> int:
-        """Return how many tiles can run at once. Half of the slots are left for other queries."""
-        return max(self._table.quota_of(self._tenant).concurrency // 2, 1)
-
     # Sharing
 
     def claims_used(self, principal: Principal) -> asyncio.Task[frozenset[str]]:
@@ -147,7 +153,9 @@ class Feed:
         if roles not in self._claims:
             find = self._parts.pipeline.access.claims_used
             self._claims[roles] = self._start(
-                to_thread.run_sync(find, principal, self._snapshot.table, limiter=self._threads)
+                to_thread.run_sync(
+                    find, principal, self._snapshot.table, limiter=self._claim_threads
+                )
             )
         return self._claims[roles]
 
@@ -168,13 +176,14 @@ class Feed:
         if (tile := self._tiles.get(key)) is None:
             tile = self._tiles[key] = Tile(key, definition, options)
         tile.subscribers[rights.user] += 1
+        tile.rights[rights.user] = rights
         return tile
 
     def release(self, tile: Tile, user: str) -> None:
         """Release `tile`. Its query is canceled if it has no other subscriber."""
         tile.subscribers[user] -= 1
         if not tile.subscribers[user]:
-            del tile.subscribers[user]
+            del tile.subscribers[user], tile.rights[user]
         if not tile.subscribers:
             del self._tiles[tile.key]
 
@@ -183,6 +192,9 @@ class Feed:
     def outcome(self, tile: Tile, rights: Principal) -> Outcome | asyncio.Task[Outcome]:
         """Return the tile's outcome at the current snapshot, or the task that computes it."""
         snapshot, running = self._snapshot, tile.running
+        user = self._slots.waiting.get(tile)
+        if user is not None and self._backlog(rights) + 1 < self._slots.demand_of(user):
+            self._join(tile, rights)
         if running is None:
             if tile.outcome is not None and tile.outcome.is_valid_at(snapshot, time.monotonic()):
                 return tile.outcome
@@ -207,12 +219,13 @@ class Feed:
                 if outcome is not None and outcome.is_valid_at(snapshot, started):
                     return outcome
                 while True:
-                    evaluation = Evaluation(
-                        parts=self._parts, statement=tile.definition.json, principal=rights,
-                        options=tile.options, snapshot=snapshot, transaction=transaction,
-                        previous=outcome, is_cancelled=lambda: not tile.subscribers,
-                    )  # fmt: skip
-                    outcome = tile.outcome = await self._evaluate(tile, evaluation)
+                    async with self._slot(tile, rights) as principal:
+                        evaluation = Evaluation(
+                            parts=self._parts, statement=tile.definition.json, principal=principal,
+                            options=tile.options, snapshot=snapshot, transaction=transaction,
+                            previous=outcome, is_cancelled=lambda: not tile.subscribers,
+                        )  # fmt: skip
+                        outcome = tile.outcome = await self._evaluate(tile, evaluation)
                     del evaluation  # It refers to the previous result, which must be freed now.
                     if (
                         not 0 < outcome.failures <= _SILENT_RETRIES
@@ -244,6 +257,47 @@ class Feed:
         task.add_done_callback(self._tasks.discard)
         return task
 
+    # Slots
+
+    @asynccontextmanager
+    async def _slot(self, tile: Tile, rights: Principal) -> AsyncIterator[Principal]:
+        """Wait until `tile` can run, and yield the subscriber as whom it runs.
+
+        A shared tile runs as the least busy subscriber, so that no user's backlog delays the
+        others. `rights` is the preferred subscriber.
+        """
+        for other in tile.rights.values():
+            if not (backlog := self._backlog(rights)):
+                break
+            rights = other if self._backlog(other) < backlog else rights
+        try:
+            self._join(tile, rights)
+            await tile.has_slot.wait()
+            yield tile.runs_as or rights
+        finally:
+            tile.has_slot.clear()
+            self._slots.remove(tile)
+            self._start_waiting()
+
+    def _backlog(self, rights: Principal) -> int:
+        """Return the number of a user's tiles or queries, whichever is larger."""
+        queries = self._parts.pipeline.admission.demand_of(*rights.owner)
+        return max(self._slots.demand_of(rights.user), queries)
+
+    def _join(self, tile: Tile, rights: Principal) -> None:
+        """Move `tile` to the end of the queue of the subscriber `rights`."""
+        tile.runs_as = rights
+        self._slots.remove(tile)
+        self._slots.join(tile, rights.user)
+        self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        quota = self._table.quota_of(self._tenant)
+        # Half of the regular slots are left for other queries.
+        capacity = Capacity(max(quota.concurrency // 2, 1), quota.reserve_concurrency)
+        while (tile := self._slots.start_next(capacity)) is not None:
+            tile.has_slot.set()
+
     # Memory
 
     def retained_bytes(self) -> int:
@@ -273,6 +327,7 @@ class Feed:
         if retained + size > limit:
             for member in self.members:
                 member.drop_if_behind()
+        if not has_room(limit, retained, self._user_bytes[user] if user else retained, size):
             raise ResourceExhausted(
                 f"The subscriptions of tenant {self._tenant} exceed the limit of {limit:,} bytes. "
                 "Use fewer or smaller tiles, or raise gateway.subscription_bytes_per_tenant."

@@ -243,8 +243,8 @@ class Subscriber:
     async def _deliver(self, outcomes: Mapping[str, Outcome], logged: Collection[str]) -> None:
         """Send the outcomes that the client lacks, and record who received them.
 
-        The queries of the tiles in `logged` ran as this subscriber's user, so they already have a
-        receipt.
+        This subscriber started the queries of the tiles in `logged`. Those that also ran as its
+        user already have a receipt.
         """
         changed = {
             n: one for n, one in outcomes.items() if one.content.version != self._versions[n]
@@ -258,8 +258,10 @@ class Subscriber:
         readings = []
         for name, one in read.items():
             rows = one.content.rows if name in changed else 0
-            if one.receipt is not None and (name not in logged or one.receipt.rows < rows):
-                readings.append(Reading(one.receipt, one.text, rows))
+            if (receipt := one.receipt) is not None and (
+                name not in logged or receipt.user != self._principal.user or receipt.rows < rows
+            ):
+                readings.append(Reading(receipt, one.text, rows))
         if readings:
             await self._hub.deliveries.put(
                 Delivery(self._principal, int(time.time() * 1000), readings)
