@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psycopg
 import pytest
@@ -66,6 +66,44 @@ def nearly(ours: Decimal | None, real: Decimal | None) -> Decimal | None:
     _, digits, exponent = real.as_tuple()
     is_quotient = exponent < -11 or (len(digits) > 15 and ours.as_tuple().exponent > exponent)
     return ours if is_quotient and ours == pytest.approx(real, rel=Decimal("1e-13")) else real
+
+
+class Parameter(NamedTuple):
+    data: bytes
+    oid: int = 0
+    """The declared type, or 0 to let the server infer the type."""
+    is_binary: bool = False
+
+
+class Outcome(NamedTuple):
+    """Either the result of a query, with its rows in a canonical order, or its error."""
+
+    types: list[int] | None = None
+    rows: list[tuple[str | None, ...]] | None = None
+    sqlstate: str = ""
+    message: str = ""
+
+
+def outcome(
+    connection: psycopg.Connection, sql: str, parameters: Sequence[Parameter] = ()
+) -> Outcome:
+    """Run a query. Values are exact, except that a numeric loses its trailing zeros."""
+    data, oids, formats = zip(*parameters, strict=True) if parameters else ((), (), ())
+    result = connection.pgconn.exec_params(sql.encode(), data, oids, formats)
+    if sqlstate := result.error_field(psycopg.pq.DiagnosticField.SQLSTATE):
+        return Outcome(
+            sqlstate=sqlstate.decode(), message=result.get_error_message().split("\n")[0]
+        )
+    types = [result.ftype(at) for at in range(result.nfields)]
+
+    def cell(row: int, at: int) -> str | None:
+        value = result.get_value(row, at)
+        if value is not None and types[at] == NUMERIC and b"." in value:
+            value = value.rstrip(b"0").rstrip(b".")
+        return None if value is None else value.decode()
+
+    rows = (tuple(cell(row, at) for at in range(len(types))) for row in range(result.ntuples))
+    return Outcome(types, sorted(rows, key=repr))
 
 
 @contextmanager

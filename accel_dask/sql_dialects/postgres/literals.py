@@ -7,19 +7,25 @@ Every function raises ValueError or ArithmeticError if its input is invalid.
 from __future__ import annotations
 
 import datetime as dt
+import math
 import re
+import struct
+import uuid
 import zoneinfo
 from collections.abc import Iterator
 from decimal import Decimal
-from fractions import Fraction
 from functools import cache
 from typing import Final, NamedTuple
 
 _DAY: Final = 86_400_000_000
+_SPACE: Final = " \t\n\r\f\v"
+_MAX_MOMENT: Final = 100
+"""The maximum length of a date or time. PostgreSQL's limit is slightly higher."""
+_CLOCK: Final = r"(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?P<fraction>\.\d+)?)?"
+_ZONE: Final = r"(?P<zone>Z|UTC|GMT|[-+](?:\d\d?(?::\d\d){0,2}|\d{3,4}))"
+_TIME: Final = re.compile(rf"T?{_CLOCK} ?{_ZONE}?", re.ASCII | re.IGNORECASE)
 _TIMESTAMP: Final = re.compile(
-    r"(\d{4})-(\d\d?)-(\d\d?)(?:[ T]+(\d\d?):(\d\d)(?::(\d\d(?:\.\d{1,9})?))?)?"
-    r" ?(Z|UTC|GMT|([-+])(\d\d?)(?::?(\d\d))?(?::(\d\d))?)?",
-    re.IGNORECASE,
+    rf"(\d{{4}})-(\d\d?)-(\d\d?)(?!-)(?:(?: +| *T *){_CLOCK})? ?{_ZONE}?", re.ASCII | re.IGNORECASE
 )
 _OTHER_DATES: Final = tuple(
     re.compile(pattern + r"(?= |$)", re.ASCII | re.IGNORECASE)
@@ -37,13 +43,24 @@ _MONTHS: Final = (
 _NUMBER: Final = re.compile(
     r"[-+]?(?:\d{1,400}(?:\.\d{0,400})?|\.\d{1,400})(?:[eE][-+]?\d{1,3})?", re.ASCII
 )
+_NOT_FINITE: Final = re.compile(r"nan|[-+]?inf(?:inity)?", re.ASCII | re.IGNORECASE)
+_UUID: Final = re.compile(r"(\{)?[0-9a-fA-F]{4}(?:-?[0-9a-fA-F]{4}){7}(?(1)\})")
+_BOOLEANS: Final = {
+    word[:length]: value
+    for value, words in ((True, "true yes on 1"), (False, "false no off 0"))
+    for word in words.split()
+    for length in range(1 + word.startswith("o"), len(word) + 1)
+}
+_INTERVAL_FORMAT: Final = "expected a format such as '1 day 2 hours'"
 _INTERVAL_PART: Final = re.compile(
-    r" *([-+]?) ?(?:(\d+):(\d+)(?::(\d+(?:\.\d+)?))?|(\d+(?:\.\d+)?|\.\d+) *([a-z]+|$))"
+    r" *(?:(?P<sign>[-+]) ?(?=\d))?(?:"
+    r"(?P<hour>\d+):(?P<minute>\d+)(?::(?P<second>\d+)(?P<fraction>\.\d+)?)?(?= |$)"
+    r"|(?=\.?\d)(?P<whole>\d*)(?P<part>\.\d+)? *(?P<unit>[a-z]+(?= |$)|[ydhms](?=\d)|$))"
 )
 _ISO_INTERVAL: Final = re.compile(
-    "p{0}y)?{0}m)?{0}w)?{0}d)?(?:t{0}h)?{0}m)?{0}s)?)?".format(r"(?:(-?[\d.]+)")
+    "P(?=.){0}Y)?{0}M)?{0}W)?{0}D)?(?:T{0}H)?{0}M)?{0}S)?)?".format(r"(?:(-?[\d.]{1,15})")
 )
-_ITEM: Final = re.compile(r'\s*+(?:"((?:[^"\\]++|\\.)*+)"\s*|([^",{}\\]++)),', re.DOTALL)
+_ITEM: Final = re.compile(r'\s*+(?:"((?:[^"\\]++|\\.)*+)"\s*|([^",{}\\]++)),', re.ASCII | re.DOTALL)
 
 
 class Interval(NamedTuple):
@@ -83,35 +100,94 @@ def unit_name(text: str) -> str:
     return max(spellings, key=len, default=text).removesuffix("s")
 
 
+def trimmed(text: str) -> str:
+    """Remove the whitespace that PostgreSQL ignores around a value, which is only ASCII."""
+    return text.strip(_SPACE)
+
+
 def read_boolean(text: str) -> bool:
-    word = text.strip().lower()
-    if word not in ("t", "true", "y", "yes", "on", "1", "f", "false", "n", "no", "off", "0"):
+    value = _BOOLEANS.get(trimmed(text).lower())
+    if value is None:
         raise ValueError("expected true or false")
-    return word[0] in "ty1" or word == "on"
+    return value
 
 
 def read_number(text: str) -> Decimal:
-    if not _NUMBER.fullmatch(text.strip()):
-        raise ValueError("expected a finite number")
+    """Parse a number, which can be NaN or infinite."""
+    if not (_NUMBER.fullmatch(trimmed(text)) or _NOT_FINITE.fullmatch(trimmed(text))):
+        raise ValueError("expected a number")
     return Decimal(text)
 
 
-def read_moment(text: str) -> dt.datetime:
-    """Parse a date or timestamp. The result has a time zone only if `text` has an offset."""
-    found = _TIMESTAMP.fullmatch(text.strip()) or _TIMESTAMP.fullmatch(_iso_date(text.strip()))
-    if found is None:
+def read_float(text: str, *, is_real: bool) -> str:
+    """Return the canonical spelling of a double, or of a real if `is_real` is set."""
+    number = read_number(text)
+    double = stored = float(number)
+    if is_real:
+        (stored,) = struct.unpack("<f", struct.pack("<f", double))
+    if number.is_finite() and number and not 0 < abs(stored) < math.inf:
+        raise ValueError("the number is out of range")
+    # A real keeps its digits, because rounding it to a double first could change its value.
+    return str(number) if is_real and number.is_finite() else repr(double)
+
+
+def read_uuid(text: str) -> uuid.UUID:
+    if not _UUID.fullmatch(text):
+        raise ValueError("expected 32 hexadecimal digits")
+    return uuid.UUID(text)
+
+
+def read_moment(text: str) -> tuple[dt.datetime, dt.timedelta]:
+    """Parse a date or timestamp into the start of its day and its time of day.
+
+    The time of day can be 24 hours, so the sum of the two can be on the next day. The start has a
+    time zone only if `text` has an offset.
+    """
+    text = trimmed(text)
+    found = _TIMESTAMP.fullmatch(text) or _TIMESTAMP.fullmatch(_iso_date(text))
+    if found is None or len(text) > _MAX_MOMENT:
         raise ValueError("expected the format 2026-01-31 12:00:00+00")
-    year, month, day, hours, minutes = (int(part or 0) for part in found.groups()[:5])
-    written = found[6] or "0"
-    seconds = int(written) if written.isdecimal() else Fraction(written)  # Fraction is slow.
-    if minutes > 59 or seconds > 60 or (hours, minutes, seconds) > (24, 0, 0):
+    year, month, day = map(int, found.groups()[:3])
+    return dt.datetime(year, month, day, tzinfo=_offset(found["zone"])), _time_of_day(found)
+
+
+def read_time(text: str) -> str:
+    """Return the canonical spelling of a time of day. A UTC offset is checked and ignored."""
+    found = _TIME.fullmatch(trimmed(text))
+    if found is None or len(text) > _MAX_MOMENT:
+        raise ValueError("expected the format 12:00:00")
+    _offset(found["zone"])
+    time = _time_of_day(found)
+    return "24:00:00" if time.days else str(time).zfill(15 if time.microseconds else 8)
+
+
+def _time_of_day(found: re.Match[str]) -> dt.timedelta:
+    microseconds = _microseconds(found)
+    if microseconds > _DAY:
         raise ValueError("the time of day is invalid")
-    east = dt.timedelta(
-        hours=int(found[9] or 0), minutes=int(found[10] or 0), seconds=int(found[11] or 0)
-    )
-    zone = dt.timezone(-east if found[8] == "-" else east) if found[7] else None
-    time = dt.timedelta(hours=hours, minutes=minutes, microseconds=round(seconds * 1_000_000))
-    return dt.datetime(year, month, day, tzinfo=zone) + time
+    return dt.timedelta(microseconds=microseconds)
+
+
+def _microseconds(found: re.Match[str]) -> int:
+    """Return the length of a time such as `1:30:00.5`."""
+    hours, minutes, seconds = (int(part or 0) for part in found.group("hour", "minute", "second"))
+    if minutes > 59 or seconds > 60:
+        raise ValueError("the minutes or seconds are out of range")
+    # PostgreSQL rounds the fraction as a double, which decides the ties.
+    fraction = round(float(found["fraction"] or 0) * 1e6)
+    return (hours * 3600 + minutes * 60 + seconds) * 1_000_000 + fraction
+
+
+def _offset(zone: str | None) -> dt.timezone | None:
+    if zone is None or zone.isalpha():
+        return dt.UTC if zone else None
+    digits = zone[1:]
+    parts = [digits[:-2], digits[-2:]] if digits[2:] and ":" not in digits else digits.split(":")
+    hours, minutes, seconds = map(int, [*parts, "0", "0"][:3])
+    if hours > 15 or max(minutes, seconds) > 59:
+        raise ValueError("the UTC offset is out of range")
+    east = dt.timedelta(hours=hours, minutes=minutes, seconds=seconds)
+    return dt.timezone(-east if zone[0] == "-" else east)
 
 
 def _iso_date(text: str) -> str:
@@ -127,39 +203,69 @@ def _iso_date(text: str) -> str:
 
 
 def read_interval(text: str) -> Interval:
-    text = text.lower().strip("@ ")
-    if not 0 < len(text) <= 200:
-        raise ValueError("expected a format such as '1 day 2 hours'")
+    if len(text) > 200 or not text.isascii() or not (text := trimmed(text).lstrip("@ ")):
+        raise ValueError(_INTERVAL_FORMAT)
     if iso := _ISO_INTERVAL.fullmatch(text):
-        pairs = zip(iso.groups("0"), ("y", "mon", "w", "d", "h", "m", "s"), strict=True)
-        text = " ".join(map("".join, pairs))
-    direction = -1 if text.endswith(" ago") else 1
-    months = days = microseconds = 0
-    for count, unit in _quantities(text.removesuffix(" ago")):
-        # Fractional months carry over to days and fractional days to the time. Fractional years are
-        # rounded to whole months.
-        whole = round(count * unit.months) if unit.months > 1 else int(count * unit.months)
-        in_days = (count - whole) * 30 if unit.months == 1 else count * unit.days
-        months += whole
-        days += int(in_days)
-        microseconds += round((in_days - int(in_days)) * _DAY + count * unit.microseconds)
-    return Interval(direction * months, direction * days, direction * microseconds)
+        counts = (math.modf(float(count)) for count in iso.groups("0"))
+        names = "y", "mon", "w", "d", "h", "m", "s"
+        parts = [
+            _quantity(int(whole), fraction, _UNITS[name])
+            for (fraction, whole), name in zip(counts, names, strict=True)
+        ]
+    else:
+        parts = list(_interval_parts(text.lower()))
+    direction = -1 if text.lower().endswith(" ago") else 1
+    return Interval(*(direction * sum(field) for field in zip(*parts, strict=True)))
 
 
-def _quantities(text: str) -> Iterator[tuple[Fraction, Interval]]:
-    at = 0
-    while at < len(text):
+def _interval_parts(text: str) -> Iterator[Interval]:
+    """Yield the parts of an interval such as `1 day 02:00 ago`. A unit can occur only once."""
+    at, end = 0, len(text.removesuffix(" ago"))
+    seen: set[Interval] = set()
+    follows_time = False
+    while at < end:
         found = _INTERVAL_PART.match(text, at)
-        if found is None or (found[6] or "s") not in _UNITS:
-            raise ValueError("expected a format such as '1 day 2 hours'")
-        sign, hours, minutes, seconds, number, _ = found.groups("0")
-        count = int(hours) * 3600 + int(minutes) * 60 + Fraction(seconds) + Fraction(number)
-        yield -count if sign == "-" else count, _UNITS[found[6] or "s"]
+        # PostgreSQL discards some fractions that follow a time.
+        if (
+            found is None
+            or (found["unit"] or "s") not in _UNITS
+            or (follows_time and found["part"])
+        ):
+            raise ValueError(_INTERVAL_FORMAT)
+        sign, unit = -1 if found["sign"] == "-" else 1, _UNITS[found["unit"] or "s"]
+        whole, fraction = int(found["whole"] or 0), float(found["part"] or 0)
+        units = {unit}
+        if found["hour"] or (fraction and unit == _UNITS["s"]):
+            units |= {_UNITS["ms"], _UNITS["us"]}
+        if found["hour"]:
+            units |= {_UNITS["h"], _UNITS["m"]}
+            whole, unit, follows_time = _microseconds(found), _UNITS["us"], True
+        if seen & units:
+            raise ValueError("a unit occurs more than once")
+        seen |= units
+        yield _quantity(sign * whole, sign * fraction, unit)
         at = found.end()
 
 
+def _quantity(whole: int, fraction: float, unit: Interval) -> Interval:
+    """Multiply `unit` by `whole + fraction`, with PostgreSQL's floating-point arithmetic.
+
+    Fractional months carry over to days and fractional days to the time. Fractional years are
+    rounded to whole months.
+    """
+    if unit.months > 1:
+        return Interval(whole * unit.months + round(fraction * (unit.months // 12) * 12))
+    part_of_day, days = math.modf(fraction * (30 * unit.months + unit.days))
+    rest, microseconds = math.modf(part_of_day * _DAY + fraction * unit.microseconds)
+    return Interval(
+        whole * unit.months,
+        whole * unit.days + int(days),
+        whole * unit.microseconds + int(microseconds) + round(rest),
+    )
+
+
 def read_bytes(text: str) -> bytes:
-    if text.startswith("\\x"):
+    if text.startswith("\\x") and not re.search(r"[\f\v]", text):
         return bytes.fromhex(text[2:])
     if "\\" in text:
         raise ValueError("expected \\x followed by hexadecimal digits")
@@ -168,7 +274,7 @@ def read_bytes(text: str) -> bytes:
 
 def read_array(text: str) -> Iterator[str | None]:
     """Yield the elements of a one-dimensional array."""
-    text = text.strip()
+    text = trimmed(text)
     inner, at = text[1:-1] + ",", 0
     while text != "{}" and at < len(inner):
         found = _ITEM.match(inner, at)
@@ -177,7 +283,7 @@ def read_array(text: str) -> Iterator[str | None]:
         if found[1] is not None:
             yield re.sub(r"(?s)\\(.)", r"\1", found[1])
         else:
-            yield None if found[2].strip().upper() == "NULL" else found[2].strip()
+            yield None if trimmed(found[2]).upper() == "NULL" else trimmed(found[2])
         at = found.end()
 
 

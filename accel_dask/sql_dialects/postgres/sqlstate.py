@@ -41,6 +41,7 @@ class State(StrEnum):
     UNDEFINED_PARAMETER = "42P02"
     DUPLICATE_CURSOR = "42P03"
     DUPLICATE_PREPARED_STATEMENT = "42P05"
+    AMBIGUOUS_PARAMETER = "42P08"
     INVALID_RECURSION = "42P19"
 
     def error(self, message: str) -> errors.InvalidQuery:

@@ -202,7 +202,12 @@ class Backend:
             map(_parameter, cells, prepared.parameters, _are_binary(formats, len(cells)))
         )
         portal = self._portal(prepared.sql, Parameters(list(prepared.parameters), values))
-        if portal.columns != prepared.columns:
+        # A numeric parameter such as NaN can change how a column is stored, but not its OID.
+        before, after = (
+            [(column.name, column.type.oid) for column in one.columns or ()]
+            for one in (prepared, portal)
+        )
+        if before != after:
             raise UnsupportedQuery(messages.STALE_STATEMENT)
         columns = tuple(
             column._replace(is_binary=is_binary)

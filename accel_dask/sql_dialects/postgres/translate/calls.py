@@ -15,6 +15,7 @@ from accel_dask.sql_dialects.postgres.translate.casts import (
     comparable,
     convert,
     resolved,
+    to_decimal,
     unified,
     without_enum,
 )
@@ -39,6 +40,7 @@ from accel_dask.sql_dialects.postgres.translate.system import system_call
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
     array,
+    check_repeatable,
     composed,
     constant,
     listed,
@@ -80,13 +82,9 @@ def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value
     if operator in COMPARISONS and len(operands) == 2:
         return composed(f"({{0}} {words} {{1}})", types.BOOL, *comparable(context, operands))
     if operator == "between":
-        return composed("({0} BETWEEN {1} AND {2})", types.BOOL, *comparable(context, operands))
+        return _between(context, *operands)
     if operator == "in":
-        # an IN list is converted to a common type
-        if operands[0].type == types.FLOAT4 and len(operands) > 2:
-            operands = unified(context, operands)
-        left, *items = comparable(context, operands)
-        return Value(f"({left.sql} IN ({listed(items)}))", types.BOOL)
+        return equals_any(context, operands[0], _in_list(context, operands[0], operands[1:]))
     if operator in ("and", "or", "not"):
         conditions = f" {words} ".join(coerce(context, one, types.BOOL).sql for one in operands)
         return Value(f"(NOT {conditions})" if operator == "not" else f"({conditions})", types.BOOL)
@@ -98,10 +96,60 @@ def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value
     categories = "".join(value.type.category for value in operands)
     if operator in ("+", "-", "*", "/", "%") and categories in ("NN", "NX", "XN"):
         return arithmetic(context, operator, *operands)
-    if operator == "||" and categories.count("A") == 1 and "X" not in categories:
+    if operator == "||" and categories in ("AX", "XA"):
+        operands = unified(context, operands)
+    elif operator == "||" and categories.count("A") == 1:
         operands = [one if one.type.element else array([one], one.type) for one in operands]
     signature = choose(operator, SIGNATURES.get(operator, ()), operands)
     return signature.write(context, signature.converted(context, operands))
+
+
+def _between(context: Context, value: Value, low: Value, high: Value) -> Value:
+    """Translate BETWEEN, which consists of two comparisons that resolve their types separately."""
+    first, low = comparable(context, (value, low))
+    if value.parameter:  # the first comparison has determined the parameter's type
+        value = convert(context, value, context.parameters.kinds[value.parameter - 1])
+    second, high = comparable(context, (value, high))
+    if _comparison_key(first, low) == _comparison_key(second, high):
+        return composed("({0} BETWEEN {1} AND {2})", types.BOOL, first, low, high)
+    check_repeatable(value)
+    return composed("({0} >= {1} AND {2} <= {3})", types.BOOL, first, low, second, high)
+
+
+def _in_list(context: Context, value: Value, items: Sequence[Value]) -> Sequence[Value]:
+    """Convert the items of an IN list as PostgreSQL does before it compares them with `value`.
+
+    If several items use no columns, these items and `value` determine a common type. The other
+    items keep their types.
+    """
+    fixed = [item for item in items if not item.uses_columns]
+    if len(fixed) < 2:
+        return items
+    kind = common_type(one.type for one in (value, *fixed))
+    if kind == types.INEXACT:  # exact numbers must not lose digits
+        kind = types.NUMERIC
+    converted = [convert(context, item, kind) for item in fixed]
+    return converted + [item for item in items if item.uses_columns]
+
+
+def equals_any(context: Context, value: Value, items: Sequence[Value]) -> Value:
+    """Test whether `value` equals one of `items`. Each comparison resolves its types separately."""
+    lists: dict[tuple[str, bool], list[Value]] = {}
+    for item in items:
+        left, right = comparable(context, (value, item))
+        lists.setdefault(_comparison_key(left, right), []).append(right)
+    if len(lists) > 1:
+        check_repeatable(value)
+    tests = [f"({left} IN ({listed(rights)}))" for (left, _), rights in lists.items()]
+    return Value(f"({' OR '.join(tests)})" if tests[1:] else tests[0], types.BOOL)
+
+
+def _comparison_key(left: Value, right: Value) -> tuple[str, bool]:
+    """Return a key that is equal for comparisons that can share one IN or BETWEEN.
+
+    DuckDB converts all operands to one type, so a single double would round the exact numbers.
+    """
+    return left.sql, right.type in types.FLOATS
 
 
 def invoke(
@@ -141,7 +189,12 @@ def invoke(
         return composed(template, types.INTERVAL, span, tail=clauses[2])
     if name in ("lag", "lead") and len(arguments) == 3:
         value, default = unified(context, arguments[::2])
+        if value.type == types.NUMERIC:  # DuckDB casts the default to the first argument's type
+            value = to_decimal(value, value.type)
         arguments = value, arguments[1], default
+    if name == "array_position" and len(arguments) == 2 and arguments[1].type == types.UNKNOWN:
+        element = arguments[0].type.element or types.TEXT
+        arguments = arguments[0], convert(context, arguments[1], element)
     signature = choose(name, SIGNATURES.get(name, ()), arguments)
     has_floats = any(argument.type in types.FLOATS for argument in arguments)
     given, arguments = arguments, signature.converted(context, arguments)
@@ -157,13 +210,22 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
     match name, arguments:
         case "coalesce" | "greatest" | "least", [_, *_]:
             values = unified(context, arguments)
+            if name != "coalesce" and values[0].type == types.INTERVAL:
+                # DuckDB's greatest() ranks 1 day above 36 hours. Its list functions do not, and
+                # they return the last of several equal values.
+                function = "list_max" if name == "greatest" else "list_min"
+                return Value(f"{function}([{listed(values[::-1])}])", types.INTERVAL)
             return Value(f"{name}({listed(values)})", values[0].type)
         case "nullif", [first, second]:
             left, right = comparable(context, arguments)
             if first.type == types.UNKNOWN or (
                 first.type in (*types.INTEGERS, types.NUMERIC) and second.type not in types.INTEGERS
             ):
-                first = convert(context, first, common_type((first.type, second.type)))
+                kind = common_type((first.type, second.type))
+                is_mixed = kind == types.FLOAT4 and first.type != types.UNKNOWN
+                first = convert(context, first, types.FLOAT8 if is_mixed else kind)
+            if first.type == types.VARCHAR:
+                first = replace(first, type=types.TEXT)
             template = (
                 "nullif({0}, {1})"
                 if first.sql == left.sql

@@ -100,15 +100,36 @@ def unified(context: Context, values: Sequence[Value]) -> list[Value]:
     The values are cast explicitly, because DuckDB's own conversion could lose decimal places.
     """
     kind = common_type(value.type for value in values)
-    values = [convert(context, value, kind) for value in values]
-    # Compute the type again, because string constants that became numerics now have a scale.
-    kind = common_type(value.type for value in values)
+    if (kind.element or kind) in (types.NUMERIC, types.INEXACT):
+        # A string constant has a scale only after it has become a numeric. It can also be NaN.
+        exact = types.array_of(types.NUMERIC) if kind.element else types.NUMERIC
+        values = [convert(context, v, exact) if v.type == types.UNKNOWN else v for v in values]
+        if any(value.text and value.type == types.INEXACT for value in values):
+            values = [_as_same_double(one) if one.type in _EXACT else one for one in values]
+        kind = common_type(value.type for value in values)
     return [
         replace(value, type=kind)
         if types.widened(value.type).engine == kind.engine
-        else _duckdb_cast(value, kind)
-        for value in values
+        else replace(_duckdb_cast(value, kind), is_constant=value.is_constant, text=value.text)
+        for value in (convert(context, value, kind) for value in values)
     ]
+
+
+def _as_same_double(value: Value) -> Value:
+    """Convert an exact number to a double, and fail the query if that changes its digits.
+
+    This is needed next to a numeric constant that only a double can represent, such as NaN.
+    """
+    if value.is_constant and len(value.text or "") <= _DOUBLE_DIGITS:
+        return value
+    double = "CAST(CAST({0} AS VARCHAR) AS DOUBLE)"
+    checked = raising(
+        f"CAST(CAST({double} AS VARCHAR) AS {types.widened(value.type).engine}) <> {{0}}",
+        f"a numeric of more than {_DOUBLE_DIGITS} digits cannot be combined with NaN, infinity or "
+        f"a constant of more than {types.MAX_DIGITS} digits. Cast it to double precision",
+        double,
+    )
+    return composed(checked, types.INEXACT, value)
 
 
 def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
@@ -122,6 +143,8 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
             f"Values of type {kind} cannot be compared. Extract a field as text with the ->> "
             "operator, and compare that text."
         )
+    if kind.element == types.NUMERIC:  # DuckDB could round the elements to the smaller scale
+        return unified(context, values)
     if kind == types.FLOAT4 and any(value.type not in (kind, types.UNKNOWN) for value in values):
         kind = types.FLOAT8
     compatible: Sequence[PgType] = (
@@ -141,6 +164,16 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
         else value.bare
         for value in values
     ]
+
+
+def same_scale(context: Context, values: Sequence[Value]) -> list[Value]:
+    """Convert `values` like `comparable`, but also give exact numbers the same scale.
+
+    DuckDB would round a DECIMAL(12,3) to one place to compare it with a subquery of DECIMAL(38,1).
+    """
+    values = comparable(context, values)
+    scales = {value.type.scale for value in values}
+    return unified(context, values) if len(scales) > 1 else values
 
 
 def coerce(context: Context, value: Value, to: PgType) -> Value:
@@ -235,7 +268,7 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     """
     source, to = value.type, types.widened(to)
     if value.parameter:
-        context.parameters.kinds[value.parameter - 1] = types.NUMERIC if to == types.INEXACT else to
+        _infer(context, value.parameter, types.NUMERIC if to == types.INEXACT else to)
     if to.name in NAMED_BY and source.category in "SX" and not (value.text or "").isdecimal():
         return oid_of_name(context, value, to)
     if to.element and to.element.name in NAMED_BY and source == types.UNKNOWN and value.text:
@@ -258,6 +291,16 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
             _cast_remedy(source, to),
         )
     return found
+
+
+def _infer(context: Context, number: int, kind: PgType) -> None:
+    """Record the type of a parameter, or raise InvalidQuery if it already has another type."""
+    known = context.parameters.kinds[number - 1]
+    if known not in (types.UNKNOWN, kind) and not known.category == kind.category == "S":
+        raise State.AMBIGUOUS_PARAMETER.error(
+            f"Parameter ${number} is used both as {known} and as {kind}. Add an explicit cast."
+        )
+    context.parameters.kinds[number - 1] = kind
 
 
 def _cast_remedy(source: PgType, to: PgType) -> str:

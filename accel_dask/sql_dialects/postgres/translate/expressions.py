@@ -30,6 +30,7 @@ from accel_dask.sql_dialects.postgres.translate.calls import (
     COMPARISONS,
     OVER_ROWS,
     SIGNATURES,
+    equals_any,
     invoke,
     operate,
 )
@@ -39,6 +40,7 @@ from accel_dask.sql_dialects.postgres.translate.casts import (
     comparable,
     convert,
     resolved,
+    same_scale,
     unified,
     without_enum,
     written_cast,
@@ -52,7 +54,7 @@ from accel_dask.sql_dialects.postgres.translate.documents import (
     member,
     sortable,
 )
-from accel_dask.sql_dialects.postgres.translate.non_finite import interpolated
+from accel_dask.sql_dialects.postgres.translate.percentiles import percentile
 from accel_dask.sql_dialects.postgres.translate.scope import Output, Relation, Scope, select_list
 from accel_dask.sql_dialects.postgres.translate.values import (
     MAX_ITEMS,
@@ -288,6 +290,10 @@ class Expressions:
                 if isinstance(count, Cast) and count.to in (TypeName("text"), TypeName("varchar")):
                     count = count.value
                 return self._interval(self.value(count), unit)
+            case Operation("array", items), TypeName(name, (), True):
+                # The cast determines the type of the parameters in ARRAY[$1, $2]::date[].
+                typed = (Cast(i, TypeName(name)) if isinstance(i, Parameter) else i for i in items)
+                return written_cast(self._context, self.value(Operation("array", (*typed,))), to)
             case _:
                 return written_cast(self._context, self.value(node), to)
 
@@ -373,7 +379,7 @@ class Expressions:
             raise State.SYNTAX_ERROR.error("subquery has too many or too few columns")
         pairs = zip(self._values(fields), rows.seen_as(alias), strict=True)
         left, right = zip(
-            *(comparable(self._context, (one, column.value)) for one, column in pairs), strict=True
+            *(same_scale(self._context, (one, column.value)) for one, column in pairs), strict=True
         )
         return Value(
             f"(({listed(left)}) IN (SELECT {listed(right)} FROM ({rows.sql}) AS {alias}))",
@@ -417,8 +423,7 @@ class Expressions:
         if not right.items:
             return constant(str(node.quantifier == "ALL"), types.BOOL)
         if (node.operator, node.quantifier) in (("=", "ANY"), ("<>", "ALL")):
-            left, *items = comparable(context, (left, *right.items))
-            found = Value(f"({left.sql} IN ({listed(items)}))", types.BOOL)
+            found = equals_any(context, left, right.items)
             return found if node.operator == "=" else operate(context, "not", [found])
         context.spend(len(left.sql) * len(right.items))
         each = [operate(context, node.operator, (left, item)) for item in right.items]
@@ -429,7 +434,7 @@ class Expressions:
             raise not_supported(f"{node.operator} {node.quantifier} with a subquery", "use EXISTS")
         alias = self._context.new_alias()
         column = rows.seen_as(alias)[0].value
-        left, right = comparable(self._context, (left, column))
+        left, right = same_scale(self._context, (left, column))
         sql = (
             rows.sql
             if right.sql == column.sql
@@ -454,8 +459,11 @@ class Expressions:
         return null(kind) if rows.is_empty else Value(f"({rows.sql})", kind)
 
     def _case(self, node: Case) -> Value:
+        subject = node.subject
+        if isinstance(subject, Constant | Parameter) and self.value(subject).type == types.UNKNOWN:
+            subject = Cast(subject, TypeName("text"))
         tests = [
-            self.condition(when if node.subject is None else Operation("=", (node.subject, when)))
+            self.condition(when if subject is None else Operation("=", (subject, when)))
             for when, _ in node.branches
         ]
         otherwise, *results = unified(
@@ -549,24 +557,10 @@ class Expressions:
                 "key. For a rank, use a window function, as in rank() OVER (ORDER BY x)",
             )
         key = node.within_group[0]
-        if isinstance(fractions := node.arguments[0], Operation) and fractions.operator == "array":
-            calls = (replace(node, arguments=(one,)) for one in fractions.operands)
-            if items := [self._ordered_set(call, tail) for call in calls]:
-                found = array(items, items[0].type)
-                has_rows = f"count({self._argument(node, key.value).sql}){tail} > 0"
-                return Value(f"CASE WHEN {has_rows} THEN {found.sql} END", found.type)
-        fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
-        value = resolved(self._context, self._argument(node, key.value))
-        interpolates_floats = node.name == "percentile_cont" and value.type in types.FLOATS
-        if node.name == "percentile_cont":
-            value = coerce(self._context, value, types.FLOAT8)
-        result = Value(
-            f"{node.name}({fraction.sql}) WITHIN GROUP (ORDER BY {sort_key(value.sql, key)}){tail}",
-            value.type,
+        fraction, value = self.value(node.arguments[0]), self._argument(node, key.value)
+        return percentile(
+            self._context, node.name, fraction, value, tail, is_descending=key.is_descending
         )
-        if not interpolates_floats:
-            return result
-        return interpolated(result, value, fraction, tail, is_descending=key.is_descending)
 
     def _mode(self, node: Call, tail: str) -> Value:
         """Translate `mode()`. Of equally frequent values, the first in sort order wins."""

@@ -36,22 +36,3 @@ def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Va
         return result
     operands = (argument.sql for argument in arguments)
     return Value(_CORRECTIONS[name].format(*operands, call=result.sql, tail=tail), result.type)
-
-
-def interpolated(
-    result: Value, key: Value, fraction: Value, tail: str, *, is_descending: bool
-) -> Value:
-    """Correct `result`, a translated call of `percentile_cont`, for infinite values.
-
-    PostgreSQL interpolates between two rows as `first + (second - first) * proportion`, which is
-    NaN if `first` is infinite.
-    """
-    first, last, precedes = ("inf", "-inf", ">") if is_descending else ("-inf", "inf", "<")
-    row = f"{fraction.sql} * (count({key.sql}){tail} - 1)"
-    before_last = f"count(CASE WHEN {key.sql} {precedes} CAST('{last}' AS DOUBLE) THEN 1 END){tail}"
-    starts_at_infinity = f"{result.sql} = CAST('{first}' AS DOUBLE) OR {row} > {before_last}"
-    return Value(
-        f"CASE WHEN {row} <> floor({row}) AND ({starts_at_infinity}) THEN {_NAN} "
-        f"ELSE {result.sql} END",
-        result.type,
-    )

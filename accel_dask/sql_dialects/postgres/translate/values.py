@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
-import uuid
 import zoneinfo
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -20,9 +19,13 @@ from accel_dask.sql_dialects.postgres.literals import (
     read_array,
     read_boolean,
     read_bytes,
+    read_float,
     read_interval,
     read_moment,
     read_number,
+    read_time,
+    read_uuid,
+    trimmed,
 )
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
@@ -101,6 +104,12 @@ class Value:
             return self
         return replace(self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None)
 
+    @property
+    def uses_columns(self) -> bool:
+        """Whether the value refers to a column, other than as a scalar subquery."""
+        is_fixed = self.is_constant or self.sql.startswith("(SELECT ")
+        return not is_fixed and _COLUMN.search(self.sql) is not None
+
     def is_worth_repeating(self, max_length: int) -> bool:
         """Return whether `sql` is cheap and safe to repeat in the generated SQL.
 
@@ -145,13 +154,9 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
         raise TextLimit(
             "An expression is too large to translate. Move its subexpressions into a WITH clause."
         )
-    for at, text in enumerate(fragments):
-        if "random()" in text and template.count(f"{{{at}}}") > 1:
-            raise not_supported(
-                "random() in this expression, because the translated query would draw several "
-                "random values instead of one",
-                "compute the random value in a subquery",
-            )
+    for at, operand in enumerate(operands):
+        if "random()" in operand.sql and template.count(f"{{{at}}}") > 1:
+            check_repeatable(operand)
     if (
         operands
         and operands[0].template == template
@@ -159,6 +164,16 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
     ):
         fragments[0] = fragments[0][1:-1]  # the planner limits the depth of parentheses
     return Value(template.format(*fragments, **pieces), kind, template=template)
+
+
+def check_repeatable(value: Value) -> None:
+    """Raise UnsupportedQuery if evaluating `value` twice could give two different results."""
+    if "random()" in value.sql:
+        raise not_supported(
+            "random() in this expression, because the translated query would draw several "
+            "random values instead of one",
+            "compute the random value in a subquery",
+        )
 
 
 def with_fast_paths(general: Value, operand: Value, paths: Mapping[str, str]) -> Value:
@@ -228,7 +243,7 @@ def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
             items = islice(read_array(text), MAX_ITEMS + 1)
             return array([constant(item, kind.element, zone) for item in items], kind.element)
         if kind.category == "N":
-            return _number(text.strip(), kind)
+            return _number(trimmed(text), kind)
         text = _canonical(text, kind, zone)
     except (ValueError, ArithmeticError) as error:
         raise State.INVALID_TEXT_REPRESENTATION.error(
@@ -251,28 +266,27 @@ def _canonical(text: str, kind: PgType, zone: str) -> str:
         case "bool":
             return str(read_boolean(text)).lower()
         case "date" | "timestamp" | "timestamptz":
-            return (
-                text.lower()
-                if text.lower() in ("infinity", "-infinity")
-                else _canonical_datetime(text, kind, zone)
-            )
+            return _canonical_datetime(text, kind, zone)
         case "time":
-            moment = read_moment(f"2000-01-01 {text}")
-            return str(moment.time()) if moment.day == 1 else "24:00:00"
+            return read_time(text)
         case "interval":
             return str(read_interval(text))
         case "bytea":
             return f"\\x{read_bytes(text).hex()}"
         case "uuid":
-            return str(uuid.UUID(text))
+            return str(read_uuid(text))
         case _:
             return text[:1] if kind == types.CHAR else text
 
 
 def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
-    moment = read_moment("1970-01-01Z" if text == "epoch" else text)
+    word = trimmed(text).lower()
+    if word in ("infinity", "-infinity"):
+        return word
+    day, time = read_moment("1970-01-01Z" if word == "epoch" else text)
     if kind == types.DATE:
-        return str(moment.date())
+        return str(day.date())
+    moment = day + time
     if kind == types.TIMESTAMP:
         return str(moment.replace(tzinfo=None))
     if moment.tzinfo:
@@ -284,11 +298,10 @@ def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
 
 def _number(text: str, kind: PgType) -> Value:
     if kind == types.NUMERIC:
-        if re.fullmatch(r"(?i)nan|[-+]?inf(inity)?", text):
-            return _number(text, types.INEXACT)
-        return _decimal(read_number(text))
+        value = read_number(text)
+        return _decimal(value) if value.is_finite() else _number(text, types.INEXACT)
     if kind.engine in ("FLOAT", "DOUBLE"):
-        text = repr(float(text))
+        text = read_float(text, is_real=kind == types.FLOAT4)
         is_short = (
             kind.engine == "DOUBLE" and text != "-0.0" and re.fullmatch(r"-?\d{1,9}\.\d{1,6}", text)
         )

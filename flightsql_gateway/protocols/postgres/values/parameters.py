@@ -25,6 +25,8 @@ _NUMBERS: Final = {
     "float4": "!f",
     "float8": "!d",
 }
+_NOT_FINITE: Final = {0xC000: "NaN", 0xD000: "Infinity", 0xF000: "-Infinity"}
+"""The special values of a numeric, by the content of its sign field."""
 
 
 def text_of_binary(data: bytes, kind: PgType) -> str:
@@ -71,8 +73,10 @@ def _datetime(data: bytes, kind: PgType) -> str:
 def _numeric(data: bytes) -> str:
     count, weight, sign, scale = struct.unpack_from("!HhHH", data)
     groups = struct.unpack(f"!{count}H", data[8:])
+    if sign in _NOT_FINITE:
+        return _NOT_FINITE[sign]
     if sign not in (0, 0x4000) or max(abs(weight), scale) > 100 or max(groups, default=0) > 9999:
-        raise ValueError("the number is not finite or has too many digits")
+        raise ValueError("the number is invalid or has too many digits")
     digits = "".join(f"{group:04}" for group in groups)
     number = Decimal(f"{'-' if sign else ''}0{digits}e{4 * (weight + 1 - count)}")
     return f"{number:.{scale}f}"
