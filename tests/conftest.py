@@ -20,12 +20,6 @@ from accel_dask.metastore.etcd.process import RETENTION_VARIABLE
 # or through `accel-dask up`, compacts once per second.
 os.environ[RETENTION_VARIABLE] = "1s"
 
-# Most tests repeat statements in order to test how they are executed. Tests of reuse enable these.
-os.environ["ACCEL_GATEWAY_RESULT_CACHE"] = "false"
-os.environ["ACCEL_GATEWAY_VERIFY_CPU_PERCENT"] = "0"
-os.environ["ACCEL_MASTER_AUTOMATIC_ROLLUPS"] = "false"
-os.environ["ACCEL_MASTER_REBALANCE_SECONDS"] = "0"
-
 # A machine stall must not fail a Hypothesis example.
 settings.register_profile("without deadlines", deadline=None)
 settings.load_profile("without deadlines")

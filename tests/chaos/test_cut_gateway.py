@@ -8,6 +8,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from shipped_defaults import as_marked, executes_repeats
 from store_support import FaultyProxy
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse
@@ -23,11 +24,10 @@ from flightsql_gateway.app import GatewayApp
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600)]
 
-SETTINGS = GatewaySettings(
-    port=0, postgres=True, postgres_port=0, http_port=0, lease_seconds=3, result_cache=False
-)
+SETTINGS = GatewaySettings(port=0, postgres=True, postgres_port=0, http_port=0, lease_seconds=3)
 
 
+@executes_repeats
 def test_gateway_without_etcd_serves_until_something_changes(tmp_path: Path) -> None:
     lakehouse = Lakehouse(tmp_path)
     first = lakehouse.write("orders", 1)
@@ -40,7 +40,7 @@ def test_gateway_without_etcd_serves_until_something_changes(tmp_path: Path) -> 
             closing(
                 open_store(replace(cluster.settings.store, endpoints=(proxy.address,)))
             ) as etcd,
-            closing(GatewayApp(SETTINGS, etcd)) as app,
+            closing(GatewayApp(as_marked(SETTINGS), etcd)) as app,
         ):
             app.start()
             name = app._registration.gateway

@@ -99,4 +99,7 @@ def test_etcd_pauses_fail_no_publish_or_query(tmp_path: Path) -> None:
         cluster.wait_routed()
         for publisher in publishers:
             sql = CHECK.format(table=publisher.table)
-            assert run_query(cluster.gateway_urls[0], "acme", token, sql) == publisher.results[-1:]
+            assert (
+                run_query(cluster.gateway_urls[0], "acme", token, sql, use_cache=False)
+                == publisher.results[-1:]
+            )

@@ -113,7 +113,9 @@ def test_corrupted_messages_are_harmless(tmp_path: Path) -> None:
             for call in calls:
                 send(channel, tokens["acme"], call)
             for _ in range(10):
-                assert run_query(url, "rival", tokens["rival"], f"FROM {SECRET}") == [(SECRET,)]
+                assert run_query(
+                    url, "rival", tokens["rival"], f"FROM {SECRET}", use_cache=False
+                ) == [(SECRET,)]
                 for call in rng.choices(calls, k=1000):
                     try:
                         outcome, seen = (

@@ -28,6 +28,7 @@ from footprint import Footprint, footprint_of, shard_files
 from freezing import freeze, thaw
 from query_results import flight_runner
 from rolling_table import RollingTable
+from shipped_defaults import executes_repeats
 from waiting import wait_until
 
 from accel_dask.errors import AccelError
@@ -172,6 +173,7 @@ def _is_merged(view: ClusterView) -> bool:
     return shards == [1] and not view.of(Merge) and len(view.of(Executor)) == 1
 
 
+@executes_repeats
 def test_thousand_refreshes_stay_correct_without_leaks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,6 +23,7 @@ from adbc_driver_flightsql import dbapi
 from authorities import Authority, write_pem
 from executor_results import query_executor
 from query_results import hosts_of, publish_all
+from shipped_defaults import executes_repeats
 from waiting import wait_until
 
 from accel_dask.client import connect
@@ -111,6 +112,8 @@ def checked_queries(url: str, token: str, ca: bytes) -> Iterator[None]:
     assert set(outcomes) == {TOTAL}
 
 
+@executes_repeats
+@pytest.mark.without("rebalancing", because="A move would restart executors.")
 def test_everything_is_rotated_without_a_failed_query_or_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -124,7 +127,6 @@ def test_everything_is_rotated_without_a_failed_query_or_a_restart(
     public = write_pem(tmp_path / "gateway", control.issue())
     monkeypatch.setenv("ACCEL_GATEWAY_TLS_CERT_FILE", public.cert_file)
     monkeypatch.setenv("ACCEL_GATEWAY_TLS_KEY_FILE", public.key_file)
-    monkeypatch.setenv("ACCEL_GATEWAY_RESULT_CACHE", "false")
     (source := tmp_path / "facts").mkdir()
     for start in range(0, ROWS, 1000):
         pq.write_table(pa.table({"id": range(start, start + 1000)}), source / f"{start}.parquet")

@@ -77,7 +77,7 @@ def test_random_faults_give_no_wrong_result_and_cluster_recovers(
     final = lakehouse.write(TABLE, 10_000)
     _publish_with_retries(cluster)
     cluster.wait_routed()
-    assert run_query(cluster.gateway_urls[0], "chaos", token, SQL) == [final]
+    assert run_query(cluster.gateway_urls[0], "chaos", token, SQL, use_cache=False) == [final]
     print(f"{total} results, {len(errors)} typed errors, {len(published)} epochs")
 
 
@@ -178,4 +178,4 @@ def test_shards_of_lost_host_are_reloaded_elsewhere(
         "an executor on the other host",
     )
     cluster.wait_routed()
-    assert run_query(cluster.gateway_urls[0], "single", token, SQL) == [expected]
+    assert run_query(cluster.gateway_urls[0], "single", token, SQL, use_cache=False) == [expected]

@@ -52,7 +52,13 @@ def test_status_agrees_with_the_queries(tmp_path: Path, monkeypatch: pytest.Monk
         cluster.publish("acme", "orders")
 
         def query() -> object:
-            return run_query(cluster.gateway_urls[0], "acme", token, CHECK.format(table="orders"))
+            return run_query(
+                cluster.gateway_urls[0],
+                "acme",
+                token,
+                CHECK.format(table="orders"),
+                use_cache=False,
+            )
 
         def cut_off() -> None:
             proxy.refuse = True

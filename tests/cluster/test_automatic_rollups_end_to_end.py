@@ -36,10 +36,7 @@ TILES = (
 )
 
 
-def test_dashboard_reads_rollups_that_nobody_declared(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("ACCEL_MASTER_AUTOMATIC_ROLLUPS", "true")
+def test_dashboard_reads_rollups_that_nobody_declared(tmp_path: Path) -> None:
     rng = random.Random(1)
     with duckdb.connect() as plain, LocalAccelCluster(LocalOptions()) as cluster:
         plain.execute(f"CREATE TABLE sales AS {ROWS}")

@@ -147,7 +147,7 @@ def test_quota_cannot_overcommit_host(cluster: LocalAccelCluster, tokens: dict[s
         )
     with pytest.raises(QuotaExceeded, match="cpu_guarantee_percent"):
         admin.change_quota(cluster.store, "calm", cpu_guarantee_percent=host.cores * 100)
-    assert run_query(cluster.gateway_urls[0], "calm", tokens["calm"], SQL)
+    assert run_query(cluster.gateway_urls[0], "calm", tokens["calm"], SQL, use_cache=False)
 
 
 @pytest.mark.parametrize("mib", [540, 10_000], ids=["the kernel's to stop", "never to be had"])
@@ -159,7 +159,7 @@ def test_exceeding_memory_budget_affects_no_other_tenant(
         load.wait_more()
         with pytest.raises((MemoryLimit, ExecutorUnavailable)):
             run_at(cluster, wild, f"SELECT {fault('memory', mib)}")
-        assert run_query(cluster.gateway_urls[0], "wild", tokens["wild"], SQL)
+        assert run_query(cluster.gateway_urls[0], "wild", tokens["wild"], SQL, use_cache=False)
         load.wait_more()
     assert load.errors == []
     assert executor_of(cluster, "calm").pid == calm.pid
@@ -170,7 +170,7 @@ def test_killed_executor_recovers(cluster: LocalAccelCluster, tokens: dict[str, 
     wild = executor_of(cluster, "wild")
     os.kill(wild.pid, signal.SIGKILL)
     started = time.monotonic()
-    assert run_query(cluster.gateway_urls[0], "wild", tokens["wild"], SQL)
+    assert run_query(cluster.gateway_urls[0], "wild", tokens["wild"], SQL, use_cache=False)
     assert time.monotonic() - started < 5
     cluster.mirror.wait_for(
         lambda view: getattr(find_executor(view, "wild"), "pid", wild.pid) != wild.pid, 30.0

@@ -37,7 +37,13 @@ from accel_dask.model.tenant import MIB, Quota
 from accel_dask.scheduler_plugin.status.health import problems
 from accel_dask.scheduler_plugin.status_records import Problem, Severity
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.slow,
+    pytest.mark.without(
+        "rebalancing", because="The tests kill the executors that they have just looked up."
+    ),
+]
 
 QUOTA = Quota(executor_memory_bytes=128 * MIB, memory_bytes_per_host=192 * MIB)
 DAY = dt.date(2024, 3, 1)
@@ -273,7 +279,9 @@ def test_failed_hot_executor_falls_back_to_cold_read(
             load.wait_more()
     assert load.errors == []
     assert set(load.results) == {expected}
-    routes = Counter(receipt["route"] for receipt in receipts(cluster, "killed", token, 1000))
+    routes = Counter(
+        one["route"] for one in receipts(cluster, "killed", token, 1000) if one["reuse"] != "hit"
+    )
     assert set(routes) == {"hot", "cold"}, routes
 
 
@@ -294,7 +302,7 @@ def test_cold_executor_killed_mid_result_gives_typed_error(
 ) -> None:
     token, _ = served(cluster, lakehouse, "midway", rows=600_000, hot_shards=0)
     with (
-        adbc(cluster.gateway_urls[0], "midway", token) as connection,
+        adbc(cluster.gateway_urls[0], "midway", token, use_cache=False) as connection,
         connection.cursor() as cursor,
     ):
         cursor.execute("SELECT value, version, part, value || 'x' AS t FROM facts")
@@ -337,11 +345,11 @@ def test_changed_file_is_reported_until_next_publish(
     )
     publish_all(cluster, [dataset])
     url, sql = cluster.gateway_urls[0], "SELECT count(*), sum(x) FROM facts"
-    assert run_query(url, "changed", token, sql) == [(100, 4950)]
+    assert run_query(url, "changed", token, sql, use_cache=False) == [(100, 4950)]
     pq.write_table(pa.table({"x": list(range(200))}), tmp_path / "new")
     (tmp_path / "new").replace(file)
     with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*changed.facts.*replaced"):
-        run_query(url, "changed", token, sql)
+        run_query(url, "changed", token, sql, use_cache=False)
 
     def reported(view: ClusterView) -> list[Problem]:
         return [one for one in problems(view, time.time_ns()) if one.subject == "changed.facts"]
@@ -352,10 +360,10 @@ def test_changed_file_is_reported_until_next_publish(
     cluster.publish("changed", "facts")
     cluster.wait_routed()
     assert reported(cluster.view) == []
-    assert run_query(url, "changed", token, sql) == [(200, 19900)]
+    assert run_query(url, "changed", token, sql, use_cache=False) == [(200, 19900)]
     moved = file.rename(tmp_path / "moved")
     with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*changed.facts.*removed"):
-        run_query(url, "changed", token, sql)
+        run_query(url, "changed", token, sql, use_cache=False)
     cluster.mirror.wait_for(reported, 30)
     other = _parquet("other", tmp_path / "more", tenant=dataset.tenant, cold=ColdPolicy.ALLOW)
     (tmp_path / "more").mkdir()
@@ -370,7 +378,7 @@ def test_changed_file_is_reported_until_next_publish(
     cluster.mirror.wait_for(is_reported_by_new_executor, 30)
     moved.rename(file)
     cluster.mirror.wait_for(lambda view: not reported(view), 90, "the end, without any query")
-    assert run_query(url, "changed", token, sql) == [(200, 19900)]
+    assert run_query(url, "changed", token, sql, use_cache=False) == [(200, 19900)]
 
 
 def test_cold_scan_limit_is_enforced(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:

@@ -8,6 +8,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_actions import GatewayActions
 from olap_world import Worlds
+from shipped_defaults import executes_repeats
 from whole_cluster import CHECK, Lakehouse, adbc, run_query
 
 from accel_dask import admin
@@ -75,6 +76,7 @@ CAPS = {
 }
 
 
+@executes_repeats
 def test_query_over_executor_limits_uses_fallback(lakehouse: Lakehouse, sail: SailServer) -> None:
     lakehouse.write("hot", 1, rows=30_000)
     sail.register("hot", lakehouse.catalog.load_table("ns.hot").location())

@@ -143,7 +143,8 @@ def running_clients(url: str, user: str, token: str, clients: int = 3) -> Iterat
     def run() -> None:
         client = flight.FlightClient(url)
         header = client.authenticate_basic_token(user, token)
-        options = flight.FlightCallOptions(headers=[header], timeout=60)
+        no_cache = (b"x-accel-result-cache", b"off")  # A cache hit needs no slot.
+        options = flight.FlightCallOptions(headers=[header, no_cache], timeout=60)
         while not stop.is_set():
             try:
                 client.do_get(ticket, options).read_all()

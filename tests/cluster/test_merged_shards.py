@@ -8,6 +8,7 @@ import pytest
 from footprint import shard_files
 from query_results import flight_runner
 from rolling_table import RollingTable
+from shipped_defaults import executes_repeats
 from waiting import wait_until
 
 from accel_dask.client import connect
@@ -18,6 +19,7 @@ from accel_dask.model.datasets.epoch import Epoch
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
+@executes_repeats
 def test_idle_dataset_is_repeatedly_merged_into_one_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

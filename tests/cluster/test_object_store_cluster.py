@@ -64,12 +64,12 @@ def test_bucket_is_served_and_failed_load_keeps_old_epoch(
             plain.register(f"y{year}", table)
         rows = " UNION ALL ".join(f"SELECT *, {year} AS year FROM y{year}" for year in tables)
         expected = plain.execute(SQL.replace("visits", f"({rows})")).fetchall()
-    assert run_query(cluster.gateway_urls[0], name, token, SQL) == expected
+    assert run_query(cluster.gateway_urls[0], name, token, SQL, use_cache=False) == expected
 
     object_store.put_bytes(f"{name}/year=2026/broken.parquet", b"PAR1 and no footer")
     with pytest.raises(LoadError, match=r"year=2026/broken\.parquet"):
         cluster.publish(name, "visits")
-    assert run_query(cluster.gateway_urls[0], name, token, SQL) == expected
+    assert run_query(cluster.gateway_urls[0], name, token, SQL, use_cache=False) == expected
 
 
 def test_source_test_also_runs_on_master_and_hosts(

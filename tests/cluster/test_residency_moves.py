@@ -24,7 +24,13 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import MIB, Quota
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.slow,
+    pytest.mark.without(
+        "automatic_rollups", because="A rollup would compete with the shards for memory."
+    ),
+]
 
 DAYS = 6
 MOVES = int(os.environ.get("ACCEL_CHAOS_MOVES", "40"))

@@ -416,9 +416,6 @@ def run_history(
 
 @pytest.fixture
 def start_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[int], LocalAccelCluster]]:
-    monkeypatch.setenv("ACCEL_GATEWAY_RESULT_CACHE", "true")
-    monkeypatch.setenv("ACCEL_GATEWAY_VERIFY_CPU_PERCENT", "1")
-    monkeypatch.setenv("ACCEL_MASTER_AUTOMATIC_ROLLUPS", "true")
     monkeypatch.setenv("ACCEL_MASTER_MERGE_AFTER_SECONDS", "0")
     monkeypatch.setenv("ACCEL_MASTER_RESIDENCY_SECONDS", "1")
     with ExitStack() as stack:

@@ -18,6 +18,7 @@ from query_results import (
     hosts_of,
     plain_result,
 )
+from shipped_defaults import executes_repeats
 from sqllogic_runner import Layout, lay_out
 from typer.testing import CliRunner
 
@@ -32,7 +33,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import MIB, Quota
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, executes_repeats]
 
 SALES = DatasetId(TenantId("acme"), "sales")
 DAILY = parse_rollup("daily: date_trunc('day', ts), store; count(*), sum(amount), avg(n), max(tag)")

@@ -138,9 +138,9 @@ def test_resumed_host_receives_replicas_again(site: Site) -> None:
     cluster.mirror.wait_for(
         lambda view: sorted(tenants_on(view, w) for w in WORKERS) == [("acme",), ("other",)], 100
     )
-    assert run_query(cluster.gateway_urls[0], "other", token, CHECK.format(table="wide")) == [
-        expected
-    ]
+    assert run_query(
+        cluster.gateway_urls[0], "other", token, CHECK.format(table="wide"), use_cache=False
+    ) == [expected]
 
 
 def test_adaptive_target_follows_the_datasets(site: Site) -> None:

@@ -290,7 +290,7 @@ def test_killed_executor_recovers_and_affects_only_its_tenant(
     url = cluster.gateway_urls[0]
     with (
         querying(cluster, "bystander", other, CHECK.format(table="other")) as load,
-        adbc(url, "victim", victim) as connection,
+        adbc(url, "victim", victim, use_cache=False) as connection,
     ):
         load.wait_more(10)
         for _ in range(5):

@@ -47,7 +47,6 @@ def tutorial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Reader,
     register_dialects()
     tools = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environ = {**os.environ, "ACCEL_HOME": str(home), "PATH": tools, "COLUMNS": "200"}
-    del environ["ACCEL_GATEWAY_RESULT_CACHE"]  # The guides show cache hits.
     other_ports = {"accel-dask up": "accel-dask up --gateway-port 0 --dashboard-port 0"}
     reader = Reader(tmp_path_factory.mktemp("reader"), environ, other_ports)
     with pytest.MonkeyPatch.context() as patched:

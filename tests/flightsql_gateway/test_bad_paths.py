@@ -13,6 +13,7 @@ import psycopg
 import pytest
 from gateway_world import FakeExecutor, World, flights
 from memory_store import MemoryLease
+from shipped_defaults import executes_repeats
 from spread_site import SpreadSite
 from waiting import wait_until
 
@@ -151,6 +152,7 @@ def test_gateway_does_not_leave_the_balancer_for_its_own_outdated_record(
     assert world.app.why_not_ready() == ""
 
 
+@executes_repeats
 def test_failed_queries_do_not_change_the_predicted_wait(world: World, blocked: set[str]) -> None:
     assert count(world) == 7
     line = world.app.pipeline.admission._queue.lines["acme"]

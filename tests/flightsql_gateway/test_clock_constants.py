@@ -27,7 +27,7 @@ Gateway = tuple[World, FakeExecutor]
 @pytest.fixture(scope="module")
 def gateway() -> Iterator[Gateway]:
     settings = GatewaySettings(port=0, postgres=True, mysql=True)
-    with closing(World(settings=settings, result_cache=True)) as world:
+    with closing(World(settings=settings)) as world:
         world.tenant("acme")
         executor = world.serve("acme", {"days": (1, [DAYS]), "Shadowed": (1, [SHADOWED])})
         world.start()

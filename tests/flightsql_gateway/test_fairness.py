@@ -122,7 +122,7 @@ def shared_site() -> Iterator[Site]:
         port=0, postgres=True, mysql=True, max_tenant_connections=CONNECTIONS,
         max_tenant_subscriptions=CONNECTIONS,
     )  # fmt: skip
-    with closing(World(settings=settings, http=True, result_cache=True)) as world:
+    with closing(World(settings=settings, http=True)) as world:
         world.tenant("acme", replace(PATIENT, logins_per_second=1000))
         signer = Signer()
         put_record(world.store, signer.provider())

@@ -87,7 +87,7 @@ REFUSED = [
 
 @pytest.fixture(scope="module")
 def gateway():
-    world = World(result_cache=True)
+    world = World()
     world.tenant("acme")
     executor = world.serve("acme", {"events": (1, [EVENTS.slice(0, 200), EVENTS.slice(200)])})
     executor.database.execute("SET GLOBAL TimeZone = 'UTC'")

@@ -16,6 +16,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World
 from pyarrow import flight
+from shipped_defaults import executes_repeats
 from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
 
 from accel_dask.model.tenant import Quota
@@ -479,6 +480,7 @@ def test_client_deadline_is_enforced(world: World) -> None:
     client.close()
 
 
+@executes_repeats
 def test_client_limits_apply_only_to_its_own_tickets(world: World) -> None:
     own = {"adbc.flight.sql.rpc.call_header.x-accel-max-result-rows": "7"}
     sql = "select count(*) from flights"

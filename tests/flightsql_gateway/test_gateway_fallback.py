@@ -17,6 +17,7 @@ from freezing import frozen
 from gateway_world import World, flights
 from olap_world import EngineWorld, Worlds, busy_seconds, start_world
 from query_results import QueryResult, difference, to_result
+from shipped_defaults import executes_repeats
 from waiting import wait_until
 
 from accel_dask.cli.status_tables import status_tables
@@ -302,6 +303,7 @@ REASONS: tuple[tuple[FallbackPolicy, str, str, Callable[[FallbackWorld], None]],
 @pytest.mark.parametrize(
     ("policy", "reason", "code", "set_up"), REASONS, ids=[f"{r[1]}-{r[2]}" for r in REASONS]
 )
+@executes_repeats
 def test_fallback_matches_memory_and_receipt_has_reason(
     policy: FallbackPolicy,
     reason: str,
@@ -327,6 +329,7 @@ def test_fallback_matches_memory_and_receipt_has_reason(
     assert code in receipt.reason
 
 
+@executes_repeats
 def test_long_predicted_wait_falls_back(world: FallbackWorld, engine: EngineWorld) -> None:
     expected = world.run_query()
     with_snapshot(world, engine)
@@ -394,6 +397,7 @@ def test_parameters_reach_the_fallback_engine(world: FallbackWorld, engine: Engi
         assert cursor.fetch_arrow_table().num_rows == 0
 
 
+@executes_repeats
 def test_identical_misses_share_one_source_query(world: FallbackWorld, engine: EngineWorld) -> None:
     expected = world.run_query()
     with_snapshot(world, engine)
@@ -496,6 +500,7 @@ def test_fallback_uses_tenant_limits(world: FallbackWorld, engine: EngineWorld) 
     assert len(world.run_query("select id from flights limit 50").rows) == 50
 
 
+@executes_repeats
 def test_fallback_uses_client_limits(world: FallbackWorld, engine: EngineWorld) -> None:
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
@@ -524,6 +529,7 @@ def test_breaker_opens_for_unavailable_engine(world: FallbackWorld) -> None:
     assert "in-memory attempt" in str(refused)
 
 
+@executes_repeats
 def test_unresponsive_engine_times_out_at_deadline(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
@@ -603,6 +609,7 @@ def test_prepared_statement_on_unloaded_dataset_has_schema(
     assert world.source_queries == 0
 
 
+@executes_repeats
 def test_fallback_reads_served_snapshot_instead_of_latest(
     world: FallbackWorld, worlds: Worlds, tmp_path: Path
 ) -> None:
@@ -643,6 +650,7 @@ def engine_label(world: FallbackWorld) -> str:
     return next((engine.load().engine for engine in world.app._fallback.engines()), "")
 
 
+@executes_repeats
 def test_fallback_queries_are_counted_and_reported(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
@@ -673,6 +681,7 @@ def test_fallback_queries_are_counted_and_reported(
     assert load.engine in "".join(render_sections(summarize(view, 0)))
 
 
+@executes_repeats
 def test_breaker_is_separate_for_each_tenant(world: FallbackWorld, engine: EngineWorld) -> None:
     with_snapshot(world, engine)
     world.tenant("other")

@@ -15,6 +15,7 @@ import pytest
 from executor_builders import in_flight
 from freezing import frozen
 from pyarrow import flight
+from shipped_defaults import executes_repeats, streams_results
 from spread_site import SALES, SpreadSite
 from waiting import PROMPT_SECONDS, wait_until
 
@@ -131,6 +132,9 @@ def test_hung_executor_is_bypassed_in_any_role(site: SpreadSite, sql: str) -> No
 
 @pytest.mark.parametrize("harm", [killed, hung], ids=["killed", "hung"])
 @pytest.mark.parametrize("sql", [PAIRS, SPREAD_PAIRS], ids=["whole", "spread"])
+@pytest.mark.without(
+    "verification", because="A sample would look like the query whose executor the test harms."
+)
 def test_query_is_retried_when_executor_fails(site: SpreadSite, sql: str, harm: Harm) -> None:
     pair = [site.executors["w2"], site.executors["w3"]]
     text = sql.format(n=0)
@@ -201,6 +205,7 @@ def cpu_ns(pid: int) -> int:
 
 
 @pytest.mark.parametrize("harm", [killed, hung], ids=["killed", "hung"])
+@streams_results
 def test_interrupted_result_fails_promptly(site: SpreadSite, harm: Harm) -> None:
     client, options = site.client()
     command = messages.wrap(messages.new("CommandStatementQuery", query=f"{LONG} and c.store < 5"))
@@ -221,6 +226,7 @@ def test_interrupted_result_fails_promptly(site: SpreadSite, harm: Harm) -> None
 # Epochs.
 
 
+@executes_repeats
 def test_distributed_query_reads_one_epoch_during_refreshes(site: SpreadSite) -> None:
     versions = f"select *, {{v}} as version from ({SALES})"
     site.serve(versions.format(v=10), 10)

@@ -96,8 +96,6 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
             processes=2,
             postgres=True,
             mysql=True,
-            result_cache=False,
-            verify_cpu_percent=0,
             **ports,
         )
         apps = [GatewayApp(settings, world.store, process=index) for index in range(2)]

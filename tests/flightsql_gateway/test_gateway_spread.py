@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pyarrow as pa
 import pytest
 from gateway_actions import GatewayActions
 from query_results import sent_table
+from shipped_defaults import executes_repeats
 from spread_site import ROWS, TOKEN
 from spread_site import SpreadSite as Site
 
@@ -29,11 +31,19 @@ from accel_dask.model.tenant import MIB, Quota
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
 
 
+QUOTA = Quota(executor_memory_bytes=192 * MIB, threads=1)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with closing(Site(tmp_path_factory.mktemp("site"), QUOTA)) as site:
+        yield site
+
+
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    site = Site(tmp_path, Quota(executor_memory_bytes=192 * MIB, threads=1))
-    yield site
-    site.close()
+def own_site(tmp_path: Path) -> Iterator[Site]:
+    with closing(Site(tmp_path, QUOTA)) as site:
+        yield site
 
 
 def rows(table: pa.Table) -> list[str]:
@@ -166,7 +176,9 @@ def test_query_over_gather_limit_is_rejected_before_running(tmp_path: Path) -> N
         site.close()
 
 
-def test_replicas_cover_for_killed_executor(site: Site) -> None:
+@executes_repeats
+def test_replicas_cover_for_killed_executor(own_site: Site) -> None:
+    site = own_site
     queries = [
         f"select count(*) as n, max(id) as s from sales where store >= {store}"
         for store in range(6)

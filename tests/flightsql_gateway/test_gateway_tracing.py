@@ -35,7 +35,7 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
 @contextmanager
 def traced(endpoint: str, **settings: Any) -> Iterator[World]:
     """Yield a running gateway. All spans have been sent when the `with` block has ended."""
-    with closing(World(protocol=WireProtocol.POSTGRES, result_cache=True)) as world:
+    with closing(World(protocol=WireProtocol.POSTGRES)) as world:
         world.tenant("acme")
         world.serve("acme", {"flights": (1, [flights()])})
         world.app.trace(TracingSettings(endpoint=endpoint, **settings))

@@ -12,6 +12,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World, flights
 from pyarrow import flight
+from shipped_defaults import executes_repeats, streams_results, with_and_without_cache
 from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
 
 from accel_dask.config import GatewaySettings
@@ -81,6 +82,7 @@ def epoch(version: int) -> list[Any]:
     return [rows.slice(0, 50), rows.slice(50)]
 
 
+@with_and_without_cache
 def test_no_query_fails_or_mixes_epochs_during_switch(world: World) -> None:
     query_loop = QueryLoop(world, "select count(*), min(version), max(version) from flights")
     query_loop.more(1)  # Read the first epoch.
@@ -106,6 +108,7 @@ def _has_applied(world: World, revision: int) -> bool:
     return record is not None and record.applied_revision >= revision
 
 
+@executes_repeats
 def test_epoch_acknowledgment_covers_queued_queries(world: World) -> None:
     """A query planned before an epoch switch and admitted after it must use the new epoch."""
     world.tenant("acme", Quota(concurrency=1, queue_wait_ms=5000))
@@ -193,6 +196,7 @@ def test_executor_restarted_at_same_address_is_used(world: World) -> None:
     client.close()
 
 
+@executes_repeats
 def test_executor_with_expired_lease_is_used_until_it_exits(world: World) -> None:
     """A slow metastore can expire the leases of running executors."""
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
@@ -237,6 +241,7 @@ def test_missing_executor_fails_query_in_bounded_time(world: World) -> None:
     client.close()
 
 
+@streams_results
 def test_executor_crash_mid_stream_fails_instead_of_truncating(
     world: World,
 ) -> None:
@@ -256,6 +261,7 @@ def test_executor_crash_mid_stream_fails_instead_of_truncating(
     client.close()
 
 
+@executes_repeats
 def test_queries_continue_during_metastore_outage(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -43,7 +43,7 @@ FAILURES = (psycopg.Error, pymysql.Error, dbapi.Error)
 @pytest.fixture(scope="module")
 def shared() -> Iterator[World]:
     settings = GatewaySettings(port=0, postgres=True, mysql=True)
-    with closing(World(settings=settings, result_cache=True)) as world:
+    with closing(World(settings=settings)) as world:
         world.tenant("acme", Quota(logins_per_second=10_000))
         world.tenant("rival")
         world.serve("acme", {"flights": (1, [flights()])})

@@ -12,6 +12,7 @@ from gateway_world import flights
 from mysql_cases import ask, connect
 from mysql_wire import PING, RawClient, framed, send_mutations
 from mysql_world import HIDDEN, client, gateway
+from shipped_defaults import streams_results
 from waiting import wait_until
 
 from accel_dask.metastore.records import put_record
@@ -108,6 +109,7 @@ def test_max_execution_time_sets_deadline(client, blocked_queries):
     assert "20 ms" in text
 
 
+@streams_results
 def test_interrupted_result_ends_with_error(gateway, client, monkeypatch):
     executor = gateway.executors[0]
     monkeypatch.setattr(executor, "between", lambda index: index == 2 and executor.break_off())

@@ -66,7 +66,6 @@ class Site:
         self.world = World(
             settings=GatewaySettings(mysql=True, **settings),
             protocol=WireProtocol.POSTGRES,
-            result_cache=True,
         )
         self.pipeline = self.world.app.pipeline
         self._patch = patch

@@ -41,7 +41,7 @@ Client = Callable[[World, str], AbstractContextManager[Run]]
 @pytest.fixture(scope="module")
 def gateway() -> Iterator[World]:
     settings = GatewaySettings(port=0, postgres=True, mysql=True)
-    with closing(World(settings=settings, result_cache=True)) as world:
+    with closing(World(settings=settings)) as world:
         world.tenant("acme", Quota(logins_per_second=10_000))
         world.serve("acme", {"flights": (1, [flights(rows=1000)])})
         world.start()
@@ -274,7 +274,7 @@ def test_bypass_also_skips_the_cache_of_a_snapshot(gateway: World) -> None:
 
 
 def test_hits_are_counted_in_metrics_and_status() -> None:
-    with closing(World(protocol=WireProtocol.POSTGRES, result_cache=True)) as world:
+    with closing(World(protocol=WireProtocol.POSTGRES)) as world:
         world.tenant("acme")
         world.serve("acme", {"flights": (1, [flights()])})
         world.start()

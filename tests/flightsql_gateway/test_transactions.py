@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World, flights
+from shipped_defaults import executes_repeats
 from waiting import wait_until
 
 from accel_dask.errors import InvalidQuery, ReadOnly
@@ -90,6 +91,7 @@ def test_transaction_keeps_its_epoch_while_other_session_advances(world: World) 
         assert world.app.pipeline.transactions.held() == ()
 
 
+@executes_repeats
 def test_transaction_with_retired_epoch_fails_until_it_ends(world: World) -> None:
     with world.connect(*LOGIN) as reader:
         run_query(reader, "BEGIN")

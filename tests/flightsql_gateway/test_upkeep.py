@@ -94,7 +94,7 @@ class Site:
         self.viewer = viewer
         self.members = {"ann": "ann"}
         """The owner whose rows each user can see, in the next epoch of the mapping dataset."""
-        self.world = World(result_cache=True)
+        self.world = World()
         self.pipeline, self.routing = self.world.app.pipeline, self.world.app.routing
         self.pipeline.warmer._seconds = 60  # The tests decide when warming ends.
         self.is_warming, self.may_finish = threading.Event(), threading.Event()

@@ -144,7 +144,9 @@ def test_failure_midway_is_an_error(
 ) -> None:
     executor = world.executors[0]
     monkeypatch.setattr(executor, "between", lambda index: index == 2 and executor.break_off())
-    replies = clients[0].ask(message(b"Q", f"COPY flights TO STDOUT (FORMAT {kind})"))
+    with closing(RawClient(world.port, TOKEN)) as client:
+        client.ask(message(b"Q", "SET accel.result_cache = off"))  # The cache reads ahead.
+        replies = client.ask(message(b"Q", f"COPY flights TO STDOUT (FORMAT {kind})"))
     assert b"".join(dict(replies)) == b"HdEZ"
     assert (b"d", b"\xff\xff") not in replies
 

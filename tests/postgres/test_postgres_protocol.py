@@ -19,6 +19,7 @@ from gateway_world import World, flights
 from postgres_wire import SYNC, RawClient, extended, send_mutations, startup
 from postgres_world import QUOTA, TOKEN, connect, postgres_world
 from psycopg import errors
+from shipped_defaults import executes_repeats, streams_results
 from waiting import wait_until
 
 from accel_dask.admin.tenants import create_user
@@ -166,6 +167,7 @@ def test_error_skips_messages_until_sync(client: RawClient) -> None:
     assert client.kinds(message(b"Q", "SELECT 1; SELECT x; SELECT 2")) == b"TDCEZ"
 
 
+@streams_results
 def test_interrupted_result_is_not_reported_as_complete(world: World) -> None:
     executor = world.executors[0]
     executor.between = lambda index: index == 2 and executor.break_off()
@@ -189,6 +191,7 @@ def test_failed_transaction_reverts_its_settings(world: World) -> None:
         assert one(connection, "SHOW TIME ZONE") == "Asia/Tokyo"
 
 
+@executes_repeats
 def test_a_transaction_keeps_its_epoch_unless_it_reads_committed(world: World) -> None:
     with connect(world) as pinned, connect(world) as committed:
         pinned.execute(f"BEGIN; {COUNT}")

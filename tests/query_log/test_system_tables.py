@@ -65,7 +65,7 @@ Rows = list[tuple[Any, ...]]
 def start(directory: Path, **settings: Any) -> World:
     """Start a gateway that writes its log only when a system table is read, or at shutdown."""
     log = QueryLogSettings(**{"log_dir": str(directory), "flush_seconds": 3600, **settings})
-    world = World(settings=SETTINGS, result_cache=True, query_log=log)
+    world = World(settings=SETTINGS, query_log=log)
     world.tenant("acme", QUOTA)
     world.tenant("rival", QUOTA)
     world.serve("acme", {"orders": (3, [flights()]), "other": (1, [flights()])})

@@ -23,6 +23,7 @@ from executor_builders import TENANT, make_spec
 from gateway_actions import GatewayActions
 from load_orders import load_order
 from serving_world import ServingWorld
+from shipped_defaults import as_marked
 from waiting import wait_until
 
 from accel_dask.config import GatewaySettings
@@ -88,13 +89,12 @@ class AccessSite(ServingWorld):
         self._addresses: dict[tuple[str, ...], str] = {}
         self._connections: dict[tuple[str, str], Any] = {}
         settings = GatewaySettings(
-            port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0, result_cache=True,
-            verify_cpu_percent=0, warm_seconds=0, compile_cpu_percent=100, http_port=0,
-            upload_dir=upload_dir,
+            port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0,
+            compile_cpu_percent=100, http_port=0, upload_dir=upload_dir,
         )  # fmt: skip
         stack.callback(self._store.close)
         self._executors = stack.enter_context(ExitStack())
-        self.app = GatewayApp(settings, self._store)
+        self.app = GatewayApp(as_marked(settings), self._store)
         self.url = self.app.start(30)
         stack.callback(self.app.close, 5)
         self.set_quota()

@@ -18,6 +18,7 @@ import pyarrow as pa
 from adbc_driver_flightsql import dbapi
 from memory_store import MemoryStore
 from pyarrow import flight
+from shipped_defaults import as_marked
 from waiting import wait_until
 
 from accel_dask.config import GatewaySettings, QueryLogSettings
@@ -47,6 +48,8 @@ from accel_dask.model.tenant import Quota, Tenant, User
 from accel_dask.sql_text.placeholders import placeholders
 from accel_dask.wire.frames import FrameKind
 from flightsql_gateway.app import GatewayApp
+from flightsql_gateway.pipeline.execution.execute import Order
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 
 @dataclass
@@ -83,6 +86,10 @@ class FakeExecutor:
         self.key = key
         self.attached: frozenset[Attachment] = frozenset()
         self.tickets: list[Ticket] = []
+        self.samples: set[str] = set()
+        """The IDs of the verifier's queries. They can arrive at any time, so they are not recorded
+        in `tickets` and do not run the hooks.
+        """
         self.is_gone: dict[str, Callable[[], bool]] = {}
         """A function per query ID that returns whether the gateway has abandoned the query."""
         self.before: Callable[[Ticket], None] = lambda ticket: None
@@ -116,9 +123,11 @@ class FakeExecutor:
     ) -> tuple[FakeResult, Callable[[], None]]:
         order = decode(verify(signed, self.key), Ticket)
         fence(order, TenantId(self.tenant), self.attached)
-        self.tickets.append(order)
-        self.is_gone[order.query_id] = is_gone
-        self.before(order)
+        is_sample = order.query_id in self.samples
+        if not is_sample:
+            self.tickets.append(order)
+            self.is_gone[order.query_id] = is_gone
+            self.before(order)
         params = pa.ipc.open_stream(order.parameters).read_all() if order.parameters else None
         values = list(params.to_pylist()[0].values()) if params else None
         if order.describe_only and (marks := placeholders(order.sql)):
@@ -133,7 +142,9 @@ class FakeExecutor:
         schema = SentSchemas().of(table.schema, wide).schema
         found = [] if order.describe_only else table.to_batches(1000)
         batches = [plain_batch(batch, schema) for batch in found]
-        return FakeResult(schema, batches, self.between), lambda: None
+        return FakeResult(
+            schema, batches, (lambda _: None) if is_sample else self.between
+        ), lambda: None
 
     def break_off(self) -> NoReturn:
         """Close all connections, as if the process were killed during a query."""
@@ -162,8 +173,6 @@ class World:
     settings: GatewaySettings = field(default_factory=lambda: GatewaySettings(port=0))
     protocol: WireProtocol = WireProtocol.FLIGHT_SQL
     """The protocol that `url` and `port` refer to. The gateway also serves Flight SQL."""
-    result_cache: bool = False
-    """Whether to cache results. Most tests repeat a statement to see how it is executed."""
     query_log: QueryLogSettings | None = None
     http: bool = False
     """Whether the gateway serves HTTP in addition to `protocol`."""
@@ -173,19 +182,25 @@ class World:
         self.key = bytes.fromhex(self.meta.ticket_key)
         self.executors: list[FakeExecutor] = []
         settings = replace(
-            self.settings,
+            as_marked(self.settings),
             postgres_port=0,
             mysql_port=0,
             http=self.protocol is WireProtocol.HTTP or self.http,
             http_port=0,
-            result_cache=self.result_cache,
-            verify_cpu_percent=0,  # Samples would disturb the tests that count tickets.
         )
         if self.protocol is not WireProtocol.FLIGHT_SQL:
             settings = replace(settings, port=0, **{self.protocol.value: True})
         self.app = GatewayApp(settings, self.store, query_log=self.query_log)
         self.url = ""
         self._shards = 0
+        self._samples: set[str] = set()
+        self._start_query = self.app._execution.start
+        self.app._execution.start = self._note_sample  # type: ignore[method-assign]
+
+    def _note_sample(self, order: Order, scope: CancelScope) -> Any:
+        if threading.current_thread() is self.app.pipeline.verifier._thread:
+            self._samples.add(order.query_id)
+        return self._start_query(order, scope)
 
     def start(self) -> str:
         self.app.start(10)
@@ -256,7 +271,7 @@ class World:
                 executor.database.execute(
                     f"ALTER TABLE {table} ALTER {column.name} TYPE {column.type}"
                 )
-        executor.attached = frozenset(attachments)
+        executor.attached, executor.samples = frozenset(attachments), self._samples
         self.executors.append(executor)
         for epoch in records:
             put_record(self.store, epoch)

@@ -23,9 +23,7 @@ from accel_dask.model.tenant import Quota, User
 @contextmanager
 def http_world(quota: Quota | None = None, **settings: Any) -> Iterator[World]:
     """Start a gateway for `acme` (flights in two shards, carriers) and `rival` (secrets)."""
-    world = World(
-        settings=GatewaySettings(port=0, **settings), protocol=WireProtocol.HTTP, result_cache=True
-    )
+    world = World(settings=GatewaySettings(port=0, **settings), protocol=WireProtocol.HTTP)
     world.tenant("acme", quota)
     world.tenant("rival")
     carriers = pa.table({"carrier": ["C0", "C1", "C2"], "name": ["Ann", "Ben", "Cat"]})

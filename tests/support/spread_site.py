@@ -14,6 +14,7 @@ from adbc_driver_flightsql import dbapi
 from executor_builders import EPOCH, TENANT, make_shard, make_spec
 from memory_store import MemoryStore
 from pyarrow import flight
+from shipped_defaults import as_marked
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError
@@ -62,10 +63,7 @@ class SpreadSite:
         self.host = ExecutorHost(directory / "run")
         self.host.start()
         self.executors: dict[str, RunningExecutor] = {}
-        self.app = GatewayApp(
-            GatewaySettings(port=0, http_port=0, result_cache=False, verify_cpu_percent=0),
-            self.store,
-        )
+        self.app = GatewayApp(as_marked(GatewaySettings(port=0, http_port=0)), self.store)
         put_record(self.store, Tenant(tenant=TENANT, quota=quota))
         put_record(
             self.store,

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ from waiting import wait_until
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
+
+_NO_CACHE = {"adbc.flight.sql.rpc.call_header.x-accel-result-cache": "off"}
 
 
 @dataclass
@@ -101,15 +104,17 @@ class Load:
 
 
 @contextmanager
-def adbc(url: str, user: str, token: str) -> Iterator[Any]:
-    with dbapi.connect(
-        url, db_kwargs={"username": user, "password": token}, autocommit=True
-    ) as connection:
+def adbc(url: str, user: str, token: str, *, use_cache: bool = True) -> Iterator[Any]:
+    options = {"username": user, "password": token, **({} if use_cache else _NO_CACHE)}
+    with dbapi.connect(url, db_kwargs=options, autocommit=True) as connection:
         yield connection
 
 
-def run_query(url: str, user: str, token: str, sql: str) -> list[tuple[Any, ...]]:
-    with adbc(url, user, token) as connection, connection.cursor() as cursor:
+def run_query(
+    url: str, user: str, token: str, sql: str, *, use_cache: bool = True
+) -> list[tuple[Any, ...]]:
+    """Run one statement. Pass `use_cache=False` if a repeat must show that executors respond."""
+    with adbc(url, user, token, use_cache=use_cache) as connection, connection.cursor() as cursor:
         cursor.execute(sql)
         rows: list[tuple[Any, ...]] = cursor.fetchall()
         return rows
@@ -119,16 +124,21 @@ def run_query(url: str, user: str, token: str, sql: str) -> list[tuple[Any, ...]
 def querying(
     cluster: LocalAccelCluster, user: str, token: str, sql: str, clients: int = 2
 ) -> Iterator[Load]:
-    """Run `sql` in a closed loop on persistent connections for the duration of the block."""
+    """Run `sql` in a closed loop on persistent connections for the duration of the block.
+
+    Every second query of each client bypasses the result cache, so that the load reaches the
+    executors as well as the cache.
+    """
     load = Load()
     lock = threading.Lock()
 
     def run() -> None:
         with adbc(cluster.gateway_urls[0], user, token) as connection:
+            turns = cycle((_NO_CACHE, {}))
             while not load.stop.is_set():
                 started = time.monotonic()
                 try:
-                    with connection.cursor() as cursor:
+                    with connection.cursor(adbc_stmt_kwargs=next(turns)) as cursor:
                         cursor.execute(sql)
                         rows = cursor.fetchall()
                 except dbapi.Error as error:
