@@ -14,11 +14,15 @@ export ACCEL_ETCD_ALLOW_FAULTY ?= 1
 # later by faulthandler if it hangs in native code.
 HANGS = -o timeout_method=signal -o faulthandler_timeout=700 -o faulthandler_exit_on_timeout=true
 
+TEST = $(BIN)/python -m pytest -m "not (slow or chaos or tools or deploy)" -n 2 $(HANGS)
+DURATIONS = build/durations.jsonl
+
 .DEFAULT_GOAL := help
-.PHONY: help demo web examples test test-fast test-slow coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
+.PHONY: help demo web examples test test-fast test-slow durations coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
+	@echo; echo "  The tests of one area, in under two minutes:"; $${PYTHON:-python3} scripts/areas.py
 
 demo: ## run the demo on real flight data (ONCE=1 exits afterwards; DATA=local uses no object store; ORIGIN=URL allows your page)
 	@scripts/setup.sh $(VENV) demo
@@ -35,7 +39,12 @@ examples: ## run the notebooks in examples/ on the demo's data and save their ou
 
 test: ## run all tests except slow ones, fault injection and external tools (ARGS="-n 0" uses one process)
 	@scripts/setup.sh $(VENV) test
-	$(BIN)/python -m pytest -m "not (slow or chaos or tools or deploy)" -n 2 $(HANGS) $(ARGS)
+	$(TEST) $(ARGS)
+
+# The part of `make test` that belongs to one area of tests/areas.toml.
+test-%:
+	@scripts/setup.sh $(VENV) test
+	@files=$$($(BIN)/python scripts/areas.py $*) && $(TEST) -q $$files $(ARGS)
 
 test-fast: ## run only the unit tests
 	@scripts/setup.sh $(VENV) test
@@ -44,6 +53,9 @@ test-fast: ## run only the unit tests
 test-slow: ## run the slow cluster tests: TPC-H, the notebooks, the drill and others
 	@scripts/setup.sh $(VENV) test
 	$(BIN)/python -m pytest -m "slow and not chaos" $(ARGS)
+
+durations: ## report the slowest tests, and the time of each file and area, in the last run of .ci/run
+	@PYTHONPATH=scripts $(BIN)/python tests/support/durations.py $(DURATIONS)
 
 coverage: ## run the tests with line and branch coverage, and write a report to htmlcov/
 	@$(MAKE) --no-print-directory test ARGS='-m "not (chaos or tools or deploy)" --cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'

@@ -50,3 +50,8 @@ jobs:
         with:
           name: coverage
           path: htmlcov
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() && hashFiles('build/durations.txt') != '' }}
+        with:
+          name: durations-${{ inputs.python }}
+          path: build/durations.*
