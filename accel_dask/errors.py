@@ -99,10 +99,17 @@ class AccelError(Exception):
 
     It is empty until the gateway has added the error to its record of the query (the receipt).
     """
+    is_public: bool = False
+    """Whether the message is known not to depend on any data that is hidden from the user."""
 
     def __init__(self, *args: object, **kwargs: Any) -> None:
         redacted = (without_signatures(part) if isinstance(part, str) else part for part in args)
         super().__init__(*redacted, **kwargs)
+
+    def public(self) -> Self:
+        """Set `is_public`, and return this error."""
+        self.is_public = True
+        return self
 
     def for_logs(self) -> str:
         """Describe the error and its cause for a log, omitting any text supplied by users."""

@@ -18,6 +18,7 @@ from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.model.type_names import without_enums
 from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.enum_order import enum_casts
 from accel_dask.query_planner.gate.functions import RANDOM_FUNCTIONS
 from accel_dask.query_planner.gate.lexemes import LexemeKind, tokenize
 from accel_dask.query_planner.physical import SplicedText, apply_edits, placeholders, table_edit
@@ -129,7 +130,9 @@ class _Expression:
             table_edit(reference, mapping.base.source)
             for reference, mapping in zip(parsed.tables[1:], mappings, strict=True)
         )
-        self._text = SplicedText(parsed, [*tables, *self._column_edits(), *self._claim_edits()])
+        # TRY_CAST makes a claim that is not a label of the ENUM match nothing.
+        operands = enum_casts(self._names).added_to([*self._claim_edits()], "TRY_CAST")
+        self._text = SplicedText(parsed, [*tables, *self._column_edits(), *operands])
 
     def conjuncts(self) -> Iterator[str]:
         """Split the policy at AND, and yield the SQL of each condition.

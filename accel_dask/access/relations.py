@@ -129,6 +129,12 @@ class Relation:
     def mappings(self) -> frozenset[str]:
         return frozenset[str]().union(*(grant.mappings for grant in self.grants))
 
+    def emptied(self) -> Relation:
+        """Return a relation that has the same visible columns and no rows, and reads no dataset."""
+        items = ", ".join(f"CAST(NULL AS {one.type}) AS {quoted(one.name)}" for one in self.columns)
+        nothing = Selection.of_all(f"(SELECT {items} WHERE false)", self.columns)
+        return replace(dataset_relation(self.id, self.columns), base=nothing, unmerged=nothing)
+
     def restricted_to(self, grants: Sequence[CompiledGrant]) -> Relation:
         """Return this relation, limited to the data that any of `grants` includes."""
         # Even a grant without a policy can hide rows. It includes no rows if its mask needs a claim

@@ -7,6 +7,9 @@ Each table name is replaced in one of three ways. The first that applies is used
 2. The name is replaced with a subquery.
 3. If the table has hidden rows and the statement is not leakproof, the subquery ends in `OFFSET 0`.
    DuckDB moves nothing across this *barrier*, so the user's expressions see only visible rows.
+
+The casts that keep the order of ENUM values are added here too, because the planner would also see
+the ENUM types of hidden columns.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.bind.nodes import conjuncts_of
 from accel_dask.query_planner.bind.sources import Place
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.enum_order import enum_casts
 from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.physical import (
     SplicedText,
@@ -48,7 +52,8 @@ class Rewritten:
     """A statement with its views expanded and its grants applied.
 
     It can be reused for a statement that differs only in its literals, provided that
-    `literal_classes` returns the same result for both statements.
+    `literal_classes` returns the same result for both statements, and that the statement's ENUM
+    casts do not depend on its literals.
     """
 
     sql: str
@@ -84,6 +89,7 @@ def rewrite(
         parameters: What is known about the value of each parameter.
 
     Raises:
+        InvalidQuery: If an ENUM is compared with an unsuitable value; see `enum_casts`.
         UnsupportedQuery: If the rewrite cannot keep the name of a column that has no alias, and the
             result's values might depend on that name, as with UNPIVOT.
     """
@@ -115,7 +121,9 @@ class _Rewriter:
             Edit(start=at.start, end=at.end, replacement=holes.hole(holes.LITERAL, at.number))
             for at in parsed.places
         )
-        self._text = SplicedText(parsed, [*parsed.edits, *numbered_marks(parsed), *literals])
+        self._casts = enum_casts(self._names)
+        operands = self._casts.added_to([*numbered_marks(parsed), *literals])
+        self._text = SplicedText(parsed, [*parsed.edits, *operands])
 
     def rewritten(self) -> Rewritten:
         hides_rows = any(table.relation.hides_rows for table in self._tables)
@@ -138,10 +146,12 @@ class _Rewriter:
             conditions[id(table.select)] += merged.conditions
         if self._tables:
             renaming += self._names.own_prefixes(self._text, self._tables[0].relation.id.tenant)
-        edits += (*renaming, *name_preserving_edits(self._parsed, renaming))
+        changes = [*renaming, *self._casts.added_to()]
+        edits += (*renaming, *name_preserving_edits(self._parsed, changes))
         for select in self._parsed.find_all(exp.Select):
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
-        return Rewritten(SplicedText(self._parsed, [*self._text.edits, *edits]).all(), has_barrier)
+        sql = SplicedText(self._parsed, [*self._text.edits, *edits]).all()
+        return Rewritten(sql, has_barrier)
 
     def _is_safe(self, place: Place) -> bool:
         relation = self._relations[id(self._names.bindings.nodes[place.table])]

@@ -14,7 +14,7 @@ from accel_dask.model import duckdb_workarounds
 from accel_dask.model.duckdb_workarounds.date_average import Average, averages_of_columns
 from accel_dask.model.duckdb_workarounds.date_part import TYPES, PartOfTime, parts_of_times
 from accel_dask.model.duckdb_workarounds.date_trunc import Truncation, short_truncations
-from accel_dask.model.names import folded
+from accel_dask.query_planner.bind.columns import may_read
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.gate.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryDraft
@@ -33,7 +33,7 @@ _DATE_PART_REASON: Final = (
 )
 
 
-def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
+def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Rewrite the calls that trigger known DuckDB bugs.
 
     Raises:
@@ -41,11 +41,11 @@ def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDra
     """
     parsed = draft.parsed
     assert parsed is not None
-    truncated, parts = _truncations(draft, parsed), _parts(draft, parsed)
+    truncated, parts = _truncations(draft, parsed), _parts(draft, parsed, context)
     calls: list[Truncation | PartOfTime | Average] = [
         *truncated,
         *parts,
-        *_averages(draft, parsed),
+        *_averages(draft, parsed, context),
     ]
     if not calls:
         return draft
@@ -69,23 +69,17 @@ def _truncations(draft: QueryDraft, parsed: ParsedQuery) -> list[Truncation]:
     return [truncation for truncation in truncations if truncation.column not in times]
 
 
-def _averages(draft: QueryDraft, parsed: ParsedQuery) -> list[Average]:
+def _averages(draft: QueryDraft, parsed: ParsedQuery, context: PlanContext) -> list[Average]:
     averages = averages_of_columns(parsed.text)
-    names = {average.column for average in averages}
-    columns = (column for scan in draft.scans for column in scan.route.columns)
-    if not names or not any(
-        (c.type in _DATES and folded(c.name) in names)
-        or (c.type not in _DATES and "DATE" in c.type)
-        for c in columns
-    ):
-        return []  # the common case, which needs no name resolution
+    if not averages or not may_read(draft, context, lambda kind: "DATE" in kind):
+        return []
     dates = Names(draft).bindings.names_of(_DATES)
     return [average for average in averages if average.column in dates]
 
 
-def _parts(draft: QueryDraft, parsed: ParsedQuery) -> list[PartOfTime]:
+def _parts(draft: QueryDraft, parsed: ParsedQuery, context: PlanContext) -> list[PartOfTime]:
     parts = parts_of_times(parsed.text)
     if not parts or _NEEDS_PART.search(parsed.text):
         return parts
-    types = {column.type for scan in draft.scans for column in scan.route.columns}
-    return parts if any(name in kind for kind in types for name in TYPES) else []
+    is_affected = may_read(draft, context, lambda kind: any(name in kind for name in TYPES))
+    return parts if is_affected else []

@@ -9,7 +9,8 @@ rejects `<`, `>` and similar operators between an ENUM and any other type. Equal
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
@@ -27,7 +28,13 @@ from accel_dask.query_planner.bind.sources import UNKNOWN_OUTPUT, OutputColumn
 from accel_dask.query_planner.gate.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.gate.sized_calls import is_generated
-from accel_dask.query_planner.physical import SPAN, SplicedText, apply_edits, placeholders
+from accel_dask.query_planner.physical import (
+    SPAN,
+    SplicedText,
+    apply_edits,
+    numbered_marks,
+    placeholders,
+)
 from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft, Scan
 from accel_dask.query_planner.rewrite import rewritten
 
@@ -61,11 +68,57 @@ _MAY_ORDER: Final = re.compile(r"[<>]|between|greatest|least|max|min|sort", re.I
 _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 
 
+@dataclass(frozen=True, slots=True)
+class EnumCasts:
+    """The casts that make one statement compare strings in the order of an ENUM."""
+
+    text: str
+    """The statement."""
+    types: Mapping[tuple[int, int], str]
+    """The type to cast to, by the start and end offsets of the operand."""
+    depends_on_values: bool
+    """Whether other literal values could need other casts, or make the statement invalid."""
+
+    def added_to(self, edits: Sequence[Edit] = (), function: str = "CAST") -> list[Edit]:
+        """Return `edits` and the edits for the casts.
+
+        If one of `edits` replaces an operand, the replacement is cast instead.
+        """
+        operands = {(edit.start, edit.end): edit.replacement for edit in edits}
+        casts = [edit for edit in edits if (edit.start, edit.end) not in self.types]
+        for (start, end), kind in self.types.items():
+            operand = operands.get((start, end), self.text[start:end])
+            space = " " if self.text[start - 1].isalnum() else ""
+            sql = f"{space}{function}({operand} AS {kind})"
+            casts.append(Edit(start=start, end=end, replacement=sql))
+        return casts
+
+
+def enum_casts(names: Names) -> EnumCasts:
+    """Return the casts that a statement needs. The only types used are those of `names.scans`.
+
+    Raises:
+        InvalidQuery, UnsupportedQuery: See `keep_enum_order`.
+    """
+    if not _has_enum(names.scans.values()):
+        return EnumCasts(names.parsed.text, {}, depends_on_values=False)
+    casts = _Casts(names).found()
+    check_field_names(names.parsed, casts.added_to())
+    return casts
+
+
+def _has_enum(scans: Iterable[Scan]) -> bool:
+    return any("ENUM(" in column.type for scan in scans for column in scan.route.columns)
+
+
 def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Cast the string literals and parameters that are used with an ENUM to the ENUM's type.
 
     This applies to comparisons such as `priority < 'high'`. It also applies to expressions that
     choose between values, such as `coalesce(priority, 'low')`.
+
+    A statement with views or grants is left unchanged. `accel_dask.access` has added its casts,
+    using only the types that the user can see.
 
     Raises:
         InvalidQuery: If `<`, `>` or a similar operator compares an ENUM with a value of a different
@@ -74,14 +127,12 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         TextLimit: If the casts make the statement too long.
     """
     assert draft.parsed is not None
-    columns = (column for scan in draft.scans for column in scan.route.columns)
-    if not any("ENUM(" in column.type for column in columns):
+    if context.has_definitions or not _has_enum(draft.scans):
         return draft
-    casts = _Casts(draft)
-    edits = casts.edits()
-    if not edits and not casts.depends_on_values:
+    casts = enum_casts(Names(draft))
+    if not casts.depends_on_values:
         return draft
-    check_field_names(draft.parsed, edits)
+    edits = casts.added_to(numbered_marks(draft.parsed))
     try:
         return rewritten(draft, [*edits, *name_preserving_edits(draft.parsed, edits)], context)
     except TextLimit as error:
@@ -113,27 +164,22 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
         executors=(),
     )
     scans = (Scan(reference=parsed.tables[0], route=route, shards=()),)
-    edits = _Casts(QueryDraft(sql=parsed.text, parsed=parsed, scans=scans)).edits()
+    edits = enum_casts(Names(QueryDraft(sql=parsed.text, parsed=parsed, scans=scans))).added_to()
     return apply_edits(parsed.text, edits, len(_FILTER_QUERY)) if edits else row_filter
 
 
 class _Casts:
     """Infers the types of a statement's expressions to find the ENUM casts that are needed."""
 
-    def __init__(self, draft: QueryDraft) -> None:
-        names = Names(draft)
+    def __init__(self, names: Names) -> None:
         self._parsed, self._bindings = names.parsed, names.bindings
-        self._columns = [column for scan in draft.scans for column in scan.route.columns]
+        self._columns = [column for scan in names.scans.values() for column in scan.route.columns]
         self._labels = {label for column in self._columns for label in _labels_in(column.type)}
         self._types: dict[int, str] = {}
         self._casts: dict[int, tuple[exp.Expr, str]] = {}
-        self.depends_on_values = False
-        """Whether different literal values could make the statement invalid.
+        self._depends_on_values = False
 
-        If so, the plan must not be reused for other values.
-        """
-
-    def edits(self) -> list[Edit]:
+    def found(self) -> EnumCasts:
         for node in self._parsed.tree.find_all(*_ORDERING, *_COMBINING, exp.SetOperation):
             if isinstance(node, exp.SetOperation):
                 for position in range(
@@ -144,12 +190,8 @@ class _Casts:
                 self._type(node)
             else:
                 self._unify(list(node.iter_expressions()), is_ordered=True)
-        edits = []
-        for node, kind in self._casts.values():
-            start, end = self._span(node)
-            edits.append(Edit(start=start, end=start, replacement="CAST("))
-            edits.append(Edit(start=end, end=end, replacement=f" AS {kind})"))
-        return edits
+        types = {self._span(node): kind for node, kind in self._casts.values()}
+        return EnumCasts(self._parsed.text, types, self._depends_on_values)
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         text = SplicedText(self._parsed, ())
@@ -190,6 +232,7 @@ class _Casts:
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
             return _OTHER
+        self._depends_on_values |= bool(strings)
         if not enums:
             self._check_unknown(strings)
             return _UNKNOWN
@@ -208,7 +251,6 @@ class _Casts:
 
     def _check_unknown(self, strings: Sequence[exp.Expr]) -> None:
         for node in strings:
-            self.depends_on_values = True
             if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
                 raise UnsupportedQuery(
                     f"{node.sql('duckdb')[:60]} is used with an expression whose type cannot be "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple, TypeVar
@@ -48,6 +48,17 @@ class PlanContext:
 
     None means that the client did not request a particular shard.
     """
+    has_definitions: bool = False
+    """Whether views or grants have been expanded into the statement.
+
+    The statement's tables can then have columns that the user must not see, so no pass may infer
+    anything from a column that the statement does not read. See `bind.columns.may_read`.
+    """
+
+    @property
+    def cache_key(self) -> Hashable:
+        """The fields that must be equal for two statements to share a cached plan."""
+        return self.tenant, self.requested_limits, self.has_definitions
 
 
 class FragmentKind(StrEnum):

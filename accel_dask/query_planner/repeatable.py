@@ -11,14 +11,15 @@ one of the valid results.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
+from accel_dask.query_planner.bind.columns import may_read
 from accel_dask.query_planner.gate.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE, SIZED
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
 from accel_dask.sql_text.tokens import tokens
@@ -47,18 +48,18 @@ class _Findings:
     converts_zones = False
 
 
-def check_repeatable(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
+def check_repeatable(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """If the result of `draft` must not be cached, record the reason in the draft."""
     assert draft.parsed is not None
-    columns = (column for scan in draft.scans for column in scan.route.columns)
-    reason = why_not_repeatable(draft.parsed, columns)
+    reason = why_not_repeatable(draft.parsed, partial(may_read, draft, context))
     return replace(draft, not_repeatable=reason) if reason else draft
 
 
-def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
+def why_not_repeatable(parsed: ParsedQuery, reads: Callable[[Callable[[str], bool]], bool]) -> str:
     """Return the reason why a statement is not repeatable, or '' if it is repeatable.
 
-    `columns` are the columns of the statement's datasets. The reason contains no literals.
+    `reads(test)` returns whether the statement might read a column whose type passes `test`. The
+    reason contains no literals.
     """
     found = parsed.facts.of(_Findings)
     if found.reason is None:
@@ -66,7 +67,7 @@ def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
         words = [] if is_plain else _words(parsed.text)
         found.converts_zones = "timezone" in words or bool(parsed.find_all(exp.AtTimeZone))
         found.reason = _call_reason(words) or _construct_reason(parsed, words, found)
-    if not found.reason and found.converts_zones and any(map(_has_time_of_day, columns)):
+    if not found.reason and found.converts_zones and reads(_has_time_of_day):
         return _TODAYS_OFFSET
     return found.reason
 
@@ -116,7 +117,7 @@ def _construct_reason(parsed: ParsedQuery, words: list[str], found: _Findings) -
     return ""
 
 
-def _has_time_of_day(column: Column) -> bool:
+def _has_time_of_day(kind: str) -> bool:
     return not {"time", "timetz"}.isdisjoint(
-        _words(column.type.replace(" WITH TIME ZONE", "").replace(" with time zone", ""))
+        _words(kind.replace(" WITH TIME ZONE", "").replace(" with time zone", ""))
     )

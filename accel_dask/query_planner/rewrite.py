@@ -35,7 +35,10 @@ def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) ->
     parsed = draft.parsed
     assert parsed is not None
     names = [edit for edit in parsed.edits if edit.replacement.startswith(" AS ")]
-    sql = SplicedText(parsed, [*numbered_marks(parsed), *edits, *names]).all()
+    edits = list(edits)
+    replaced = {(edit.start, edit.end) for edit in edits}
+    marks = [mark for mark in numbered_marks(parsed) if (mark.start, mark.end) not in replaced]
+    sql = SplicedText(parsed, [*marks, *edits, *names]).all()
     again = _parsed(sql, parsed.facts.of(_CachedRewrites), context)
     references = zip(draft.scans, again.tables, strict=True)
     return replace(

@@ -14,6 +14,7 @@ from accel_dask.model.names import quoted_text
 
 _MARK: Final = "error: "
 _QUOTED: Final = re.compile(rf"Could not convert string ['\"]{_MARK}([^'\"]+)")
+_WRITTEN: Final = re.compile(rf"'{_MARK}([^'\"]+)'")
 
 
 def failing_cast(message: str, to: str, *details: str) -> str:
@@ -29,3 +30,11 @@ def raised_message(error: AccelError) -> str | None:
     """Return the message of the `failing_cast` that caused `error`, or None for any other error."""
     found = _QUOTED.search(str(error))
     return found[1] if found else None
+
+
+def without_details(error: AccelError, sql: str) -> str | None:
+    """Return the text of `error` without any values, if a `failing_cast` in `sql` caused it."""
+    raised = raised_message(error) or ""
+    written = (message for message in _WRITTEN.findall(sql) if raised.startswith(message))
+    message = max(written, key=len, default="").rstrip(": ")
+    return f"Could not convert string '{_MARK}{message}'." if message else None

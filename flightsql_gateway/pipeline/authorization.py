@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from accel_dask.access.claims import claim_name, claim_sql
 from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
-from accel_dask.access.relations import Relation
+from accel_dask.access.relations import Relation, names_of
 from accel_dask.access.rewrite import Rewritten, rewrite
 from accel_dask.access.schema import DatasetColumns, FullSchema, Schema
 from accel_dask.errors import (
@@ -35,6 +35,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.type_names import without_enums
+from accel_dask.query_planner.enum_order import enum_casts
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.gate.places import parse_with_places
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, QueryPlan
@@ -43,6 +44,7 @@ from accel_dask.sql_text.forms import DUCKDB, Form
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.requests.options import DEFAULTS
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
 from flightsql_gateway.pipeline.requests.turns import Turn, Turns
 from flightsql_gateway.routing.pins import Pins, Wanted, seen_by
@@ -70,7 +72,7 @@ class _KnownForm:
     fixed: tuple[int, ...]
     """The positions of the literals that must match for these facts to apply.
 
-    An example is a LIMIT count; see `ParsedQuery.fixed`.
+    Examples are a LIMIT count (see `ParsedQuery.fixed`) and a label that is cast to an ENUM.
     """
     relations: tuple[Relation, ...]
     parameter_count: int
@@ -83,14 +85,18 @@ class _KnownForm:
     @classmethod
     def of(cls, parsed: ParsedQuery, schema: Schema) -> _KnownForm:
         relations = tuple(map(schema.lookup, parsed.tables))
+        is_plain = all(relation.is_plain for relation in relations)
+        fixed = tuple(number for number, _ in parsed.fixed)
+        if not is_plain and enum_casts(names_of(parsed, relations)).depends_on_values:
+            fixed += tuple(place.number for place in parsed.places)
         return cls(
-            fixed=tuple(number for number, _ in parsed.fixed),
+            fixed=fixed,
             relations=relations,
             parameter_count=parsed.parameters,
             tables=tuple(sorted({relation.id.name for relation in relations})),
             claims=frozenset[str]().union(*(relation.claims for relation in relations)),
             controlling=schema.controlling(relations),
-            is_plain=all(relation.is_plain for relation in relations),
+            is_plain=is_plain,
         )
 
 
@@ -178,14 +184,46 @@ class AuthorizationStage:
             sql=query.sql.removesuffix(statement) + rewritten.filled(form.literals, claims),
             text=query.text or query.sql,
             options=options,
-            verify=partial(_check_unchanged, full.columns, known.relations, query.verify),
+            verify=partial(
+                _check_unchanged,
+                full.columns,
+                known.relations,
+                query.verify,
+                lists_labels="ENUM(" in rewritten.sql,
+            ),
             authorization=Authorization(
                 statement=query.sql,
                 tables=known.tables,
                 is_rewritten=True,
+                relations=known.relations,
                 has_barrier=rewritten.has_barrier,
                 controlling=known.controlling,
             ),
+        )
+
+    def without_data(
+        self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
+    ) -> Query:
+        """Return a query that describes the user's statement on empty tables.
+
+        `query` must have been rewritten by `authorize`. The empty tables have only the visible
+        columns, so an error of the returned query cannot depend on hidden data.
+        """
+        authorization, tenant = query.authorization, query.principal.tenant
+        assert authorization is not None
+        statement = explained(authorization.statement) or authorization.statement
+        parser = _Parser(statement, DUCKDB.form(statement), tenant, table)
+        empty = [relation.emptied() for relation in authorization.relations]
+        with self._turns.of(tenant, is_cancelled, len(statement))():
+            sql = rewrite(parser.parsed(), empty).filled(parser.form.literals, {})
+        return Query(
+            sql=sql,
+            principal=query.principal,
+            parameters=query.parameters,
+            parameter_count=query.parameter_count,
+            options=replace(DEFAULTS, is_rate_limited=False),
+            describe_only=True,
+            authorization=Authorization(statement=sql, tables=authorization.tables),
         )
 
     def visible(
@@ -320,7 +358,7 @@ class AuthorizationStage:
             with turn():
                 parsed = parser.parsed()
                 rewritten = rewrite(parsed, known.relations, missing_claims, parameters)
-            if parsed.fixed == fixed:
+            if set(parsed.fixed) <= set(fixed):
                 statements.put(key, rewritten, 2 * (len(form.text) + len(rewritten.sql)))
         return rewritten
 
@@ -455,8 +493,13 @@ def _check_unchanged(
     relations: Sequence[Relation],
     verify: Callable[[QueryPlan], None] | None,
     plan: QueryPlan,
+    *,
+    lists_labels: bool,
 ) -> None:
-    """Raise an error if a table's columns changed between authorizing and planning the query."""
+    """Raise an error if a table's columns changed between authorizing and planning the query.
+
+    New labels of an ENUM count as a change only if the statement lists the old labels in a cast.
+    """
     named = {name for one in relations for name in (*one.datasets, *one.mappings)}
     for route in plan.routes:
         if route.dataset_id.name not in named:
@@ -464,12 +507,17 @@ def _check_unchanged(
                 "A query reads a dataset that was not authorized. This is a bug."
             )
         before = assumed.get(route.dataset_id.name) or ()
-        if route.columns != before and _signature(route.columns) != _signature(before):
+        if route.columns != before and (
+            _signature(route.columns, lists_labels) != _signature(before, lists_labels)
+        ):
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")
     if verify is not None:
         verify(replace(plan, routes=tuple(relation.route for relation in relations)))
 
 
-def _signature(columns: Sequence[Column]) -> list[tuple[str, str, bool]]:
-    """Return the names and types of `columns`, ignoring which values an ENUM type allows."""
-    return [(one.name, without_enums(one.type), "ENUM(" in one.type) for one in columns]
+def _signature(columns: Sequence[Column], has_labels: bool) -> list[tuple[str, str, bool]]:
+    """Return the names and types of `columns`, with or without the labels of ENUM types."""
+    return [
+        (one.name, one.type if has_labels else without_enums(one.type), "ENUM(" in one.type)
+        for one in columns
+    ]

@@ -11,7 +11,16 @@ from typing import Any, Final, TypeVar
 
 import pyarrow as pa
 
-from accel_dask.errors import AccelError, StaleEpoch
+from accel_dask.errors import (
+    AccelError,
+    AdmissionError,
+    InvalidQuery,
+    QueryCancelled,
+    QueryError,
+    RoutingError,
+    StaleEpoch,
+    UnsupportedQuery,
+)
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_text.cache import CacheBudget
@@ -139,27 +148,13 @@ class Pipeline:
             if (flavor := flavor_of(query)) is not None:
                 return running.result(self._query_catalog(running, flavor))
             query = running.continue_with(self.authorize(query, running.raise_if_ended))
-            rows = evaluate_locally(
-                query, running.quota, self.planner, self.results, running.raise_if_ended
-            )
-            if rows is not None:
-                return running.result(rows)
-            # A dataset's policy can send a query to its fallback engine without trying memory.
-            if (fallback := self._fallback_for(running, None)) is None:
-                try:
-                    plan = self.planner.plan_before_admission(running)
-                    if plan is not None and self._client_has_result(query, plan):
-                        return running.unchanged(plan)
-                    with self.results.lookup(query, plan, running.scope) as cached:
-                        if (stream := running.cached_result(cached)) is None:
-                            self._admit(running, cached.stop_sharing)
-                            stream = running.store(cached, self._execute(running, plan))
-                except AccelError as error:
-                    if (fallback := self._fallback_for(running, error)) is None:
-                        raise
-                else:
-                    return running.result(stream)  # Closing it frees the slot and logs the query.
-            return running.result(self._fall_back(running, fallback))
+            try:
+                return self._run_authorized(running)
+            except QueryError:
+                if query.is_protected:
+                    running.release_slot()
+                    self._check_without_data(query, running.scope.is_cancelled)
+                raise
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
         """Translate a request without running it.
@@ -201,14 +196,28 @@ class Pipeline:
             return authorized
         return self.translation.with_clock(authorized, is_cancelled)
 
-    def prepare(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> Query:
-        """Translate and authorize a request that will only be planned, not run.
+    @contextmanager
+    def prepared(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> Iterator[Query]:
+        """Translate and authorize a request that will only be planned, and yield its query.
+
+        An error in the `with` block gets a receipt and is redacted, as in `run`.
 
         Raises:
             AccelError: If the statement is invalid or not supported.
         """
         with self.recording_errors(request.principal, request.dialect.name, request.text):
-            return self.authorize(self.translate(request, is_cancelled)[0], is_cancelled)
+            query = self.authorize(self.translate(request, is_cancelled)[0], is_cancelled)
+        try:
+            try:
+                yield query
+            except QueryError as error:
+                if query.is_protected and not error.is_public:
+                    self._check_without_data(query, is_cancelled)
+                raise
+        except AccelError as error:
+            if not error.query_id:
+                QueryRecord(query, self._parts.observations).finish(error)
+            raise
 
     def check(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> None:
         """Check everything that can be checked without running the statement.
@@ -217,8 +226,8 @@ class Pipeline:
             QueryError: If the statement is invalid or names an unknown table.
             NotResident: If one of its datasets has never been loaded.
         """
-        with self.recording_errors(request.principal, request.dialect.name, request.text):
-            self._descriptions.check(self.prepare(request, is_cancelled), is_cancelled)
+        with self.prepared(request, is_cancelled) as query:
+            self._descriptions.check(query, is_cancelled)
 
     def describe(
         self, request: Request[Any], is_cancelled: Callable[[], bool]
@@ -227,8 +236,8 @@ class Pipeline:
 
         This method raises the same errors as `run`.
         """
-        with self.recording_errors(request.principal, request.dialect.name, request.text):
-            return self._descriptions.describe(self.prepare(request, is_cancelled), is_cancelled)
+        with self.prepared(request, is_cancelled) as query:
+            return self._descriptions.describe(query, is_cancelled)
 
     def issue_ticket(self, request: Request[Any]) -> tuple[QueryPlan, bytes]:
         """Return a statement's plan and a signed ticket for running it directly on an executor.
@@ -238,8 +247,8 @@ class Pipeline:
         Raises:
             AccelError: If the statement cannot be planned.
         """
-        query = self.prepare(request, lambda: False)
-        record = QueryRecord(query, self._parts.observations)
+        with self.prepared(request, lambda: False) as query:
+            record = QueryRecord(query, self._parts.observations)
         try:
             self.user_rates.admit(query.principal, self.routing.current())
             plan = self.planner.plan(query, record)
@@ -294,6 +303,46 @@ class Pipeline:
             raise
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
         return RunningQuery(query, table, record, self._parts.monitor, watched, self.turns)
+
+    def _run_authorized(self, running: RunningQuery) -> QueryResult:
+        """Return the result from the gateway itself, the cache, an executor or a fallback."""
+        query = running.query
+        rows = evaluate_locally(
+            query, running.quota, self.planner, self.results, running.raise_if_ended
+        )
+        if rows is not None:
+            return running.result(rows)
+        # A dataset's policy can send a query to its fallback engine without trying memory.
+        if (fallback := self._fallback_for(running, None)) is None:
+            try:
+                plan = self.planner.plan_before_admission(running)
+                if plan is not None and self._client_has_result(query, plan):
+                    return running.unchanged(plan)
+                with self.results.lookup(query, plan, running.scope) as cached:
+                    if (stream := running.cached_result(cached)) is None:
+                        self._admit(running, cached.stop_sharing)
+                        stream = running.store(cached, self._execute(running, plan))
+            except AccelError as error:
+                if (fallback := self._fallback_for(running, error)) is None:
+                    raise
+            else:
+                return running.result(stream)  # Closing it frees the slot and logs the query.
+        return running.result(self._fall_back(running, fallback))
+
+    def _check_without_data(self, query: Query, is_cancelled: Callable[[], bool]) -> None:
+        """Raise an error if a restricted user's failed statement is also invalid on empty tables.
+
+        The original error is redacted, because it is about SQL that we generated from hidden
+        columns and statistics. The error on empty tables can be shown in full. It also does not
+        depend on how the real tables are stored.
+        """
+        try:
+            empty = self.access.without_data(query, self.routing.current(), is_cancelled)
+            self.run(empty, is_cancelled).close()
+        except (InvalidQuery, UnsupportedQuery) as error:
+            raise error.public() from None
+        except (AdmissionError, QueryCancelled, QueryError, RoutingError):
+            pass  # The caller reports the original error.
 
     def _client_has_result(self, query: Query, plan: QueryPlan) -> bool:
         """Return whether the query can be skipped, because the client has its current result.

@@ -18,7 +18,6 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.model.ids import TenantId
-from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.cache.plans import PlanCache
@@ -28,7 +27,7 @@ from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.record import QueryRecord
-from flightsql_gateway.pipeline.requests.limits import RequestedLimits, lowered
+from flightsql_gateway.pipeline.requests.limits import lowered
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.turns import Turn, Turns
 from flightsql_gateway.pipeline.running import RunningQuery
@@ -125,7 +124,7 @@ class Planner:
             raise InvalidQuery(
                 f"The query has {len(plan.parameters)} parameters, but {query.parameter_count} "
                 "values were given. Pass one value for each parameter."
-            )
+            ).public()
         return plan
 
     def _plan(
@@ -199,7 +198,7 @@ class Planner:
 
     def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
         """Return the parsed and validated statement of `query`; see `PlanCache.statement`."""
-        context = self._context(query.principal, query.options.limits)
+        context = self._context(query)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
@@ -208,7 +207,7 @@ class Planner:
 
         Two queries have the same key if they differ only in the literals of their conditions.
         """
-        context = self._context(query.principal, query.options.limits)
+        context = self._context(query)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)
 
@@ -233,7 +232,7 @@ class Planner:
         """
         try:
             with self._turns.of(query.principal.tenant, is_cancelled, len(query.sql)):
-                return result_lineage(query.sql, self._context(query.principal, table=table))
+                return result_lineage(query.sql, self._context(query, table))
         except (QueryError, NotResident):
             return Lineage()
 
@@ -248,13 +247,15 @@ class Planner:
                 "A restricted user's query reached the planner without being authorized. This "
                 "is a bug."
             )
-        return self._context(query.principal, query.options.limits, table)
+        return self._context(query, table)
 
-    def _context(
-        self, principal: Principal, limits: RequestedLimits = (), table: RoutingTable | None = None
-    ) -> PlanContext:
+    def _context(self, query: Query, table: RoutingTable | None = None) -> PlanContext:
         table = table or self.routing.current()
-        quota = lowered(table.quota_of(principal.tenant), limits)
+        tenant, limits = query.principal.tenant, query.options.limits
         return PlanContext(
-            tenant=principal.tenant, routing=table, quota=quota, requested_limits=limits
+            tenant=tenant,
+            routing=table,
+            quota=lowered(table.quota_of(tenant), limits),
+            requested_limits=limits,
+            has_definitions=query.is_rewritten,
         )

@@ -2,30 +2,63 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from accel_dask import errors
 from accel_dask.errors import AccelError
+from accel_dask.sql_dialects.raised_errors import without_details
+from flightsql_gateway.pipeline.requests.query import Query
 
-_PUBLIC: Final = frozenset([
-    errors.InvalidQuery, errors.UnknownTable, errors.UnsupportedQuery, errors.ReadOnly,
-    errors.TextLimit, errors.RowLimit, errors.ByteLimit, errors.CpuLimit, errors.MemoryLimit,
+_ABOUT_REQUEST: Final = frozenset([
+    errors.ReadOnly, errors.RowLimit, errors.ByteLimit, errors.CpuLimit, errors.MemoryLimit,
     errors.DeadlineExceeded, errors.QueryCancelled, errors.Unauthenticated, errors.PermissionDenied,
     errors.ResourceExhausted, errors.GatewayShuttingDown,
 ])  # fmt: skip
-"""The errors that are shown in full to a restricted user.
+"""The errors whose messages describe only the request and its limits.
 
-Their messages describe only the statement, its visible rows and its limits. The messages of other
-errors can quote row counts, shards, files or the names of hidden datasets.
+The messages of other errors can quote row counts, shards, files or the names of hidden datasets.
 """
+_ABOUT_STATEMENT: Final = frozenset(
+    [errors.InvalidQuery, errors.UnknownTable, errors.UnsupportedQuery, errors.TextLimit]
+)
+"""The errors whose messages can quote the statement's SQL, its tables and their values.
+
+They are shown in full only if the statement was not rewritten to apply grants or views.
+"""
+_RUN_TIME_ERRORS: Final = {
+    "by zero": "The query failed because of a division by zero. Use NULLIF on the divisor.",
+    "out of range|overflow|digit": "A value is out of range for its type. Cast it to a wider type.",
+    "more than one row": "A scalar subquery returned more than one row. Add an aggregate to it.",
+    "convert|conversion|parse|format": "The query could not convert a value to the required type. "
+    "Check its literals and casts, or use TRY_CAST.",
+    "": "The query failed on one of its values. Check its literals and functions, or use TRY.",
+}
+"""The messages for a valid statement that failed, by a pattern in the original message.
+
+The messages contain the words from which PostgreSQL's SQLSTATE is derived.
+"""
+_QUOTED: Final = re.compile(r"""(?<!\w)(['"]).*\1""", re.DOTALL)
 
 
-def redact(error: AccelError, *, has_tried_fallback: bool) -> None:
+def redact(error: AccelError, query: Query, *, has_tried_fallback: bool) -> None:
     """Replace the message of `error` with a generic one if it could reveal hidden data.
 
-    The message is always replaced if the query tried a fallback engine.
+    The message is replaced regardless of the error's class if `query` tried a fallback engine.
     """
-    if type(error) in _PUBLIC and not has_tried_fallback:
+    kind = type(error)
+    is_harmless = kind in _ABOUT_REQUEST or (kind in _ABOUT_STATEMENT and not query.is_protected)
+    if error.is_public or (is_harmless and not has_tried_fallback):
         return
-    summary = " ".join((type(error).__doc__ or "").split("\n\n")[0].split())
-    error.args = (f"{summary} {error.advice} The tenant's administrators can see the details.",)
+    if kind is errors.InvalidQuery and query.authorization and not has_tried_fallback:
+        message = without_details(error, query.authorization.statement) or _run_time_message(error)
+    else:
+        summary = " ".join((kind.__doc__ or "").split("\n\n")[0].split())
+        message = f"{summary} {error.advice}"
+    error.args = (f"{message} The tenant's administrators can see the details.",)
+    error.public()
+
+
+def _run_time_message(error: AccelError) -> str:
+    words = _QUOTED.sub("", str(error).lower())  # A quoted value must not choose the message.
+    return next(text for pattern, text in _RUN_TIME_ERRORS.items() if re.search(pattern, words))

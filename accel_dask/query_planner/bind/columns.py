@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -16,7 +16,7 @@ from accel_dask.model.type_names import VALUE_BYTES, fields_of
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.gate.places import value_spans
 from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Scan
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
 
 _NAMES: Final = re.compile(r"""'[^']*'|"((?:[^"]|"")*)"|([^\W\d][\w$]*)""")
 """Matches a quoted or plain name.
@@ -127,6 +127,24 @@ class UsedColumns:
         known = self._resolved_counts.get(name, Counter[int]())
         # A column is unused only if every occurrence of its name resolves to another table.
         return self._words[name] > known.total() or known[table] > 0
+
+
+def may_read(draft: QueryDraft, context: PlanContext, test: Callable[[str], bool]) -> bool:
+    """Return whether the statement might read a column whose type passes `test`.
+
+    If the tables can have hidden columns, the result does not depend on the names and types of
+    those columns. Unlike `UsedColumns`, this function then never matches a column by its name.
+    """
+    if not context.has_definitions:
+        return any(test(column.type) for scan in draft.scans for column in scan.route.columns)
+    names = Names(draft)
+    bindings = names.bindings
+    types = {joined.type_of(column) for column, joined in bindings.columns.values()}
+    unresolved = {folded(c.name) for c, joined in bindings.columns.values() if not joined.find(c)}
+    for node, scan in names.scans.items():
+        if node in bindings.whole or folded(scan.reference.node.alias_or_name) in unresolved:
+            types.update(column.type for column in scan.route.columns)
+    return not bindings.is_complete or any(map(test, types))
 
 
 def least_width(kind: str) -> int:

@@ -133,7 +133,7 @@ class PlanCache:
             return self._parse(sql, form, context)
 
     def _cached_plan(self, sql: str, context: PlanContext) -> QueryPlan | None:
-        cached = self._plans.get((context.tenant, context.requested_limits, sql))
+        cached = self._plans.get((context.cache_key, sql))
         return cached.plan if cached is not None and cached.inputs.are_current(context) else None
 
     def _plan(self, sql: str, form: Form, context: PlanContext, turn: Turn) -> QueryPlan:
@@ -144,12 +144,12 @@ class PlanCache:
                 # Another statement of this form may have been parsed while this one waited.
                 known = known or self._find(form, context) or self._parse(sql, form, context)
                 cached = known.plan(form, context)
-        key = context.tenant, context.requested_limits, form.text
+        key = context.cache_key, form.text
         self._plans.put(key, cached, estimated_bytes(cached.plan))
         return cached.plan
 
     def _find(self, form: Form, context: PlanContext) -> KnownForm | None:
-        key = context.tenant, context.requested_limits, form.key
+        key = context.cache_key, form.key
         positions = self._fixed.get(key)
         if positions is None:
             return None
@@ -162,10 +162,7 @@ class PlanCache:
             if form.text != sql:  # Report the line and column in the text with its comments.
                 parse(QueryDraft(sql=sql), context)
             raise
-        known, key = (
-            KnownForm(parsed, self._templates),
-            (context.tenant, context.requested_limits, form.key),
-        )
+        known, key = KnownForm(parsed, self._templates), (context.cache_key, form.key)
         self._fixed.put(key, tuple(number for number, _ in parsed.fixed), 2 * len(sql))
         self._forms.put((key, *parsed.fixed), known, TREE_BYTES_PER_CHARACTER * len(form.text))
         return known

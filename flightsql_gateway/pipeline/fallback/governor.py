@@ -324,7 +324,7 @@ def _plan_of(
 ) -> QueryPlan:
     """Return a `QueryPlan` for a fallback query. Receipts and protocol servers use this plan."""
     query, parts = request.query, target.query
-    columns = (column for route, _, _ in target.tables for column in route.columns)
+    types = (column.type for route, _, _ in target.tables for column in route.columns)
     because = f", because {note.because}" if note.because else ""
     return QueryPlan(
         tenant=target.tenant,
@@ -357,6 +357,6 @@ def _plan_of(
         ),
         reasons=(f"fallback ({note.reason}) to {note.engine}{because}",),
         routes=(),
-        not_repeatable=why_not_repeatable(request.statement, columns)
+        not_repeatable=why_not_repeatable(request.statement, lambda test: any(map(test, types)))
         or ("" if target.is_pinned else "the fallback engine is not pinned to a snapshot"),
     )

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 import pyarrow as pa
 
+from accel_dask.access.relations import Relation
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
@@ -39,6 +40,8 @@ class Authorization:
     tables: tuple[str, ...]
     """The datasets and views that the statement names."""
     is_rewritten: bool = False
+    relations: tuple[Relation, ...] = ()
+    """If the statement was rewritten, what the user sees of each table that it names."""
     has_barrier: bool = False
     """Whether the statement relies on DuckDB to apply row policies before the user's conditions.
 
@@ -88,10 +91,14 @@ class Query:
     """The result of the authorization stage. The planner requires it if the user is restricted."""
 
     @property
+    def is_rewritten(self) -> bool:
+        """Whether the query was rewritten to apply grants or views."""
+        return self.authorization is not None and self.authorization.is_rewritten
+
+    @property
     def is_protected(self) -> bool:
-        """Whether the user is restricted, and the query was rewritten to apply grants or views."""
-        authorization = self.authorization
-        return self.principal.is_restricted and bool(authorization and authorization.is_rewritten)
+        """Whether the user is restricted, and the query was rewritten."""
+        return self.principal.is_restricted and self.is_rewritten
 
     def detached(self) -> Query:
         """Return a copy that can run in the background after the client's request has ended.

@@ -22,6 +22,8 @@ class Statement(NamedTuple):
     """The statement in DuckDB's SQL, without comments and surrounding whitespace."""
     parameters: bytes
     """The values and types of the parameters, as an Arrow IPC stream."""
+    has_definitions: bool = False
+    """Whether the SQL has expanded views or grants, which the planner treats differently."""
 
 
 class DataVersion(NamedTuple):
@@ -52,7 +54,7 @@ def statement_of(query: Query) -> Statement:
     sql = query.sql
     has_comments = "--" in sql or "/*" in sql
     text = DUCKDB.form(sql).text if has_comments else sql
-    return Statement(text.strip(" \t\r\n"), query.parameters)
+    return Statement(text.strip(" \t\r\n"), query.parameters, query.is_rewritten)
 
 
 def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:

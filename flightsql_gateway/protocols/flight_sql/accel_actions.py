@@ -119,7 +119,7 @@ def explain(body: bytes, call: FlightCall) -> bytes:
             options=call.options,
             time_zone=call.time_zone,
         )
-        query = call.pipeline.prepare(request, call.is_cancelled)
+    with call.pipeline.prepared(request, call.is_cancelled) as query:
         plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
     return json.dumps(explanation(query, plan, call.pipeline.results)).encode()
 
