@@ -1,0 +1,322 @@
+"""Generated requests get the same response from two tenants that differ only in hidden data.
+
+`test_hidden_data.py` covers each way of reading data with a few statements. This file covers many
+statements, valid and invalid, on tables to which every rewrite of the planner applies.
+ACCEL_TWINS_SEED selects other requests.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import httpx
+import psycopg
+import pyarrow as pa
+import pytest
+from access_site import FAILURES, AccessSite, schema_text, token_of
+from http_world import client_of
+from twin_requests import PROTOCOLS, Request, request_of
+from twin_sites import Twins, twin_sites
+
+from accel_dask import query_planner
+from accel_dask.errors import InvalidQuery
+from accel_dask.model.member import WireProtocol
+from accel_dask.query_planner.pipeline import explain
+from accel_dask.query_planner.plan import QueryPlan
+from flightsql_gateway.pipeline import record
+from flightsql_gateway.pipeline.pipeline import Pipeline
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.query import Query
+
+pytestmark = pytest.mark.property
+
+SEED = int(os.environ.get("ACCEL_TWINS_SEED", "1"))
+REWRITES = {
+    "clock: constants for the clock": r"day < CAST\('20[^']+' AS TIMESTAMP\)",
+    "session: session values": r"'acme' AS VARCHAR\) AS u",
+    "session_zone: the session's time zone": r"Asia/Tokyo",
+    "bind/scopes: names without the tenant": r" visits\.fee > ",
+    "enum_order: casts to an ENUM": r"CAST\('\w+' AS ENUM",
+    "prune: pruned shards": r"reads [123] of [234] shards",
+    "rollup/match: a rollup": r"plan: rollup daily",
+    "rollup/known_matches: a rollup for new literals": r"plan: rollup daily",
+    "cache/edges: partial time buckets": r"partial time bucket",
+    "duckdb_workarounds: date_trunc": r"date_trunc is hidden",
+    "duckdb_workarounds: date_part": r"date_part is replaced",
+    "duckdb_workarounds: averages of dates": r"avg\(day::TIMESTAMP\)",
+    "month_starts: the start of a month": r"computed by subtracting days",
+    "series: a limit on a series": r"if\(EXISTS \(FROM range",
+    "physical: several shards": r"UNION ALL SELECT .* FROM \"?s_",
+    "route: cold shards": r"of them cold",
+    "distribute/ranges: a bitmap": r"bitstring_agg",
+    "distribute/ranges: a hint for a time zone": r"' = '' THEN NULL ELSE timezone",
+    "distribute/ties: a filter for the first rows": r"ORDER BY 1 DESC LIMIT \d+\) OR",
+    "distribute/latest_rows: a probe for the latest rows": r"to_microseconds\(\d+::BIGINT",
+    "distribute/merge: partial aggregates": r"partial results of",
+    "distribute/items: merged result columns": r"accel_p\d",
+    "distribute/disjoint: groups that lie on one executor": r"complete results of",
+    "distribute/spread: gathered rows": r"rows of acme\.spread",
+    "distribute/limits: a limit without an order": r"complete after any",
+    "distribute/samples: a distributed sample": r"random\(\) AS sample_",
+    "distribute/set_orders: the order of a union": r"UNION ALL .* ORDER BY 1$",
+    "gate/implicit_names: preserved column names": r'AS "(count|max|sum|min)\(',
+    "access: a merged policy": r"WHERE +\(\"t\"\.\"clinic\" = 1\)",
+    "access: a barrier": r"OFFSET 0\)",
+}
+"""A pattern that shows in a plan that a rewrite was applied, by "module: description"."""
+_VARYING = re.compile(r"\b[0-9a-f]{32}\b|\d{4}-\d\d-\d\dT[\d:]{8}Z")
+"""Matches query IDs, result versions and the times at which data was published."""
+
+
+@pytest.fixture(scope="module")
+def twins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Twins]:
+    with twin_sites(tmp_path_factory.mktemp("twins")) as made:
+        yield made
+
+
+@dataclass(frozen=True)
+class Response:
+    shown: str
+    """Everything that the user receives, except for the order of the rows."""
+    rows: pa.Table | None = field(default=None, compare=False)
+    """The rows, if the protocol returned them in Arrow's format."""
+    is_error: bool = False
+
+
+def respond(site: AccessSite, client: httpx.Client, request: Request) -> Response:
+    try:
+        if request.protocol == "http":
+            return respond_over_http(client, request.sql)
+        if request.protocol == "flight":
+            table = site.table(request.user, request.sql, {"x-accel-time-zone": request.time_zone})
+            return Response(f"{schema_text(table.schema)} {printed(table)}", table)
+        columns, rows = site.result(request.user, request.sql, request.protocol)
+        return Response(f"{columns} {sorted(map(repr, rows))}")
+    except FAILURES as error:
+        state = getattr(error, "sqlstate", "")
+        return Response(_VARYING.sub("*", f"{type(error)} {state} {error}"), is_error=True)
+
+
+def respond_over_http(client: httpx.Client, sql: str) -> Response:
+    accept = {"accept": "application/vnd.apache.arrow.stream"}
+    response = client.post("/v1/query", json={"sql": sql}, headers=accept)
+    headers = {name: response.headers[name] for name in response.headers}
+    for name in ("date", "content-length", "transfer-encoding"):
+        headers.pop(name, None)
+    head = _VARYING.sub("*", f"{response.status_code} {headers}")
+    if response.is_error:
+        return Response(f"{head} {_VARYING.sub('*', response.text)}", is_error=True)
+    table = pa.ipc.open_stream(response.content).read_all()
+    return Response(f"{head} {schema_text(table.schema)} {printed(table)}", table)
+
+
+def printed(table: pa.Table) -> list[str]:
+    return sorted(map(repr, zip(*(column.to_pylist() for column in table.columns), strict=True)))
+
+
+def differs_from_oracle(oracle: duckdb.DuckDBPyConnection, sql: str, response: Response) -> str:
+    try:
+        expected = oracle.sql(sql).to_arrow_table()
+    except duckdb.Error as error:
+        # Whether an error at run time occurs depends on the order of evaluation.
+        is_certain = isinstance(error, duckdb.BinderException | duckdb.CatalogException)
+        return f"DuckDB fails: {error}" if is_certain and not response.is_error else ""
+    if response.rows is None:
+        return f"DuckDB succeeds, but we return {response.shown}"
+    same = expected.cast(
+        pa.schema(map(pa.field, expected.column_names, response.rows.schema.types))
+    )
+    return "" if printed(same) == printed(response.rows) else f"DuckDB returns {printed(same)[:5]}"
+
+
+@dataclass
+class Findings:
+    differences: list[str] = field(default_factory=list)
+    """The requests to which the twins responded differently."""
+    mistakes: list[str] = field(default_factory=list)
+    """The requests whose response differs from DuckDB's on the visible data."""
+    outcomes: Counter[tuple[str, bool]] = field(default_factory=Counter)
+    """The number of requests by protocol, and by whether they failed."""
+    rewrites: set[tuple[str, int]] = field(default_factory=set)
+    """The rewrites that were applied to restricted statements, and the side that applied them."""
+
+
+def compare(twins: Twins, requests: Iterable[Request]) -> Findings:
+    findings, plan, clients = Findings(), Planner.plan, {}
+    sides = {site.app.routing: side for side, site in enumerate(twins.sites)}
+
+    def observed(planner: Planner, query: Query, *more: Any, **named: Any) -> QueryPlan:
+        made, side = plan(planner, query, *more, **named), sides[planner.routing]
+        if query.is_protected:
+            missing = (name for name in REWRITES if (name, side) not in findings.rewrites)
+            text = explain(made)
+            applied = [name for name in missing if re.search(REWRITES[name], text, re.MULTILINE)]
+            findings.rewrites.update((name, side) for name in applied)
+        return made
+
+    with ExitStack() as stack:
+        stack.enter_context(pytest.MonkeyPatch.context()).setattr(Planner, "plan", observed)
+        for request in requests:
+            responses = []
+            for site in twins.sites:
+                if (key := (site.url, request.user)) not in clients:
+                    client = client_of(site.app.urls[WireProtocol.HTTP], token_of(request.user))
+                    clients[key] = stack.enter_context(client)
+                responses.append(respond(site, clients[key], request))
+            one, other = responses
+            findings.outcomes[request.protocol, one.is_error] += 1
+            if one != other:
+                findings.differences.append(f"{request}\n  {one.shown:.900}\n  {other.shown:.900}")
+            elif request.has_oracle and (
+                mistake := differs_from_oracle(twins.oracle, request.sql, one)
+            ):
+                findings.mistakes.append(f"{request}\n  {mistake:.600}\n  {one.shown[-300:]}")
+    return findings
+
+
+def generated(numbers: range) -> list[Request]:
+    return [request_of(SEED, number) for number in numbers]
+
+
+def assert_twins_agree(findings: Findings) -> None:
+    assert not findings.differences, "\n".join(findings.differences)
+    assert not findings.mistakes, "\n".join(findings.mistakes)
+    for protocol in PROTOCOLS:  # The twins would also agree if every request failed.
+        failed, succeeded = (findings.outcomes[protocol, is_error] for is_error in (True, False))
+        assert succeeded > failed > 0, findings.outcomes
+
+
+SAMPLE = range(200)
+
+
+def test_twins_agree_on_a_sample(twins: Twins) -> None:
+    assert_twins_agree(compare(twins, generated(SAMPLE)))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+def test_twins_agree_under_every_rewrite(twins: Twins) -> None:
+    findings = compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + 5000)))
+    assert_twins_agree(findings)
+    assert findings.rewrites == {(name, side) for name in REWRITES for side in (0, 1)}
+
+
+def test_every_module_that_edits_sql_is_listed() -> None:
+    root = Path(query_planner.__file__).parent
+    editing = {
+        str(path.relative_to(root).with_suffix(""))
+        for path in root.rglob("*.py")
+        if re.search(r"(?<!class )\bEdit\(", path.read_text())
+    }
+    assert editing - {name.partition(":")[0] for name in REWRITES} == {"gate/parse"}
+
+
+# Statements that used to reveal hidden data
+
+ABOUT_LABELS = (
+    "SELECT id FROM notes WHERE diagnosis > 'zzz'",
+    "SELECT id FROM notes WHERE nosuch > 'gout'",
+    "SELECT id FROM visits WHERE level > 'plus'",
+    "SELECT count(*) FROM (SELECT COLUMNS('stage') FROM visits) WHERE stage > 'withdrawn'",
+    (
+        "SELECT DISTINCT typeof(coalesce(diagnosis, 'flu')) "
+        "FROM notes, (PIVOT (SELECT 'diagnosis' AS k) ON k IN ('diagnosis') USING max(k))"
+    ),
+)
+ABOUT_STATISTICS = (
+    "SELECT (count(DISTINCT id)).x FROM ledger",
+    "SELECT (count(DISTINCT id)).x AS n FROM ledger",
+    "SELECT (seen AT TIME ZONE 'Europe/Berlin').x AS n FROM ledger",
+    "SELECT count(DISTINCT id) AS n, sum(sum(fee)) FROM spread",
+    "SELECT remarks, diagnose FROM spread",
+)
+ABOUT_TYPES = (
+    "SELECT avg(born) FROM (SELECT day AS born FROM notes WHERE id = 0)",
+    "SELECT max(date_part(if(fee > 50, 'year', 'month'), day)) FROM notes",
+    "SELECT max(seen AT TIME ZONE 'Europe/Berlin') FROM notes",
+)
+
+
+def requests_for(statements: Iterable[str]) -> list[Request]:
+    return [
+        Request(user, protocol, sql, "UTC", has_oracle=False)
+        for sql in statements
+        for user, protocol in (("ann", "flight"), ("meg", "http"))
+    ]
+
+
+def test_twins_agree_on_former_leaks(twins: Twins) -> None:
+    findings = compare(twins, requests_for([*ABOUT_LABELS, *ABOUT_STATISTICS, *ABOUT_TYPES]))
+    assert not findings.differences, "\n".join(findings.differences)
+
+
+@pytest.mark.parametrize("sql", [*ABOUT_LABELS[:2], *ABOUT_STATISTICS])
+def test_invalid_statement_has_the_same_error_in_every_call(twins: Twins, sql: str) -> None:
+    """The error is DuckDB's error on the visible columns, so it helps to correct the statement."""
+    with pytest.raises(duckdb.BinderException) as expected:
+        twins.oracle.sql(sql)
+    cause = str(expected.value).splitlines()[0].removeprefix("Binder Error: ")
+    for site in twins.sites:
+        connection = site.connection("ann")
+        for call in (partial(site.table, "ann"), connection.describe):
+            with pytest.raises(InvalidQuery) as raised:
+                call(sql)
+            assert cause in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("expression", "state"),
+    [
+        ("CAST(region AS INTEGER)", "22P02"),
+        ("CAST(id AS SMALLINT)", "22003"),
+        ("fee / (clinic - 1)", "22012"),
+        ("(SELECT id FROM visits)", "21000"),
+    ],
+)
+def test_error_at_run_time_has_its_code_but_no_value(
+    twins: Twins, expression: str, state: str
+) -> None:
+    site = twins.sites[1]
+    with pytest.raises(psycopg.Error) as raised:
+        site.rows("ann", f"SELECT max({expression}) FROM visits", "postgres")
+    assert raised.value.sqlstate == state
+    assert not re.search(r"\d|EU|US|APAC", raised.value.diag.message_primary or "")
+    assert site.receipt()["reason"] != raised.value.diag.message_primary
+
+
+def guess_from_all_columns(patch: pytest.MonkeyPatch) -> None:
+    context = Planner._context
+    patch.setattr(
+        Planner, "_context", lambda *given: replace(context(*given), has_definitions=False)
+    )
+
+
+def show_original_errors(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Pipeline, "_check_without_data", lambda *_: None)
+    patch.setattr(record, "redact", lambda *_, **__: None)
+
+
+@pytest.mark.parametrize(
+    ("sabotage", "statements"),
+    [
+        (guess_from_all_columns, ABOUT_LABELS),
+        (guess_from_all_columns, ABOUT_TYPES),
+        (show_original_errors, ABOUT_STATISTICS),
+    ],
+)
+def test_comparison_fails_without_a_guard(
+    twins: Twins, sabotage: Callable[[pytest.MonkeyPatch], None], statements: Iterable[str]
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        sabotage(patch)
+        unseen = (f"{sql} LIMIT 1000" for sql in statements)  # These are not in the result cache.
+        assert compare(twins, requests_for(unseen)).differences
