@@ -109,7 +109,9 @@ def slow() -> str:
 
 
 def large() -> str:
-    return f"SELECT *, note || note || note AS padding FROM sales WHERE amount > {random.random()}"
+    return (
+        f"SELECT *, concat(note, note, note) AS padding FROM sales WHERE amount > {random.random()}"
+    )
 
 
 def unread_http(client: Client) -> None:

@@ -161,7 +161,7 @@ class AuthorizationStage:
         full = self._snapshot(tenant, pinned).schema
         schema, form = self._schema(principal, full), DUCKDB.form(statement)
         parser = _Parser(statement, form, tenant, table)
-        turn = self._turns.of(tenant, is_cancelled, len(statement))
+        turn = self._turns.of(tenant, is_cancelled, len(statement), principal.user)
         known = self._known_form(schema, parser, turn)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if known.is_plain:
@@ -214,7 +214,7 @@ class AuthorizationStage:
         statement = explained(authorization.statement) or authorization.statement
         parser = _Parser(statement, DUCKDB.form(statement), tenant, table)
         empty = [relation.emptied() for relation in authorization.relations]
-        with self._turns.of(tenant, is_cancelled, len(statement))():
+        with self._turns.of(tenant, is_cancelled, len(statement), query.principal.user)():
             sql = rewrite(parser.parsed(), empty).filled(parser.form.literals, {})
         return Query(
             sql=sql,

@@ -109,7 +109,10 @@ class Planner:
         )
         context = self._authorized_context(query, table)
         plan = self._plan(
-            query, context, avoid, self._turns.of(tenant, is_cancelled, len(query.sql))
+            query,
+            context,
+            avoid,
+            self._turns.of(tenant, is_cancelled, len(query.sql), query.principal.user),
         )
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
@@ -193,13 +196,13 @@ class Planner:
             NotResident: If one of its datasets has never been loaded.
         """
         context = self._authorized_context(query)
-        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
+        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql), query.principal.user)
         self._caches[context.tenant].check(query.sql, context, turn)
 
     def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
         """Return the parsed and validated statement of `query`; see `PlanCache.statement`."""
         context = self._context(query)
-        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
+        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql), query.principal.user)
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
@@ -208,7 +211,7 @@ class Planner:
         Two queries have the same key if they differ only in the literals of their conditions.
         """
         context = self._context(query)
-        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
+        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql), query.principal.user)
         return self._caches[context.tenant].form_key(query.sql, context, turn)
 
     def shards(self, query: Query, is_cancelled: Callable[[], bool]) -> tuple[Scan, ...]:
@@ -219,7 +222,7 @@ class Planner:
         """
         tenant = query.principal.tenant
         table, _ = seen_by(self.routing.current(), tenant, query.options.pins, None)
-        with self._turns.of(tenant, is_cancelled, len(query.sql)):
+        with self._turns.of(tenant, is_cancelled, len(query.sql), query.principal.user):
             return shards_to_read(query.sql, self._authorized_context(query, table))
 
     def lineage(
@@ -231,7 +234,9 @@ class Planner:
         empty for statements that are not planned, such as SHOW.
         """
         try:
-            with self._turns.of(query.principal.tenant, is_cancelled, len(query.sql)):
+            with self._turns.of(
+                query.principal.tenant, is_cancelled, len(query.sql), query.principal.user
+            ):
                 return result_lineage(query.sql, self._context(query, table))
         except (QueryError, NotResident):
             return Lineage()

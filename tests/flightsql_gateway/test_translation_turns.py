@@ -19,6 +19,7 @@ import pymysql
 import pytest
 from gateway_world import World
 from test_shared_gateway import gateway as shared_gateway
+from waiting import wait_until
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ConfigError, DeadlineExceeded, QueryCancelled
@@ -63,6 +64,30 @@ def test_only_same_tenant_waits_and_can_cancel() -> None:
         other_connection.submit(take_turn, OTHER).result()
         with pytest.raises(QueryCancelled):
             other_connection.submit(take_turn, ACME).result()
+
+
+def test_only_one_statement_of_each_user_competes_for_the_turn(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(turns, "_POLL_SECONDS", 0.005)
+    gateway, waiting, competing = Turns(), set[int](), set[int]()
+    try_acquire = gateway.try_acquire
+
+    def compete(tenant: TenantId, *, is_large: bool) -> object:
+        competing.add(threading.get_ident())
+        return try_acquire(tenant, is_large=is_large)
+
+    def take_turn(user: str) -> None:
+        with gateway.of(ACME, lambda: bool(waiting.add(threading.get_ident())), user=user):
+            pass
+
+    with ThreadPoolExecutor(6) as pool, gateway.of(ACME, lambda: False, user="flood"):
+        monkeypatch.setattr(gateway, "try_acquire", compete)
+        statements = [pool.submit(take_turn, user) for user in ["flood"] * 5 + ["ann"]]
+        wait_until(lambda: len(waiting) == len(statements))
+        assert len(competing) == 2
+        take_turn("flood")  # A nested turn does not wait.
+    assert not any(one.exception() for one in statements)
 
 
 def test_cancel_stops_translation_and_releases_turn() -> None:

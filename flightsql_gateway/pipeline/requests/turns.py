@@ -4,7 +4,8 @@ Compilation means parsing, translation and planning. It holds the GIL.
 
 A *turn* is a tenant's permission to compile one statement. Each tenant has one turn at a time. A
 tenant therefore cannot get more CPU time by opening more connections. Cached statements need no
-turn.
+turn. Each user's statements first line up among themselves, so that a user does not wait for all
+the statements of another user.
 
 Compiling a large statement takes hundreds of milliseconds. Meanwhile, other tenants' queries wait
 for the GIL and for the garbage collector. While other tenants are active, a tenant may therefore
@@ -17,13 +18,15 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Hashable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from accel_dask.errors import QueryCancelled, ResourceExhausted, TextLimit
+from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS, pausing
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -51,6 +54,9 @@ _ARRIVAL_SECONDS: Final = 0.003
 """A new statement counts as running for this long, even before it has a slot."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
+
+_this_thread: Final = threading.local()
+"""Its attribute `turns` is the number of turns that the current thread has entered."""
 
 
 @dataclass(slots=True)
@@ -80,18 +86,34 @@ class Turns:
         """
         self._others_have_slots = others_have_slots
         self._accounts = TenantLocal(tenants, lambda _: _Account())
+        self._lines = weakref.WeakValueDictionary[Hashable, threading.Lock]()
+        self._lines_lock = threading.Lock()
         self._share = share
         self._clock = clock
         self._latest = self._previous = (TenantId(""), -ACTIVE_SECONDS)
         """The two most recently active tenants, each with the time of its last activity."""
 
-    def of(self, tenant: TenantId, is_cancelled: Callable[[], bool], length: int = 0) -> Turn:
-        """Return a turn in which `tenant` can compile one statement.
+    def of(
+        self,
+        tenant: TenantId,
+        is_cancelled: Callable[[], bool],
+        length: int = 0,
+        user: str = NO_USER,
+    ) -> Turn:
+        """Return a turn in which `user` of `tenant` can compile one statement.
 
         `length` is the statement's length in characters.
         """
         self.mark_active(tenant)
-        return Turn(self, tenant, is_cancelled, length >= LARGE_STATEMENT)
+        return Turn(self, tenant, user, is_cancelled, length >= LARGE_STATEMENT)
+
+    def line_of(self, tenant: TenantId, user: str, *, is_large: bool) -> threading.Lock:
+        """Return the lock that a user's statement holds while it waits for the tenant's turn.
+
+        Large statements have their own lock, because they can be throttled.
+        """
+        with self._lines_lock:
+            return self._lines.setdefault((tenant, user, is_large), threading.Lock())
 
     def mark_active(self, tenant: TenantId) -> None:
         """Record that `tenant` has sent a statement. This pauses the bulk work of other tenants."""
@@ -148,10 +170,16 @@ class Turn:
     """
 
     def __init__(
-        self, turns: Turns, tenant: TenantId, is_cancelled: Callable[[], bool], is_large: bool
+        self,
+        turns: Turns,
+        tenant: TenantId,
+        user: str,
+        is_cancelled: Callable[[], bool],
+        is_large: bool,
     ) -> None:
         self._turns = turns
         self._tenant = tenant
+        self._user = user
         self._is_cancelled = is_cancelled
         self._is_large = is_large
         self._held: list[threading.RLock] = []
@@ -167,23 +195,40 @@ class Turn:
     def __enter__(self) -> None:
         deadline = time.monotonic() + MAX_WAIT_SECONDS
         is_large = self._is_large and not self._held
-        while (lock := self._turns.try_acquire(self._tenant, is_large=is_large)) is None:
-            self._check_client()
-            if time.monotonic() > deadline:
-                raise ResourceExhausted(
-                    f"New statements of tenant {self._tenant} are parsed one at a time, and this "
-                    f"one has waited {MAX_WAIT_SECONDS:g} s for its turn. Send fewer large "
-                    "statements or raise gateway.compile_cpu_percent, and retry after 1000 ms."
-                )
+        # A nested turn must not line up behind a statement that is waiting for the outer turn.
+        entered = getattr(_this_thread, "turns", 0)
+        line = (
+            threading.Lock()
+            if entered
+            else self._turns.line_of(self._tenant, self._user, is_large=is_large)
+        )
+        while not line.acquire(timeout=_POLL_SECONDS):
+            self._check_wait(deadline)
+        try:
+            while (lock := self._turns.try_acquire(self._tenant, is_large=is_large)) is None:
+                self._check_wait(deadline)
+        finally:
+            line.release()
         if not self._held:
             self._cpu_at_start = time.thread_time()
             self._next_check = time.monotonic() + _POLL_SECONDS
             if self._tuning is not None:
                 self._tune(self._tuning)
         self._held.append(lock)
+        _this_thread.turns = entered + 1
+
+    def _check_wait(self, deadline: float) -> None:
+        self._check_client()
+        if time.monotonic() > deadline:
+            raise ResourceExhausted(
+                f"New statements of tenant {self._tenant} are parsed one at a time, and this "
+                f"one has waited {MAX_WAIT_SECONDS:g} s for its turn. Send fewer large "
+                "statements or raise gateway.compile_cpu_percent, and retry after 1000 ms."
+            )
 
     def __exit__(self, *_: object) -> None:
         lock = self._held.pop()
+        _this_thread.turns -= 1
         if not self._held:
             if self._tuning is not None:
                 self._tuning.close()

@@ -116,7 +116,7 @@ class TranslationStage:
             query = self._access.authorize(query, self._routing.current(), is_cancelled)
             self._planner.check(query, is_cancelled)
 
-        turn = self._turns.of(tenant, is_cancelled, length)
+        turn = self._turns.of(tenant, is_cancelled, length, principal.user)
         return TranslationContext(
             principal, routing, check_dataset, self._translators[tenant], turn, self.now
         )
