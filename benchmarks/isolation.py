@@ -2,7 +2,7 @@
 
     python benchmarks/isolation.py [--rounds 3] [--seconds 30] [--rows 6000000] [--policy default]
         [--noise heavy] [--plot FILE] [--json FILE] [--markdown]
-    python benchmarks/isolation.py --subjects [--seconds 10] [--concurrency 4] [--gateways 1]
+    python benchmarks/isolation.py --subjects [--seconds 12] [--concurrency 4] [--gateways 1]
 
 This runs the drill of `accel-dask drill noisy-neighbour` on a new cluster for each CPU policy: the
 default, equal fixed weights, nice values only, one process per tenant without weights, and one
@@ -193,7 +193,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="rounds per policy")
     parser.add_argument("--seconds", type=float, help="duration of each measurement")
     parser.add_argument("--rows", type=int, default=6_000_000)
-    parser.add_argument("--rate", type=float, default=30.0, help="victim's queries per second")
+    parser.add_argument("--rate", type=float, help="victim's queries per second")
     parser.add_argument("--policy", help="run only policies whose name contains this string")
     parser.add_argument(
         "--noise", type=Attack, action="append", help="run only this attack (repeatable)"
@@ -210,10 +210,14 @@ def main() -> None:
     options = parser.parse_args()
     print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     if options.subjects:
-        is_met = subject_flood.run(
-            options.seconds or 10.0, options.concurrency, options.gateways, options.flood
+        flood = subject_flood.Plan(
+            seconds=options.seconds or 12.0,
+            rate=options.rate or 6.0,
+            concurrency=options.concurrency,
+            gateways=options.gateways,
+            only=options.flood,
         )
-        raise SystemExit(int(not is_met))
+        raise SystemExit(int(not subject_flood.run(flood)))
     print(
         f"{'policy':28} {'beside':9} {'p50 ms':>7} {'p95 ms':>7} {'p99 ms':>7} {'x p99':>6} "
         f"{'failed':>7}  the noisy tenant"
@@ -228,7 +232,7 @@ def main() -> None:
     rows = [f"|{head}|", "|---" * 7 + "|"]
     for policy in chosen:
         attacks = tuple(options.noise) if options.noise else policy.attacks
-        plan = Plan(attacks=attacks, seconds=options.seconds or 30.0, rate=options.rate)
+        plan = Plan(attacks=attacks, seconds=options.seconds or 30.0, rate=options.rate or 30.0)
         with StallMonitor() as stalls:
             rounds = run_policy(policy, plan, options.rows, options.rounds)
         print(*stall_report(policy, rounds, stalls), sep="\n", flush=True)

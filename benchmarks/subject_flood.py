@@ -27,7 +27,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Final
@@ -48,13 +48,24 @@ from accel_dask.model.tenant import Quota
 
 MAX_RATIO: Final = 5.0
 ROWS: Final = 1_800_000
-RATE: Final = 12.0
-"""The victim's requests per second."""
 _EXPECTED: Final = re.compile(
     "RESOURCE_EXHAUSTED|DEADLINE_EXCEEDED|CPU_LIMIT|retry after|deadline_ms"
 )
 _RETRY_SECONDS: Final = 0.1
 _HOLD_SECONDS: Final = 3600.0
+
+
+@dataclass(frozen=True)
+class Plan:
+    seconds: float
+    """The duration of each measurement."""
+    rate: float
+    """The victim's requests per second."""
+    concurrency: int
+    gateways: int
+    """With several gateways, the victim sends its queries to the last one over Flight SQL."""
+    only: str
+    """Only the floods whose names contain this string are run."""
 
 
 @dataclass(frozen=True)
@@ -202,7 +213,7 @@ def flooding(clients: Sequence[Client], loads: Sequence[str]) -> Iterator[Event]
             process.join()
 
 
-def measure(victim: Client, seconds: float) -> tuple[dict[str, float], Counter[str]]:
+def measure(victim: Client, plan: Plan) -> tuple[dict[str, float], Counter[str]]:
     """Return the victim's median latency in milliseconds by kind of request, and its errors."""
     latencies, errors = dict[str, list[float]](query=[], tile=[]), Counter[str]()
 
@@ -222,13 +233,13 @@ def measure(victim: Client, seconds: float) -> tuple[dict[str, float], Counter[s
 
     local = threading.local()
     requests = {
-        "query": victim.query if victim.urls["flight"] == "" else flight_query,
+        "query": flight_query if plan.gateways > 1 else victim.query,
         "tile": victim.subscribe,
     }
     due = time.monotonic()
     with ThreadPoolExecutor(32) as pool:
-        for number in range(int(seconds * RATE)):
-            due += random.expovariate(RATE)
+        for number in range(int(plan.seconds * plan.rate)):
+            due += random.expovariate(plan.rate)
             time.sleep(max(due - time.monotonic(), 0))
             pool.submit(send, "query" if number % 4 else "tile", due)
     return {kind: statistics.median(values) for kind, values in latencies.items()}, errors
@@ -250,29 +261,24 @@ def create_tenant(cluster: LocalAccelCluster, directory: Path, quota: Quota) -> 
     return signer
 
 
-def run(seconds: float, concurrency: int, gateways: int, only: str) -> bool:
-    """Print the measurements, and return whether all of them meet the target.
-
-    Only the floods whose names contain `only` are run. With several gateways, the victim sends
-    its queries to the last one over Flight SQL.
-    """
-    options = LocalOptions(gateways=gateways, postgres=True, mysql=True)
+def run(plan: Plan) -> bool:
+    """Print the measurements, and return whether all of them meet the target."""
+    options = LocalOptions(gateways=plan.gateways, postgres=True, mysql=True)
     with tempfile.TemporaryDirectory() as directory, LocalAccelCluster(options) as cluster:
-        signer = create_tenant(cluster, Path(directory), Quota(concurrency=concurrency))
+        signer = create_tenant(cluster, Path(directory), Quota(concurrency=plan.concurrency))
         urls = cluster.protocol_urls | {"flight": cluster.gateway_urls[0]}
-        victim = Client(urls, signer.token(sub="victim", shop=0))
-        other_gateway = cluster.gateway_urls[-1] if gateways > 1 else ""
-        victim = replace(victim, urls=urls | {"flight": other_gateway})
-        measure(victim, 2)
-        alone, errors = measure(victim, seconds)
+        token = signer.token(sub="victim", shop=0)
+        victim = Client(urls | {"flight": cluster.gateway_urls[-1]}, token)
+        victim.query(cheap())
+        alone, errors = measure(victim, plan)
         print(f"{'flood':34} {'query ms':>8} {'ratio':>6} {'tile ms':>8} {'ratio':>6} refused")
         is_met = report("none", alone, alone, errors)
         for count, loads in PHASES:
-            if only not in (name := f"{count} x {', '.join(loads)}"):
+            if plan.only not in (name := f"{count} x {', '.join(loads)}"):
                 continue
             tokens = [signer.token(sub=f"flood{number}", shop=1) for number in range(count)]
             with flooding([Client(urls, token) for token in tokens], loads) as has_failed:
-                medians, errors = measure(victim, seconds)
+                medians, errors = measure(victim, plan)
                 is_met &= not has_failed.is_set()
             is_met &= report(name, medians, alone, errors)
     status = "ok" if is_met else "MISSED"
