@@ -211,8 +211,8 @@ def main() -> None:
     print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     if options.subjects:
         flood = subject_flood.Plan(
-            seconds=options.seconds or 12.0,
-            rate=options.rate or 6.0,
+            seconds=options.seconds or subject_flood.Plan.seconds,
+            rate=options.rate or subject_flood.Plan.rate,
             concurrency=options.concurrency,
             gateways=options.gateways,
             only=options.flood,

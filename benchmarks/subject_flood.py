@@ -20,6 +20,7 @@ import multiprocessing
 import random
 import re
 import statistics
+import sys
 import tempfile
 import threading
 import time
@@ -32,6 +33,8 @@ from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
 import duckdb
 import psycopg
@@ -57,14 +60,14 @@ _HOLD_SECONDS: Final = 3600.0
 
 @dataclass(frozen=True)
 class Plan:
-    seconds: float
+    seconds: float = 12.0
     """The duration of each measurement."""
-    rate: float
+    rate: float = 6.0
     """The victim's requests per second."""
-    concurrency: int
-    gateways: int
+    concurrency: int = Quota().concurrency
+    gateways: int = 1
     """With several gateways, the victim sends its queries to the last one over Flight SQL."""
-    only: str
+    only: str = ""
     """Only the floods whose names contain this string are run."""
 
 
@@ -294,3 +297,7 @@ def report(
     for text, count in errors.items():
         print(f"#   {count} x {text}")
     return not errors and all(ms <= MAX_RATIO * alone[kind] for kind, ms in medians.items())
+
+
+if __name__ == "__main__":
+    sys.exit(int(not run(Plan())))

@@ -17,6 +17,7 @@ from accel_dask.errors import (
     InvalidQuery,
     QueryCancelled,
     QueryError,
+    ResourceExhausted,
     RoutingError,
     StaleEpoch,
     UnsupportedQuery,
@@ -324,6 +325,8 @@ class Pipeline:
                         stream = running.store(cached, self._execute(running, plan))
             except AccelError as error:
                 if (fallback := self._fallback_for(running, error)) is None:
+                    if isinstance(error, ResourceExhausted) and running.slot is None:
+                        self.admission.delay_rejection(*query.principal.owner, running.scope)
                     raise
             else:
                 return running.result(stream)  # Closing it frees the slot and logs the query.

@@ -32,6 +32,7 @@ from accel_dask.model.member import WireProtocol
 from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import Quota, Tenant
 from flightsql_gateway.pipeline.admission import slots
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.protocols.postgres.messages import message
 
 pytestmark = pytest.mark.conformance
@@ -133,7 +134,8 @@ def shared_site() -> Iterator[Site]:
 
 
 @pytest.fixture
-def site(shared_site: Site) -> Iterator[Site]:
+def site(shared_site: Site, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(slots, "MAX_REJECTION_DELAY_SECONDS", 0.0)
     yield shared_site
     wait_until(lambda: shared_site.load() == (0, 0))
 
@@ -227,12 +229,15 @@ def test_unread_result_is_canceled_only_for_another_user(site: Site) -> None:
 @pytest.mark.parametrize("concurrency", [1, 2, 4])
 def test_slow_queries_of_one_subject_do_not_delay_another(site: Site, concurrency: int) -> None:
     site.set_quota(concurrency=concurrency, queue_length=2)
+    sent = len(site.executor.tickets)
     with site.blocking() as pool:
         flood = [pool.submit(site.query, "flood", slow()) for _ in range(concurrency + 2)]
         wait_until(lambda: site.load() == (concurrency, 2))
         assert site.query("flood", cheap()) == 429
         assert site.query("ann", cheap()) == 200
         assert site.query("acme", cheap()) == 200
+        users = {ticket.user for ticket in site.executor.tickets[sent:]} - {""}
+        assert users == {"app:flood", "app:ann", "acme"}
     assert {one.result() for one in flood} == {200}
 
 
@@ -246,6 +251,22 @@ def test_full_queue_rejects_the_flooding_subject(site: Site) -> None:
         newcomer = pool.submit(site.query, "ann", cheap())
         assert flood.pop().result(30) == 429
     assert {one.result() for one in (newcomer, *flood)} == {200}
+
+
+def test_rejection_is_delayed_only_for_a_busy_user_of_a_shared_tenant(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.set_quota(concurrency=1, reserve_concurrency=0, queue_length=0)
+    delays: list[float] = []
+    monkeypatch.setattr(CancelScope, "wait_until_age", lambda _, seconds: delays.append(seconds))
+    monkeypatch.setattr(slots, "_SHARED_SECONDS", 1000.0)
+    assert site.world.app.pipeline.admission.forget(ACME)
+    with site.blocking() as pool:
+        pool.submit(site.query, "flood", slow())
+        wait_until(lambda: site.load() == (1, 0))
+        for subject, delayed in (("flood", 0), ("ann", 0), ("flood", 1)):
+            assert site.query(subject, cheap()) == 429
+            assert len(delays) == delayed
 
 
 def test_query_does_not_wait_for_an_identical_query_in_another_users_backlog(site: Site) -> None:

@@ -15,6 +15,7 @@ credit.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
@@ -77,6 +78,9 @@ class Line(Generic[W]):
     user_durations: dict[str, Durations] = field(default_factory=dict)
     """The durations by user. The user whose query finished most recently comes last."""
     shed: Counter[ShedReason] = field(default_factory=Counter)
+    last_user: str = NO_USER
+    shared_at: float = -math.inf
+    """The last time at which a query had another user than the query before it."""
 
     @property
     def running(self) -> int:

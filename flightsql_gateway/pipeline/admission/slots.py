@@ -1,7 +1,7 @@
 """Admission control: limits how many queries run at once, per tenant and per gateway.
 
-Other queries wait in a queue. A query is rejected immediately if its predicted wait is too long.
-Every rejection is a `ResourceExhausted` error that includes a retry delay.
+Other queries wait in a queue. A query is rejected immediately if its predicted wait is too long,
+but see `delay_rejection`. Every rejection is a `ResourceExhausted` error with a retry delay.
 
 `accel_dask.model.fair_slots` describes how the users of one tenant share its slots and its queue.
 """
@@ -48,6 +48,9 @@ STALLED_SECONDS: Final = 1.0
 
 The time is at most half of `queue_wait_ms`, so that the other user's query is not rejected first.
 """
+MAX_REJECTION_DELAY_SECONDS: Final = 2.0
+_SHARED_SECONDS: Final = 10.0
+"""A tenant counts as shared for this long after queries of different users have arrived."""
 
 
 class Slot:
@@ -144,6 +147,10 @@ class AdmissionController:
         with self._lock:
             line = self._queue.line(tenant, quota)
             slot = Slot(self, line, user, scope)
+            if user != line.last_user:
+                if line.last_user != NO_USER:
+                    line.shared_at = slot.taken_at
+                line.last_user = user
             if self._enter(slot):
                 return slot
             started = slot.taken_at
@@ -173,6 +180,17 @@ class AdmissionController:
         slot.taken_at = time.monotonic()
         slot.queue_ms = (slot.taken_at - started) * 1000
         return slot
+
+    def delay_rejection(self, tenant: TenantId, user: str, scope: CancelScope) -> None:
+        """Delay the rejection of a query, if its user has a backlog while others are active.
+
+        A query is planned before it is rejected, so clients that retry at once would use up the
+        gateway's CPU time. The query ends no later than if it had waited in the queue.
+        """
+        now, line = time.monotonic(), self._queue.lines.get(tenant)
+        if line and now < line.shared_at + _SHARED_SECONDS and line.slots.demand_of(user):
+            seconds = min(line.quota.queue_wait_ms / 1000, MAX_REJECTION_DELAY_SECONDS)
+            scope.wait_until_age(seconds)
 
     def admit_spare(self, tenant: TenantId, quota: Quota) -> Slot | None:
         """Return a slot for a background query, or None if the tenant has no spare slot.

@@ -138,6 +138,13 @@ class CancelScope:
             return 0.0
         return self._client_seconds + self._clock() - self._paused_at
 
+    def wait_until_age(self, seconds: float) -> None:
+        """Wait until the scope has been open for `seconds`, or has ended."""
+        ended = threading.Event()
+        self.on_end(ended.set)
+        ended.wait(self._opened_at + seconds - self._clock())
+        self.on_end(None)
+
     def abort(self, error: AccelError) -> None:
         """End the scope with `error`, unless it has already ended or been closed."""
         with self._lock:
