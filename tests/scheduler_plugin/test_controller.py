@@ -340,7 +340,13 @@ def test_publish_that_would_break_a_policy_fails_until_the_policy_is_changed(
     assert reason.startswith("SCHEMA_INCOMPATIBLE: ")
     assert "role acme.late on flights" in reason
     assert serves(1)(bench.mirror.view)
-    admin.grant(bench.store, "acme", "late", Grant(table="flights", where="year(day) > 2000"))
+    admin.grant(
+        bench.store,
+        "acme",
+        "late",
+        Grant(table="flights", where="year(day) > 2000"),
+        may_replace=True,
+    )
     assert publish_and_wait(bench, FLIGHTS) == ""
     assert serves(3)(bench.mirror.view)
 
