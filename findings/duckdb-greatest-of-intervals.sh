@@ -15,7 +15,7 @@ import duckdb
 less, greatest, largest = duckdb.sql(
     "SELECT a < b, greatest(a, b)::VARCHAR, list_max([a, b])::VARCHAR "
     "FROM (VALUES (INTERVAL '1 day', INTERVAL '36 hours')) AS spans(a, b)"
-).fetchone()
+).fetchall()[0]
 print(f"less {less}, greatest {greatest}, list_max {largest}")
 PYTHON
 seen=$(PYTHONPATH=$work python3 "$work/probe.py")
