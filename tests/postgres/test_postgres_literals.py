@@ -123,10 +123,11 @@ class Case:
         """Return whether `error` is an acceptable response to a query that PostgreSQL runs."""
         if self.a in SUBJECTS[self.column].exotic.split("|"):
             return True
-        # The documentation lists these limits: the years 1 to 9999, and 38 or 15 digits.
+        # The documentation lists these limits: the years 1 to 9999, 38 digits, and numeric NaN.
         is_extreme = self.zone != "UTC" and re.search("0001-|9999-", self.a + self.b)
         is_long = max(len(self.a), len(self.b)) > 20 and "DECIMAL(38," in error.message
-        return bool(is_extreme) or is_long or "combined with NaN" in error.message
+        is_not_finite = re.search("combined with NaN|(inf|nan) to DECIMAL", error.message)
+        return bool(is_extreme or is_long or is_not_finite)
 
 
 def _only_in(one: Outcome, other: Outcome) -> str:
