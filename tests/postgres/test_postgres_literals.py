@@ -127,7 +127,8 @@ class Case:
         is_extreme = self.zone != "UTC" and re.search("0001-|9999-", self.a + self.b)
         is_long = max(len(self.a), len(self.b)) > 20 and "DECIMAL(38," in error.message
         is_not_finite = re.search("combined with NaN|(inf|nan) to DECIMAL", error.message)
-        return bool(is_extreme or is_long or is_not_finite)
+        orders_enum_arrays = self.column == "e" and "] >= " in self.construct
+        return bool(is_extreme or is_long or is_not_finite or orders_enum_arrays)
 
 
 def _only_in(one: Outcome, other: Outcome) -> str:
