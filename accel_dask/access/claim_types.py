@@ -23,6 +23,10 @@ _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ, exp.In,
     exp.Between,
 )  # fmt: skip
+_WITH_POSITIONS: Final = (
+    exp.Bracket, exp.Left, exp.RegexpExtract, exp.Right, exp.SplitPart, exp.Substring,
+)  # fmt: skip
+"""The operations that take numbers after their first operand, and do not convert that operand."""
 _WRAPPERS: Final = (exp.Paren, exp.Subquery, exp.Any, exp.All, exp.Alias)
 
 
@@ -82,22 +86,41 @@ def _is_condition(node: exp.Expr) -> bool:
 
 
 def _typed_operands(comparison: exp.Expr, excluded: exp.Expr | None = None) -> Iterator[exp.Expr]:
-    """Yield the operands that have a type of their own, unlike claims and string literals."""
-    for operand in comparison.iter_expressions():
-        bare = operand.unnest()
-        is_untyped = isinstance(bare, exp.Placeholder | exp.Parameter | exp.Null) or bare.is_string
-        if operand is not excluded and not is_untyped:
-            yield operand
+    """Return the operands that have a type of their own, unlike claims and string literals."""
+    return (one for one in comparison.iter_expressions() if one is not excluded and _is_typed(one))
+
+
+def _is_typed(operand: exp.Expr) -> bool:
+    bare = operand.unnest()
+    return not (isinstance(bare, exp.Placeholder | exp.Parameter | exp.Null) or bare.is_string)
+
+
+def _peers(node: exp.Expr, parent: exp.Expr) -> list[exp.Expr]:
+    """Return the operands of `parent` to whose types DuckDB might convert the operand `node`."""
+    if isinstance(parent, exp.Case):
+        is_tested = node.arg_key == "this"
+        peers = [branch.args["this" if is_tested else "true"] for branch in parent.args["ifs"]]
+        return peers if is_tested else [*peers, *filter(None, [parent.args.get("default")])]
+    if isinstance(parent, exp.If) and node.arg_key == "this":  # y in `CASE x WHEN y`
+        return [parent.parent.this] if parent.parent is not None else []
+    if isinstance(parent, exp.Cast) or (
+        isinstance(parent, _WITH_POSITIONS) and parent.this is node
+    ):
+        return []
+    condition = parent.this if isinstance(parent, exp.If) else None
+    return [one for one in parent.iter_expressions() if one is not node and one is not condition]
 
 
 def _is_string_expression(node: exp.Expr, names: Names, root: exp.Expr, root_type: str) -> bool:
     """Return whether the condition or mask that contains `node` operates only on strings."""
+    converted: list[exp.Expr] = []
     while not (node is root or isinstance(node, exp.Predicate) or _is_condition(node)):
         assert node.parent is not None
+        converted += filter(_is_typed, _peers(node, node.parent))
         node = node.parent
     if node.find(exp.Query) is not None:
         return False
-    converted: list[exp.Expr] = [
+    converted += [
         one
         for one in node.find_all(exp.Column, exp.Cast)
         if not isinstance(one.parent, exp.Cast)

@@ -18,7 +18,7 @@ from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.model.type_names import without_enums
 from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
-from accel_dask.query_planner.enum_order import enum_casts
+from accel_dask.query_planner.enum_order import EnumCasts, enum_casts
 from accel_dask.query_planner.gate.functions import RANDOM_FUNCTIONS
 from accel_dask.query_planner.gate.lexemes import LexemeKind, tokenize
 from accel_dask.query_planner.physical import SplicedText, apply_edits, placeholders, table_edit
@@ -130,8 +130,8 @@ class _Expression:
             table_edit(reference, mapping.base.source)
             for reference, mapping in zip(parsed.tables[1:], mappings, strict=True)
         )
-        # TRY_CAST makes a claim that is not a label of the ENUM match nothing.
-        operands = enum_casts(self._names).added_to([*self._claim_edits()], "TRY_CAST")
+        casts = enum_casts(self._names)
+        operands = casts.added_to([*self._claim_edits(casts)])
         self._text = SplicedText(parsed, [*tables, *self._column_edits(), *operands])
 
     def conjuncts(self) -> Iterator[str]:
@@ -150,8 +150,10 @@ class _Expression:
         parts = conjuncts_of(self._root)
         for part in parts if all(map(self._text.span, parts)) else [self._root]:
             # TRY suppresses errors, because an error message would quote the hidden row. TRY does
-            # not accept subqueries.
-            is_kept = part.find(exp.Query) is not None or conditions.is_leakproof(part)
+            # not accept subqueries, and DuckDB evaluates `ANY (list)` as a subquery.
+            is_kept = part.find(exp.Query, exp.Any, exp.All) is not None or conditions.is_leakproof(
+                part
+            )
             yield f"({self._sql(part)})" if is_kept else f"TRY({self._sql(part)})"
 
     def mask(self) -> str:
@@ -208,7 +210,7 @@ class _Expression:
                     )
                 yield Edit(start=start[0], end=end[1], replacement=holes.hole(holes.COLUMN, key[1]))
 
-    def _claim_edits(self) -> Iterator[Edit]:
+    def _claim_edits(self, casts: EnumCasts) -> Iterator[Edit]:
         nodes = placeholders(self._parsed)
         for (node, number), mark in zip(nodes, self._parsed.marks, strict=True):
             name, found = (
@@ -222,10 +224,11 @@ class _Expression:
                     f"as in claim({name!r})::INTEGER."
                 )
             is_list = isinstance(node.parent, exp.In) and node.arg_key == "expressions"
-            sql = holes.hole(holes.CLAIM, claim_use(name, found.types, is_list=is_list))
+            types = found.types.union(filter(None, [casts.types.get((mark.start, mark.end))]))
+            sql = holes.hole(holes.CLAIM, claim_use(name, types, is_list=is_list))
             if found.is_compared:
                 self._checked_claims.append(node)
-            elif not found.types:  # DuckDB would convert a bare string to any parameter's type.
+            elif not types:  # DuckDB would convert a bare string to any parameter's type.
                 sql = f"CAST({sql} AS VARCHAR)"
             yield Edit(start=mark.start, end=mark.end, replacement=sql)
 

@@ -79,7 +79,7 @@ class EnumCasts:
     depends_on_values: bool
     """Whether other literal values could need other casts, or make the statement invalid."""
 
-    def added_to(self, edits: Sequence[Edit] = (), function: str = "CAST") -> list[Edit]:
+    def added_to(self, edits: Sequence[Edit] = ()) -> list[Edit]:
         """Return `edits` and the edits for the casts.
 
         If one of `edits` replaces an operand, the replacement is cast instead.
@@ -89,7 +89,7 @@ class EnumCasts:
         for (start, end), kind in self.types.items():
             operand = operands.get((start, end), self.text[start:end])
             space = " " if self.text[start - 1].isalnum() else ""
-            sql = f"{space}{function}({operand} AS {kind})"
+            sql = f"{space}CAST({operand} AS {kind})"
             casts.append(Edit(start=start, end=end, replacement=sql))
         return casts
 
@@ -100,7 +100,8 @@ def enum_casts(names: Names) -> EnumCasts:
     Raises:
         InvalidQuery, UnsupportedQuery: See `keep_enum_order`.
     """
-    if not _has_enum(names.scans.values()):
+    has_cast = any(kind.this is exp.DType.ENUM for kind in names.parsed.find_all(exp.DataType))
+    if not has_cast and not _has_enum(names.scans.values()):
         return EnumCasts(names.parsed.text, {}, depends_on_values=False)
     casts = _Casts(names).found()
     check_field_names(names.parsed, casts.added_to())

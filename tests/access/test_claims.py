@@ -67,6 +67,7 @@ FIRST_ROW = (
     "coalesce(x, 0) IN (claim('c'), -1)",
     "s.field = claim('c')",
     "claim('c') IN xs",
+    "claim('c') = ANY (xs)",
     "list_contains(xs, claim('c')::INTEGER)",
     "x - claim('c')::INTEGER = 0",
     "CASE WHEN x = claim('c') THEN true END",
@@ -80,6 +81,8 @@ FIRST_ROW = (
     "name LIKE claim('c') || '%' AND claim('c') <> '' AND claim('c') IS NOT NULL",
     "list_contains(string_split(claim('c'), ','), name)",
     "claim('c') = '42' AND id = 1",
+    "CASE claim('c') WHEN '42' THEN name END = '42'",
+    "left(claim('c'), 9) = name",
     "claim('c') = 42 AND id = 1",
 )
 """Policies that include only row 1 if the claim is 42."""
@@ -197,6 +200,10 @@ def test_claim_as_a_condition_must_be_a_boolean(where: str) -> None:
         "nullif(x, claim('c')) IS NULL",
         "CASE x WHEN claim('c') THEN true END",
         "CASE claim('c') WHEN x THEN true END",
+        "CASE claim('c') WHEN 1 THEN true END",
+        "CASE 0 + 1 WHEN claim('c') THEN true END",
+        "nullif(claim('c'), 1) IS NULL",
+        "list_position([1], claim('c')) IS NOT NULL",
         "x = CASE WHEN true THEN claim('c') END",
         "length(name) = trim(claim('c'))",
         "left(name, claim('c')) = name",

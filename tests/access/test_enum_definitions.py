@@ -50,6 +50,9 @@ def ids(site: AccessSite, user: str, source: str, protocol: str = "flight") -> l
         ("priority >= claim('level')", "medium", [1, 2]),
         ("priority >= claim('level')", "a", []),
         ("NOT priority < claim('level')", "a", []),
+        ("priority <= least(priority, claim('level'))", "medium", [0, 1]),
+        ("priority <= least(priority, claim('level'))", "a", []),
+        ("priority = coalesce(claim('level'), priority)", "a", []),
     ],
 )
 def test_policy_compares_a_hidden_column(
@@ -85,6 +88,12 @@ def test_visible_column_keeps_its_order_for_each_label(site: AccessSite, protoco
             assert found == [0, 1, 2][at % 3 + 1 :]
         with pytest.raises(InvalidQuery, match="lowest"):
             ids(site, user, f"{table} WHERE priority > 'lowest'")
+
+
+def test_explicit_cast_restores_the_order_under_a_row_policy(site: AccessSite) -> None:
+    user = site.grantee(Grant(table="tickets", where="id >= 0"))
+    assert ids(site, user, "tickets WHERE priority >= 'medium'") == [1]
+    assert ids(site, user, f"tickets WHERE priority::ENUM{tuple(LABELS)} >= 'medium'") == [1, 2]
 
 
 def test_parameter_is_cast_and_column_name_is_kept(site: AccessSite) -> None:
