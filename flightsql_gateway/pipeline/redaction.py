@@ -32,9 +32,9 @@ _RUN_TIME_ERRORS: Final = {
     "more than one row": "A scalar subquery returned more than one row. Add an aggregate to it.",
     "convert|conversion|parse|format": "The query could not convert a value to the required type. "
     "Check its literals and casts, or use TRY_CAST.",
-    "": "The query failed on one of its values. Check its literals and functions, or use TRY.",
+    "": "The query failed. Check its column names, literals and patterns, or use TRY.",
 }
-"""The messages for a valid statement that failed, by a pattern in the original message.
+"""The messages for a statement that failed only on the real tables, by a pattern in the original.
 
 The messages contain the words from which PostgreSQL's SQLSTATE is derived.
 """
@@ -52,6 +52,8 @@ def redact(error: AccelError, query: Query, *, has_tried_fallback: bool) -> None
         return
     if kind is errors.InvalidQuery and query.authorization and not has_tried_fallback:
         message = without_details(error, query.authorization.statement) or _run_time_message(error)
+    elif kind is errors.UnsupportedQuery and query.is_protected:
+        message = "A construct or value in the query, such as a time zone, is not supported."
     else:
         summary = " ".join((kind.__doc__ or "").split("\n\n")[0].split())
         message = f"{summary} {error.advice}"
