@@ -98,7 +98,8 @@ def test_the_scheduler_has_the_metrics_that_are_documented(tutorial: tuple[Reade
     )
     with urlopen(request, timeout=20) as answer:
         served = set(re.findall(r"^# HELP (accel_\w+)", answer.read().decode(), re.MULTILINE))
-    assert served == {metric.name for metric in scheduler_metrics()}
+    suffixes = {"counter": "_total"}
+    assert served == {one.name + suffixes.get(one.type, "") for one in scheduler_metrics()}
 
 
 @pytest.mark.parametrize(
