@@ -28,6 +28,8 @@ QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_SPREAD_QUERIES", "2000"))
 SEED: Final = int(os.environ.get("ACCEL_RANDOM_SEED", "1"))
 BATCHES: Final = 20
 """The batches of queries, each of which runs on its own random tables."""
+QUICK_BATCHES: Final = 4
+"""The batches that `make test` runs. `make test-slow` runs the others."""
 KNOWN: Final = frozenset(
     ["id", "k", "n", "d", "s", "moment", "m", "É", "é", "ns", "range", "Index"]
 )
@@ -35,7 +37,7 @@ KNOWN: Final = frozenset(
 REFUSED: Final = "refused"
 ROLLUP: Final = "from a rollup"
 ASKED: Final[Counter[str]] = Counter()
-"""The plan kinds that all batches used."""
+"""The plan kinds that all batches used, and the number of generated queries."""
 
 pytestmark = [pytest.mark.property, pytest.mark.timeout(120 + QUERIES // 4)]
 
@@ -80,7 +82,10 @@ def _queries(draw: st.DrawFn) -> RandomQuery:
     return QueryWriter(DrawnChoices(draw), World("WORLD", (), ())).query()
 
 
-@pytest.mark.parametrize("batch", range(BATCHES))
+@pytest.mark.parametrize(
+    "batch",
+    [pytest.param(n, marks=[pytest.mark.slow] * (n >= QUICK_BATCHES)) for n in range(BATCHES)],
+)
 def test_random_queries_over_simulated_executors(
     plain: duckdb.DuckDBPyConnection, batch: int
 ) -> None:
@@ -110,7 +115,7 @@ def test_random_queries_over_simulated_executors(
     finally:
         simulated.sharded.close()
     print(batch, dict(kinds))
-    ASKED.update(kinds)
+    ASKED.update(kinds, generated=QUERIES // BATCHES)
     assert kinds[REFUSED] <= QUERIES // BATCHES // 10
     routes = simulated.context.routing.datasets_of(ACME)
     shards = {
@@ -121,7 +126,7 @@ def test_random_queries_over_simulated_executors(
 
 
 def test_many_random_queries_used_rollups() -> None:
-    assert not ASKED or ASKED[ROLLUP] > QUERIES // 100
+    assert not ASKED or ASKED[ROLLUP] > ASKED["generated"] // 100
 
 
 def check(simulated: SpreadWorld, query: RandomQuery) -> list[str]:
