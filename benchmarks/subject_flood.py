@@ -156,7 +156,8 @@ def unread_mysql(client: Client) -> None:
     with pymysql.connect(
         host=url.hostname, port=url.port, user="jwt", password=client.token
     ) as connection:
-        connection.cursor(pymysql.cursors.SSCursor).execute(large())
+        cursor = connection.cursor(pymysql.cursors.SSCursor)  # It reads the rows when it is freed.
+        cursor.execute(large())
         time.sleep(_HOLD_SECONDS)
 
 
