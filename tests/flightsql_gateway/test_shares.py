@@ -107,6 +107,9 @@ def test_user_who_fills_one_gateway_does_not_block_others_at_another(
             shares.serve(gateway, admission)
             shares.leased(lease)  # type: ignore[arg-type]
             gateways[name] = shares, admission
+            settle()
+
+        def settle() -> None:
             for one, _ in [*gateways.values()] * 3:
                 one.applied(read_view(store))
                 one.decide()
@@ -122,11 +125,14 @@ def test_user_who_fills_one_gateway_does_not_block_others_at_another(
         assert gateways["b"][0].limit(ACME, quota) == 0
         with pytest.raises(ResourceExhausted):
             admit("b", "flood")
-        admit("b", "ann").release()
+        admit("b", "ann")
+        settle()  # With one slot, the share of "a" is now 0, although its query still runs.
+        assert gateways["a"][0].limit(ACME, quota) < concurrency
+        admit("a", "ann").release()
         lease.is_gone = True
         for name in gateways:
             with pytest.raises(ResourceExhausted):
-                admit(name, "ann")
+                admit(name, "ben")
 
 
 def test_share_applies_while_lease_is_valid(shares: Shares, lease: FakeLease) -> None:

@@ -39,8 +39,11 @@ _MAX_USERS: Final = 256
 
 Limit = Callable[[TenantId, Quota], int]
 """A function that returns how many queries a tenant can currently run in this gateway."""
-UsersElsewhere = Callable[[TenantId], frozenset[str]]
-"""A function that returns the users who are known to occupy a tenant's slots in other gateways."""
+UsersElsewhere = Callable[[TenantId], frozenset[str] | None]
+"""A function that returns the users who are known to occupy a tenant's slots in other gateways.
+
+It returns None if this gateway's lease might have expired.
+"""
 
 
 class ShedReason(StrEnum):
@@ -153,9 +156,9 @@ class FairQueue(Generic[W]):
         """Return the slots that this gateway can currently assign to a tenant."""
         limit, quota = self.limit_of(line), line.quota
         elsewhere = self._users_elsewhere(line.tenant)
-        # A gateway that has lost its lease has neither, and must not start any query.
-        reserve = quota.reserve_concurrency if limit or elsewhere else 0
-        return Capacity(limit, reserve, quota.concurrency, elsewhere)
+        # A gateway that has lost its lease must not start any query.
+        reserve = quota.reserve_concurrency if limit or elsewhere is not None else 0
+        return Capacity(limit, reserve, quota.concurrency, elsewhere or frozenset())
 
     def enter(self, line: Line[W], query: W, user: str = NO_USER) -> float | None:
         """Take a slot without waiting, and return the query's predicted duration in seconds.

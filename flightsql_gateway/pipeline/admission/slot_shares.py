@@ -106,10 +106,9 @@ class Shares:
             return min(held, quota.concurrency)
         return max(min(held, quota.concurrency), 1) if lease.is_unanswered() else 0
 
-    def users_elsewhere(self, tenant: TenantId) -> frozenset[str]:
-        """Return the users who are known to occupy the tenant's slots in other gateways."""
-        users = self._users_elsewhere.get(tenant)
-        return users if users and not self.store_unreachable() else frozenset()
+    def users_elsewhere(self, tenant: TenantId) -> frozenset[str] | None:
+        """Return the tenant's users in other gateways, or None if the lease might have expired."""
+        return None if self.store_unreachable() else self._users_elsewhere.get(tenant, frozenset())
 
     def store_unreachable(self) -> bool:
         """Return whether the gateway's lease is missing or might have expired.
