@@ -14,6 +14,7 @@ import pyarrow as pa
 from accel_dask.errors import (
     AccelError,
     AdmissionError,
+    DeadlineExceeded,
     InvalidQuery,
     QueryCancelled,
     QueryError,
@@ -151,10 +152,10 @@ class Pipeline:
             query = running.continue_with(self.authorize(query, running.raise_if_ended))
             try:
                 return self._run_authorized(running)
-            except QueryError:
-                if query.is_protected:
+            except QueryError as error:
+                if query.is_protected and not isinstance(error, DeadlineExceeded):
                     running.release_slot()
-                    self._check_without_data(query, running.scope.is_cancelled)
+                    self._check_without_data(query, running.has_ended)
                 raise
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:

@@ -74,6 +74,10 @@ class RunningQuery:
         self.scope.check()
         return False
 
+    def has_ended(self) -> bool:
+        """Return whether the client has canceled the query, or its deadline has passed."""
+        return self.scope.is_cancelled() or time.monotonic() >= self.scope.deadline
+
     def mark_untypical(self) -> None:
         """Do not use this query's duration to predict how long later queries will wait."""
         if self.slot is not None:

@@ -18,6 +18,7 @@ from executor_builders import TENANT
 
 from accel_dask.client import connect
 from accel_dask.errors import (
+    DeadlineExceeded,
     EpochRetired,
     PermissionDenied,
     SchemaChanged,
@@ -31,6 +32,7 @@ from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.query_planner.rollup.suggestions import needs_of
 from flightsql_gateway.observability.needs import NeedCounter
+from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.query import Query
 
@@ -96,6 +98,18 @@ def test_session_time_zone_does_not_change_a_row_policy(site: AccessSite) -> Non
     sql = "SELECT count(*) AS n, min(hour(tz)) AS h FROM orders WHERE tz >= '2026-01-01 09:00'"
     table = site.table(user, sql, {"x-accel-time-zone": "Asia/Tokyo"})
     assert table.to_pylist() == [{"n": 75, "h": 1}]
+
+
+def test_query_that_timed_out_is_not_checked_again(
+    site: AccessSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The check on empty tables needs a slot, so it could delay the error beyond the deadline."""
+    monkeypatch.delattr(AuthorizationStage, "without_data")
+    connection = site.connection(site.grantee(on_orders("id >= 0")))
+    tables = ", ".join(f"orders {alias}" for alias in "abcde")
+    sql = f"SELECT max(hash(a.id, b.id, c.id, d.id, e.id)) FROM {tables}"
+    with pytest.raises(DeadlineExceeded):
+        connection.query(sql, timeout_ms=200, headers={}, name="endless-query")
 
 
 # Every protocol, kind of statement and kind of table reference
