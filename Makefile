@@ -52,7 +52,7 @@ test-fast: ## run only the unit tests
 
 test-slow: ## run the slow cluster tests: TPC-H, the notebooks, the drill and others
 	@scripts/setup.sh $(VENV) test
-	$(BIN)/python -m pytest -m "slow and not chaos" $(ARGS)
+	$(BIN)/python -m pytest -m "slow and not chaos" -n 2 $(HANGS) $(ARGS)
 
 durations: ## report the slowest tests, and the time of each file and area, in the last run of .ci/run
 	@PYTHONPATH=scripts $(BIN)/python tests/support/durations.py $(DURATIONS)
