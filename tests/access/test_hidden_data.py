@@ -737,7 +737,7 @@ def without_durations(receipt: Receipt) -> Receipt:
 
 
 def keyed_by_original_text(query: Query) -> keys.Statement:
-    return keys.statement_of(replace(query, sql=query.text or query.sql))
+    return keys.statement_of(replace(query, sql=query.text or query.sql, authorization=None))
 
 
 UNFILTERED = setting(AuthorizationStage, "visible", lambda _self, _user, table, *_: table)
