@@ -19,7 +19,8 @@ PROTOCOLS: Final = ("flight", "http", "postgres", "mysql")
 _DIALECTS: Final = {"flight": "d", "http": "d", "postgres": "p", "mysql": "m"}
 
 # Each choice starts with the dialects that it is written for: DuckDB, PostgreSQL and MySQL. The
-# mark "!" means that DuckDB on the visible data is no oracle, for example for the order of an ENUM.
+# mark "!" means that DuckDB on the visible data is no oracle. Examples are the order of an ENUM, and
+# a computed date part, which is refused beside a TIMESTAMP_NS column.
 _GRAMMAR: Final = {
     "statement": """
         dpm SELECT {measure} AS a, {measure} AS b FROM {table} t WHERE {filter}
@@ -89,7 +90,7 @@ _GRAMMAR: Final = {
         dp  date_trunc('hour', day)
         dp  date_trunc('week', seen)
         dp  CAST(seen AT TIME ZONE {zone} AS DATE)
-        d   date_part(if(fee > 50, 'year', 'month'), day)
+        d!  date_part(if(fee > 50, 'year', 'month'), day)
         m   date_format(day, '%Y-%m')
         m   date(convert_tz(seen, 'UTC', {zone}))
     """,
