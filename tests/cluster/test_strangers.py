@@ -32,7 +32,6 @@ from whole_cluster import CHECK, Lakehouse, run_query
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, TlsFiles, load_settings
 from accel_dask.demo.app.backend import STATIC, is_built
-from accel_dask.demo.without_reuse import WITHOUT_REUSE
 from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.local.certificates import cluster_certificates
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -164,8 +163,6 @@ def started(request: pytest.FixtureRequest) -> Iterator[Started]:
         for name, place in (("ACCEL_HOME", "home"), ("TMPDIR", "tmp")):
             (parent / place).mkdir(mode=0o755)
             patch.setenv(name, str(parent / place))
-        for name in WITHOUT_REUSE:
-            patch.delenv(name)
         ports = ("--gateway-port", "0", "--dashboard-port", "0") if request.param == "up" else ()
         cluster = psutil.Popen([*ACCEL_DASK, request.param, *ports])
         try:
