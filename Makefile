@@ -22,7 +22,7 @@ DURATIONS = build/durations.jsonl
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
-	@echo; echo "  The tests of one area, in under two minutes:"; $${PYTHON:-python3} scripts/areas.py
+	@echo; echo "  The tests of one area, mostly in under two minutes:"; $${PYTHON:-python3} scripts/areas.py
 
 demo: ## run the demo on real flight data (ONCE=1 exits afterwards; DATA=local uses no object store; ORIGIN=URL allows your page)
 	@scripts/setup.sh $(VENV) demo
