@@ -27,14 +27,14 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, warm_up
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.scope import Context as MySqlContext
-from accel_dask.sql_dialects.mysql.scope import Output, Relation
-from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
-from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.translate.context import Context as PostgresContext
-from accel_dask.sql_dialects.postgres.translate.context import Parameters
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.scope import Context as MySqlContext
+from accel_dask.sql.frontends.mysql.scope import Output, Relation
+from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.translate.context import Context as PostgresContext
+from accel_dask.sql.frontends.postgres.translate.context import Parameters
+from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 
 TENANT, EPOCH = TenantId("acme"), EpochNumber(1)
 AGGREGATE: Final = (

@@ -27,16 +27,16 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
-from accel_dask.sql_dialects.mysql import scope as mysql_scope
-from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.strings import COLLATION
-from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
-from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.translate import context as postgres_context
-from accel_dask.sql_dialects.postgres.translate.calls import SIGNATURES
-from accel_dask.sql_dialects.postgres.translate.numbers import AGGREGATES, WINDOWS
-from accel_dask.sql_dialects.postgres.translate.signatures import Signature
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+from accel_dask.sql.frontends.mysql import scope as mysql_scope
+from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.strings import COLLATION
+from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.translate import context as postgres_context
+from accel_dask.sql.frontends.postgres.translate.calls import SIGNATURES
+from accel_dask.sql.frontends.postgres.translate.numbers import AGGREGATES, WINDOWS
+from accel_dask.sql.frontends.postgres.translate.signatures import Signature
+from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 
 TARGET: Final = 1.5
 POSTGRES, MYSQL = "PostgreSQL", "MySQL"

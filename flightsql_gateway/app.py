@@ -28,7 +28,7 @@ from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget
 from accel_dask.system.addresses import join_address, split_address
 from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth

@@ -3,7 +3,7 @@
     python scripts/mysql_catalog.py .venv/tools/mysql/server/bin/mysqld
 
 `scripts/tools/mysql.sh` installs that server. This script starts it in a temporary directory and
-rewrites accel_dask/sql_dialects/mysql/mysql8.tsv. Each line of that file is one of:
+rewrites accel_dask/sql/frontends/mysql/mysql8.tsv. Each line of that file is one of:
 
     relation  SCHEMA.NAME  COLUMN ...
     variable  NAME  DEFAULT
@@ -27,7 +27,7 @@ sys.path.append(str(ROOT / "tests" / "support"))
 import pymysql
 from database_process import DatabaseProcess
 
-TARGET: Final = ROOT / "accel_dask/sql_dialects/mysql/mysql8.tsv"
+TARGET: Final = ROOT / "accel_dask/sql/frontends/mysql/mysql8.tsv"
 _RELATIONS: Final = """
 SELECT LOWER(CONCAT(table_schema, '.', table_name)), GROUP_CONCAT(
     column_name,

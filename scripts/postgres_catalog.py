@@ -3,7 +3,7 @@
     python scripts/postgres_catalog.py
 
 The script starts a temporary server (Debian package `postgresql-15`) and rewrites
-accel_dask/sql_dialects/postgres/postgres15.tsv. Each line of that file is one of:
+accel_dask/sql/frontends/postgres/postgres15.tsv. Each line of that file is one of:
 
     relation  SCHEMA.NAME  OID  RELKIND  COLUMN:TYPE ...
     setting   NAME  DEFAULT  VARTYPE  VALUE|VALUE|...  harmless or fixed
@@ -24,7 +24,7 @@ sys.path.append(str(ROOT / "tests" / "support"))
 import psycopg
 from postgres_server import PostgresServer
 
-TARGET: Final = ROOT / "accel_dask/sql_dialects/postgres/postgres15.tsv"
+TARGET: Final = ROOT / "accel_dask/sql/frontends/postgres/postgres15.tsv"
 _RELATIONS: Final = """
 SELECT 'relation', nspname || '.' || relname, c.oid::text, relkind::text,
     string_agg(attname || ':' || coalesce(base.typname, t.typname), ' ' ORDER BY attnum)

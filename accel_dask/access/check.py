@@ -19,8 +19,8 @@ from accel_dask.model.access.roles import Grant, SqlView, TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.query_planner.bind.resolve import own_name
-from accel_dask.query_planner.plan import TableReference
+from accel_dask.sql.bind.resolve import own_name
+from accel_dask.sql.tree import TableReference
 
 
 @dataclass(frozen=True, slots=True)

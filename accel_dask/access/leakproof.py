@@ -23,11 +23,11 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.type_names import FLOATS, INTEGERS
-from accel_dask.query_planner.bind.nodes import flat, has_only
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
-from accel_dask.query_planner.bind.sources import OutputColumn, Place
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
-from accel_dask.sql_text.forms import DUCKDB, Form
+from accel_dask.sql.bind.nodes import flat, has_only
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import OutputColumn, Place
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 
 
 class Constant(NamedTuple):
@@ -99,7 +99,7 @@ _INFINITY: Final = (
 _zones = cache(available_timezones)
 
 
-def literal_classes(form: Form) -> tuple[object, ...]:
+def literal_classes(form: Fingerprint) -> tuple[object, ...]:
     """Classify each literal of a statement, for example as a small number or an ISO time.
 
     This module treats all literals of one class alike. Replacing a literal with another of the same

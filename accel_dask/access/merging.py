@@ -18,13 +18,13 @@ from sqlglot import exp
 from accel_dask.access import holes
 from accel_dask.access.relations import Relation, Selection, column_value
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.bind.nodes import has_only, opaque_part, own_select
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
-from accel_dask.query_planner.gate.functions import KEYWORDS_BEFORE_PARENTHESIS
-from accel_dask.query_planner.gate.implicit_names import is_unnamed_field
-from accel_dask.query_planner.physical import SplicedText, table_edit
-from accel_dask.query_planner.plan import Edit, TableReference
+from accel_dask.sql.bind.nodes import has_only, opaque_part, own_select
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.frontends.duckdb.functions import KEYWORDS_BEFORE_PARENTHESIS
+from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.printers.duckdb import SplicedText, table_edit
+from accel_dask.sql.tree import Edit, TableReference
 
 _CLAUSES: Final = (
     "with_", "distinct", "expressions", "from_", "joins", "where", "group", "having", "qualify",

@@ -21,8 +21,8 @@ from accel_dask.model.access.roles import Grant, TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.resolve import own_name, unknown_table
-from accel_dask.query_planner.plan import TableReference
+from accel_dask.sql.bind.resolve import own_name, unknown_table
+from accel_dask.sql.tree import TableReference
 
 DatasetColumns = Mapping[str, tuple[Column, ...] | None]
 """The columns of each dataset of a tenant. The value is None for an unpublished dataset."""

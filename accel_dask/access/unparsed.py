@@ -15,9 +15,9 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.gate.functions import CLOCK_WORDS
-from accel_dask.query_planner.gate.names import KEYWORDS, RESERVED
-from accel_dask.query_planner.plan import ParsedQuery
+from accel_dask.sql.frontends.duckdb.functions import CLOCK_WORDS
+from accel_dask.sql.frontends.duckdb.names import KEYWORDS, RESERVED
+from accel_dask.sql.tree import ParsedQuery
 
 _NAME: Final = re.compile(r'[^\W\d][\w$]*|".*"', re.DOTALL)
 _KEYWORDS: Final = KEYWORDS | CLOCK_WORDS

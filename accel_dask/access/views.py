@@ -23,15 +23,15 @@ from accel_dask.model.access.roles import SqlView
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.bind.nodes import bare, has_only, opaque_part
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
-from accel_dask.query_planner.bind.sources import Source
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
-from accel_dask.query_planner.gate.functions import RANDOM_FUNCTIONS
-from accel_dask.query_planner.gate.implicit_names import is_unnamed_field
-from accel_dask.query_planner.gate.lexemes import tokenize
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, ParsedQuery
+from accel_dask.sql.bind.nodes import bare, has_only, opaque_part
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import Source
+from accel_dask.sql.frontends.duckdb.functions import RANDOM_FUNCTIONS
+from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 _NOT_ROW_WISE = (exp.Window, exp.Unnest, exp.Explode, exp.Query, exp.Dot, exp.Lambda)
 

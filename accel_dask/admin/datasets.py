@@ -258,7 +258,7 @@ def _check_fallback(dataset: Dataset) -> None:
         return
     # Imported lazily because these modules load the planner, which few commands need.
     from accel_dask.connectors.olap.settings import engine_settings
-    from accel_dask.query_planner.fallback_sql.engine_choice import uses_time_travel, writer_of
+    from accel_dask.sql.fallback.engine_choice import uses_time_travel, writer_of
 
     engine_settings(spec, f"Dataset {dataset.dataset_id}")
     writer = writer_of(spec, dataset.dataset_id)

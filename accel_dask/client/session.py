@@ -56,7 +56,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, is_jwt
 from accel_dask.model.type_names import abbreviated, enum_labels, enum_type
-from accel_dask.sql_text.tokens import without_terminator
+from accel_dask.sql.lexer.tokens import without_terminator
 from accel_dask.wire.flight_client import trusted_certificates
 
 _URL: Final = "ACCEL_URL"

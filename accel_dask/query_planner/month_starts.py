@@ -17,9 +17,10 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.gate.implicit_names import is_part_of_name
-from accel_dask.query_planner.plan import Fragment, ParsedQuery, PlanContext, QueryDraft
+from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.tree import ParsedQuery
 
 _DAY_OF: Final = {"month": "day", "year": "dayofyear"}
 """Maps "month" and "year" to the DuckDB function that numbers the days in that unit."""

@@ -12,26 +12,21 @@ from accel_dask.model.datasets.rollup import rollup_name
 from accel_dask.model.ids import DatasetId, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, build_routing
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.bind.lineage import Lineage, lineage_of
-from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.distribute.split import split
-from accel_dask.query_planner.duckdb_workarounds import work_around_engine_bugs
-from accel_dask.query_planner.enum_order import keep_enum_order
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.month_starts import optimize_date_trunc
-from accel_dask.query_planner.plan import (
-    PlanContext,
-    QueryDraft,
-    QueryPlan,
-    Scan,
-    UsedDataset,
-)
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan, UsedDataset
 from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.query_limits import bound
 from accel_dask.query_planner.repeatable import check_repeatable
 from accel_dask.query_planner.rollup.rollups import use_rollups
 from accel_dask.query_planner.route import route, shard_reads
-from accel_dask.query_planner.session import replace_session_values
+from accel_dask.sql.bind.lineage import Lineage, lineage_of
+from accel_dask.sql.bind.resolve import resolve
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.rewrites.duckdb_workarounds import work_around_engine_bugs
+from accel_dask.sql.rewrites.enum_order import keep_enum_order
+from accel_dask.sql.rewrites.session import replace_session_values
 
 Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.heat import ShardReads
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
@@ -18,11 +17,8 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
-
-_T = TypeVar("_T")
-
-CATALOG = "accel"
-"""The name of the catalog that clients see. Its schemas are named after the tenants."""
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.tree import ParsedQuery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -223,122 +219,6 @@ class QueryPlan:
     """The reason why two runs on the same data could give different results, or '' if none."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TableReference:
-    """A table name in the SQL text. The planner replaces the name with the dataset's shards."""
-
-    start: int
-    end: int
-    """`start` and `end` are offsets into `ParsedQuery.text`."""
-    parts: tuple[str, ...]
-    """`table`, `schema.table` or `catalog.schema.table`, without quotes."""
-    has_alias: bool
-    node: exp.Table
-
-    @property
-    def table(self) -> str:
-        return self.parts[-1]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Edit:
-    """A replacement of `ParsedQuery.text[start:end]`. An empty range makes it an insertion."""
-
-    start: int
-    end: int
-    replacement: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ParameterMark:
-    """A `?` or `$1` in `ParsedQuery.text`."""
-
-    start: int
-    end: int
-    number: int
-    """The 0-based number of the parameter."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ValuePlace:
-    """A literal in `ParsedQuery.text`. Its value can be changed without parsing the text again."""
-
-    number: int
-    """The index of the literal in `Form.literals`."""
-    start: int
-    end: int
-    node: exp.Literal | exp.In
-    """The literal's node. If a whole IN list is treated as one value, this is the IN node."""
-
-
-class FormFacts:
-    """A cache of analysis results, shared by all statements that differ only in their literals.
-
-    Each planner pass defines its own record type to store here. A record must not depend on the
-    values of the literals.
-    """
-
-    def __init__(self) -> None:
-        self._records: dict[type, Any] = {}
-
-    def of(self, kind: type[_T]) -> _T:
-        """Return the record of type `kind`, creating an empty one on first use."""
-        record: _T | None = self._records.get(kind)
-        if record is None:
-            record = self._records[kind] = kind()
-        return record
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ParsedQuery:
-    """A parsed statement that the SQL gate has checked and accepted.
-
-    `text` is the user's SQL text without comments.
-    """
-
-    text: str
-    tables: tuple[TableReference, ...]
-    edits: tuple[Edit, ...]
-    marks: tuple[ParameterMark, ...]
-    """The parameter markers in order of appearance."""
-    tree: exp.Expr
-    """The syntax tree, which passes must not modify."""
-    nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
-    """The nodes of `tree` in breadth-first order, saved to avoid repeated traversals.
-
-    The list is not updated when the elements of an IN list are replaced with new literals.
-    """
-    token_spans: tuple[tuple[int, int], ...]
-    """The start and end offsets of each parser token in `text`."""
-    token_starts: tuple[int, ...]
-    """The offset of each token in the statement as the client sent it."""
-    joins: int = 0
-    set_operations: int = 0
-    series: tuple[exp.Expr, ...] = ()
-    """The calls of `range` and `generate_series`."""
-    form: tuple[str, ...] = ()
-    """The key that identifies the statement's form (its text with placeholders for literals).
-
-    `parse_with_places` sets `form`, `places` and `fixed`.
-    """
-    places: tuple[ValuePlace, ...] = ()
-    fixed: tuple[tuple[int, str], ...] = ()
-    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text).
-
-    The tree can be reused only for statements in which these literals are identical.
-    """
-    facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
-
-    @property
-    def parameters(self) -> int:
-        """The number of parameter values that must be bound."""
-        return max((mark.number + 1 for mark in self.marks), default=0)
-
-    def find_all(self, *kinds: type[_T]) -> list[_T]:
-        """Return the `nodes` that are instances of one of `kinds`."""
-        return [node for node in self.nodes if isinstance(node, kinds)]
-
-
 class Limit(NamedTuple):
     """A constant expression that a time column is compared with."""
 
@@ -370,77 +250,6 @@ class Period:
     """The indexes of the shards that the SELECT reads."""
     grain: str
     limits: tuple[Limit, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EdgeBucket:
-    """A time bucket that is only partly inside the query's time range.
-
-    The query reads such a bucket from the dataset's rows instead of the rollup.
-    """
-
-    column: str
-    start: str
-    end: str
-    """The exclusive end of the bucket.
-
-    `start` and `end` are SQL expressions. Their parameters are written as temporary markers; see
-    `physical.parameter_edits`.
-    """
-    shards: tuple[int, ...]
-    """The indexes of the shards that might have rows in the bucket."""
-    is_lower: bool | None
-    """Whether the time range in the query's WHERE clause starts or ends inside this bucket.
-
-    True means that the range starts here, so the WHERE clause excludes the bucket's start time.
-    False means that the range ends here, so the clause excludes all later buckets. None means that
-    neither is known.
-    """
-    number: int
-    """The index of this bucket among all edge buckets of `QueryDraft.periods`."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Edges:
-    """The dataset rows that a scan reads in addition to a rollup.
-
-    These rows belong to time buckets that are only partly inside the query's time range.
-    """
-
-    route: DatasetRoute
-    """The route of the dataset itself, as opposed to the route of its rollup.
-
-    Both routes list the shards in the same order.
-    """
-    buckets: tuple[EdgeBucket, ...]
-    measures: Mapping[str, str]
-    """Maps each measure column of the rollup to SQL that computes the measure for a single row."""
-
-    @property
-    def shards(self) -> tuple[ShardSummary, ...]:
-        """The shards whose rows are read."""
-        indexes = {index for bucket in self.buckets for index in bucket.shards}
-        return tuple(self.route.shards[index] for index in sorted(indexes))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Scan:
-    """A resolved table reference, with the epoch and the shards that it reads."""
-
-    reference: TableReference
-    route: DatasetRoute
-    shards: tuple[int, ...]
-    """The indexes of the shards in `route.shards`."""
-    edges: Edges | None = None
-    """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
-
-    @property
-    def attachments(self) -> dict[Attachment, ShardSummary]:
-        """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
-        name, epoch = self.route.dataset_id.name, self.route.epoch
-        shards = [self.route.shards[index] for index in self.shards]
-        shards += self.edges.shards if self.edges else ()
-        return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

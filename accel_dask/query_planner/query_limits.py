@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from accel_dask.errors import ScanLimit
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan, Series
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, Series
 from accel_dask.query_planner.series import counted_series
 from accel_dask.query_planner.verdict import rows_of, verdict_of
+from accel_dask.sql.bind.scans import Scan
 
 
 def bound(draft: QueryDraft, context: PlanContext) -> QueryDraft:

@@ -19,10 +19,11 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.columns import may_read
-from accel_dask.query_planner.gate.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE, SIZED
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.bind.columns import may_read
+from accel_dask.sql.frontends.duckdb.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE, SIZED
+from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.tree import ParsedQuery
 
 _TIMES_OF_DAY: Final = frozenset([exp.DType.TIME, exp.DType.TIMETZ])
 _WORD: Final = re.compile(r"\w+")

@@ -6,15 +6,16 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.query_planner.gate.places import (
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.places import (
     fits,
     parse_with_places,
     values_of,
     with_values,
 )
-from accel_dask.query_planner.physical import SplicedText, numbered_marks
-from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryDraft
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 _MAX_KNOWN: Final = 4
 
@@ -51,7 +52,7 @@ def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) ->
 
 def _parsed(sql: str, known: list[ParsedQuery], context: PlanContext) -> ParsedQuery:
     """Parse `sql`, reusing a tree from `known` if the statements differ only in their values."""
-    form = DUCKDB.form(sql)
+    form = DUCKDB.fingerprint(sql)
     for parsed in known:
         if fits(parsed, form):
             return with_values(parsed, values_of(parsed, form))

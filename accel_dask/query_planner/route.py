@@ -16,7 +16,8 @@ from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.distribute.limits import may_skip_parts
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan, Share, SpreadRoute
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, Share, SpreadRoute
+from accel_dask.sql.bind.scans import Scan
 
 _MAX_SHARES_PER_PEER: Final = 4
 _Shards = frozenset[Attachment]

@@ -14,10 +14,11 @@ from sqlglot import exp
 
 from accel_dask.errors import TextLimit, UnsupportedQuery
 from accel_dask.model.names import quoted_text
-from accel_dask.query_planner.gate.sized_calls import MAX_LIST, called
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, Series
-from accel_dask.query_planner.prune.constants import constant_of, least_length
+from accel_dask.query_planner.plan import Series
+from accel_dask.sql.constants import constant_of, least_length
+from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LIST, called
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 MAX_OPEN_SERIES: Final = 1_000_000
 """The maximum row count of a series in a FROM clause when its bounds are not constant."""

@@ -12,12 +12,14 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.bind.binder import CachedBindings
-from accel_dask.query_planner.bind.nodes import count_of, own_nodes
 from accel_dask.query_planner.distribute.aggregates import calls_in
-from accel_dask.query_planner.gate.ctes import cte_of, is_recursive
-from accel_dask.query_planner.gate.sized_calls import is_generated
-from accel_dask.query_planner.plan import FormFacts, ParsedQuery, Scan, Series, Verdict
+from accel_dask.query_planner.plan import Series, Verdict
+from accel_dask.sql.bind.binder import CachedBindings
+from accel_dask.sql.bind.nodes import count_of, own_nodes
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
+from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.tree import FormFacts, ParsedQuery
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""

@@ -24,7 +24,7 @@ from typing import Final
 from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0

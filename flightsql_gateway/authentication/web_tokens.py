@@ -28,7 +28,7 @@ from accel_dask.model.access.providers import (
 from accel_dask.model.principal import Claims, Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import hash_token
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from accel_dask.wire.public_keys import PublicKey, parse_pem
 from flightsql_gateway.authentication.issuer_keys import IssuerKeys
 from flightsql_gateway.routing.cache import RoutingCache

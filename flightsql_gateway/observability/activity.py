@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.activity import RECENT_MINUTES, Activity, Failures, QuerySample
-from accel_dask.sql_text.literals import without_literals
+from accel_dask.sql.lexer.redaction import without_literals
 from flightsql_gateway.observability.dataset_failures import DatasetFailures
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates

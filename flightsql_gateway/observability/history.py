@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Final
 
 from accel_dask.model.ids import TenantId
-from accel_dask.query_planner.gate.shapes import shape_of
+from accel_dask.sql.frontends.duckdb.shapes import shape_of
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _MAX_PENDING: Final = 4096

@@ -20,11 +20,11 @@ from accel_dask.errors import CommitConflict, StoreError
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.rollup_needs import AUTOMATIC_PREFIX, MIN_ROWS, Need, NeedCount, NeedsReport
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.query_planner.rollup.suggestions import FoundNeed, needs_of
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
-from accel_dask.sql_text.forms import DUCKDB, MAX_LENGTH
+from accel_dask.sql.cache import BoundedCache, CacheBudget
+from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_LENGTH
+from accel_dask.sql.log_privacy import without_text
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 log = logging.getLogger(__name__)
@@ -284,7 +284,7 @@ def need_key(sql: str) -> Hashable:
     The key ignores the literals in WHERE and LIMIT clauses. Other literals are part of the key,
     because they can affect a measure or the width of a time bucket.
     """
-    form = DUCKDB.form(sql)
+    form = DUCKDB.fingerprint(sql)
     kept, is_ignored = [], False
     for before, literal in zip(form.key[::2], form.literals, strict=False):
         if clauses := _CLAUSE.findall(before):

@@ -11,7 +11,7 @@ import statistics
 from typing import Final
 
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _BUDGET: Final = CacheBudget(entries=1024, bytes=512 * 1024)

@@ -35,12 +35,13 @@ from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.type_names import without_enums
-from accel_dask.query_planner.enum_order import enum_casts
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.gate.places import parse_with_places
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
-from accel_dask.sql_text.forms import DUCKDB, Form
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
+from accel_dask.sql.cache import BoundedCache, CacheBudget
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.places import parse_with_places
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.rewrites.enum_order import enum_casts
+from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
@@ -159,7 +160,7 @@ class AuthorizationStage:
         pins = self.own_pins(principal, table, query.options.pins)
         pinned, wanted = seen_by(table, tenant, pins, query.transaction)
         full = self._snapshot(tenant, pinned).schema
-        schema, form = self._schema(principal, full), DUCKDB.form(statement)
+        schema, form = self._schema(principal, full), DUCKDB.fingerprint(statement)
         parser = _Parser(statement, form, tenant, table)
         turn = self._turns.of(tenant, is_cancelled, len(statement), principal.user)
         known = self._known_form(schema, parser, turn)
@@ -212,7 +213,7 @@ class AuthorizationStage:
         authorization, tenant = query.authorization, query.principal.tenant
         assert authorization is not None
         statement = explained(authorization.statement) or authorization.statement
-        parser = _Parser(statement, DUCKDB.form(statement), tenant, table)
+        parser = _Parser(statement, DUCKDB.fingerprint(statement), tenant, table)
         empty = [relation.emptied() for relation in authorization.relations]
         with self._turns.of(tenant, is_cancelled, len(statement), query.principal.user)():
             sql = rewrite(parser.parsed(), empty).filled(parser.form.literals, {})
@@ -366,7 +367,7 @@ class AuthorizationStage:
 class _Parser:
     """Parses one statement when it is first needed."""
 
-    def __init__(self, sql: str, form: Form, tenant: TenantId, table: RoutingTable) -> None:
+    def __init__(self, sql: str, form: Fingerprint, tenant: TenantId, table: RoutingTable) -> None:
         self.form: Final = form
         self._sql, self._tenant, self._table = sql, tenant, table
         self._parsed: ParsedQuery | None = None

@@ -22,16 +22,10 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import (
-    CATALOG,
-    ParsedQuery,
-    PlanContext,
-    QueryDraft,
-    QueryPlan,
-    Verdict,
-)
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan, Verdict
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import CATALOG, ParsedQuery
 
 _MAX_SQL_LENGTH: Final = 500
 _INT32, _INT64 = 2**31, 2**63

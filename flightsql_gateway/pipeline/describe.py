@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.fallback.request import fallback_request
 from flightsql_gateway.pipeline.local import evaluate_locally, explained

@@ -25,7 +25,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.admission.slots import AdmissionController

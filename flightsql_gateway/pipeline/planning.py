@@ -19,11 +19,13 @@ from accel_dask.errors import (
 )
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards_to_read
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryPlan, Scan
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from accel_dask.sql.bind.lineage import Lineage
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.record import QueryRecord

@@ -7,7 +7,7 @@ from typing import Final
 
 from accel_dask import errors
 from accel_dask.errors import AccelError
-from accel_dask.sql_dialects.raised_errors import without_details
+from accel_dask.sql.frontends.raised_errors import without_details
 from flightsql_gateway.pipeline.requests.query import Query
 
 _ABOUT_REQUEST: Final = frozenset([

@@ -12,7 +12,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.lexer.tokens import tokens
 from flightsql_gateway.routing.transactions import Transaction
 
 Pins = tuple[tuple[str, int], ...]

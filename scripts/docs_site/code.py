@@ -25,11 +25,11 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner import series
-from accel_dask.query_planner.gate import clauses, sized_calls, statement
-from accel_dask.query_planner.gate.functions import GROUPS as FUNCTION_GROUPS
 from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.sql.frontends.duckdb import clauses, sized_calls, statement
+from accel_dask.sql.frontends.duckdb.functions import GROUPS as FUNCTION_GROUPS
 from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth
 from accel_dask.worker_plugin.monitoring import host_registry

@@ -25,7 +25,7 @@ from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAcce
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 
 ACME = TenantId("acme")
 TABLES = """
@@ -456,7 +456,9 @@ def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
     [("'2026-01-01'", "'2026-02-30'"), ("5", "5.5"), ("5", "50000"), ("5", "1" * 30)],
 )
 def test_literals_that_affect_the_barrier_have_different_classes(one: str, other: str) -> None:
-    classes = [literal_classes(DUCKDB.form(f"WHERE x IN ({one}, {v})")) for v in (one, other)]
+    classes = [
+        literal_classes(DUCKDB.fingerprint(f"WHERE x IN ({one}, {v})")) for v in (one, other)
+    ]
     assert classes[0] != classes[1]
 
 

@@ -26,8 +26,8 @@ from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.demo.servers.sail import SailServer
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.model.ids import DatasetId
-from accel_dask.query_planner.fallback_sql.engine_types import check_columns
-from accel_dask.query_planner.fallback_sql.from_clause import Table
+from accel_dask.sql.fallback.engine_types import check_columns
+from accel_dask.sql.fallback.from_clause import Table
 
 pytestmark = pytest.mark.contract
 

@@ -20,7 +20,7 @@ from accel_dask import errors
 from accel_dask.client import DataFrame, Session
 from accel_dask.config import Settings, settings_to_toml
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.gate.functions import FUNCTIONS
+from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
 
 ROOT = Path(__file__).parents[2]
 CODE = ("accel_dask", "flightsql_gateway")

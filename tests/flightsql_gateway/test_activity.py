@@ -21,7 +21,7 @@ from accel_dask.model.serving.activity import Activity
 from accel_dask.model.tenant import Quota
 from accel_dask.scheduler_plugin.status.queries import reuse_rows
 from accel_dask.scheduler_plugin.status_records import ReuseRow
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.lexer.tokens import tokens
 from flightsql_gateway.observability.activity import RecentQueries, outline
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt

@@ -42,9 +42,9 @@ from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason, F
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.fair_slots import Capacity
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.query_planner.fallback_sql.dialects import DIALECTS
-from accel_dask.query_planner.fallback_sql.from_clause import Table
-from accel_dask.query_planner.fallback_sql.write import EngineTable
+from accel_dask.sql.fallback.dialects import DIALECTS
+from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.fallback.write import EngineTable
 from flightsql_gateway.pipeline.fallback.breaker import FAILURES, Breaker
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.fallback.reasons import reason_of

@@ -7,8 +7,8 @@ import pytest
 from mysql_cases import ask
 from mysql_world import client, gateway
 
-from accel_dask.sql_dialects.mysql.information_schema import metadata_table
-from accel_dask.sql_dialects.mysql.system_catalog import _entries
+from accel_dask.sql.frontends.mysql.information_schema import metadata_table
+from accel_dask.sql.frontends.mysql.system_catalog import _entries
 
 __all__ = ["client", "gateway"]
 

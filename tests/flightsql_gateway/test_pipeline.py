@@ -19,11 +19,11 @@ from waiting import wait_until
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.sql_dialects.mysql.column_types import mysql_type
-from accel_dask.sql_dialects.mysql.variables import Variables
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.translate.context import Parameters
+from accel_dask.sql.frontends.mysql.column_types import mysql_type
+from accel_dask.sql.frontends.mysql.variables import Variables
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.translate.context import Parameters
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.turns import Turn

@@ -14,8 +14,8 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.parse import parse
 from flightsql_gateway.pipeline.upkeep.comparison import difference
 from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
 

@@ -24,7 +24,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota, User
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget
 from accel_dask.wire.public_keys import parse_key_set, parse_pem
 from flightsql_gateway.authentication import issuer_keys, login_limits, web_tokens
 from flightsql_gateway.authentication.authenticator import Authenticator

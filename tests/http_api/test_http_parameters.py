@@ -16,7 +16,7 @@ from http_world import client_of
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.member import WireProtocol
-from accel_dask.sql_text.placeholders import placeholders, replaced
+from accel_dask.sql.lexer.placeholders import placeholders, replaced
 
 
 @pytest.fixture(scope="module")

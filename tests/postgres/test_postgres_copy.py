@@ -13,7 +13,7 @@ from postgres_oracle import Pair, real_postgres
 from postgres_wire import SYNC, RawClient, startup
 from postgres_world import TOKEN, connect, postgres_world
 
-from accel_dask.sql_dialects.postgres.catalog.relations import RELATIONS
+from accel_dask.sql.frontends.postgres.catalog.relations import RELATIONS
 from flightsql_gateway.protocols.postgres.messages import message
 
 pytestmark = pytest.mark.conformance

@@ -14,7 +14,7 @@ import pytest
 from postgres_oracle import Pair, assert_same, cases, query, real_postgres
 from postgres_world import connect, postgres_world
 
-from accel_dask.sql_dialects.postgres.translate.calls import OVER_ROWS, SIGNATURES
+from accel_dask.sql.frontends.postgres.translate.calls import OVER_ROWS, SIGNATURES
 
 pytestmark = pytest.mark.conformance
 

@@ -10,11 +10,11 @@ from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world
 
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
-from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
-from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
+from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 
 ROLLUP = "daily: date_trunc('day', \"at\"), carrier; count(*), sum(price), avg(x), sum(delay)"
 

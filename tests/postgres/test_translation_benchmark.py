@@ -6,9 +6,9 @@ import re
 import runpy
 from pathlib import Path
 
-from accel_dask.sql_dialects.mysql import aggregates
-from accel_dask.sql_dialects.mysql.calls import SCALARS
-from accel_dask.sql_dialects.postgres.translate.calls import SIGNATURES
+from accel_dask.sql.frontends.mysql import aggregates
+from accel_dask.sql.frontends.mysql.calls import SCALARS
+from accel_dask.sql.frontends.postgres.translate.calls import SIGNATURES
 
 BENCHMARK = runpy.run_path(str(Path(__file__).parents[2] / "benchmarks" / "translation.py"))
 CASES = BENCHMARK["all_cases"]()

@@ -13,8 +13,8 @@ import pytest
 from cut_site import Site, cut_site
 
 from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.clock import clock_form, clock_template, may_read_clock
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.rewrites.clock import clock_form, clock_template, may_read_clock
 
 EVENTS = """
 SELECT i AS k, DATE '2026-01-01' + i::INT AS d, TIMESTAMP '2026-01-01' + to_days(i::INT) AS ts,
@@ -85,11 +85,11 @@ def test_other_literals_give_the_constants_of_a_parsed_statement(site: Site) -> 
     for wrapper in WRAPPERS:
         for inner in "current_date", "(now() - INTERVAL '{n} days')":
             expression = wrapper.replace("{x}", inner)
-            first = DUCKDB.form(start.format(0) + expression.format(n=3, unit="day"))
+            first = DUCKDB.fingerprint(start.format(0) + expression.format(n=3, unit="day"))
             parsed = PlanCache().statement(first.text, site.context)
             template = clock_template(parsed)
             known = template and clock_form(first, parsed, template)
-            for form in (DUCKDB.form(statement(expression)) for _ in range(3)):
+            for form in (DUCKDB.fingerprint(statement(expression)) for _ in range(3)):
                 if known and form.key == first.key and (found := known.template(form)):
                     derived += 1
                     assert found.fill(NOW) == as_of(site, form.text), form.text

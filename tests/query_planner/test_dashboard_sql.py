@@ -22,10 +22,10 @@ from accel_dask.executor.engine.statement import check_select
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.fallback_sql.compile import compile_portable
-from accel_dask.query_planner.fallback_sql.from_clause import Table
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import QueryDraft, QueryPlan
+from accel_dask.sql.fallback.compile import compile_portable
+from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.frontends.duckdb.parse import parse
 
 Worlds = tuple[SpreadWorld, ...]
 EXAMPLES: Final = int(os.environ.get("ACCEL_DASHBOARD_EXAMPLES", "50"))
@@ -66,7 +66,11 @@ def test_statement_matches_duckdb(
 ) -> None:
     for world in worlds:
         check(world, world.plan(sql))
-    assert not [record for record in caplog.records if "query_planner" in record.name]
+    assert not [
+        record
+        for record in caplog.records
+        if record.name.startswith(("accel_dask.query_planner", "accel_dask.sql"))
+    ]
 
 
 STEPS: Final = (

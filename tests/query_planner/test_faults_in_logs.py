@@ -8,12 +8,12 @@ from accel_dask.errors import ExecutorUnavailable, InvalidQuery, MemoryLimit
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.bind.binder import Bindings
 from accel_dask.query_planner.cache.form_plans import FormPlans, PlanInputs
 from accel_dask.query_planner.cache.outlines import FormOutlines
 from accel_dask.query_planner.cache.pruning import FormPruning
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.bind.binder import Bindings
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 
 SQL = "SELECT sum(n1) FROM \"t 2\" WHERE name = 'Ann''s' AND n1 > 4711.5"
 

@@ -29,8 +29,8 @@ from accel_dask.query_planner.cache import form_plans, known_form
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import drafted, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql_text.cache import CacheBudget
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 
 pytestmark = pytest.mark.property
 
@@ -132,7 +132,7 @@ def rebuilt(table: RoutingTable) -> RoutingTable:
 
 def with_other_values(rng: random.Random, sql: str) -> str:
     """Return `sql` with other digits in its literals. Most dates remain valid."""
-    form = DUCKDB.form(sql)
+    form = DUCKDB.fingerprint(sql)
     for start, literal in zip(form.offsets, form.literals, strict=True):
         text, end = literal, start + len(literal)
         if not re.search(r"\d", text):

@@ -15,19 +15,20 @@ from accel_dask.errors import (
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.gate.functions import FUNCTIONS
-from accel_dask.query_planner.gate.lexemes import (
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
+from accel_dask.sql.frontends.duckdb.lexemes import (
     MAX_NESTING,
     MAX_SUBSCRIPT_RUN,
     MAX_TEXT_BYTES,
     MAX_UNARY_RUN,
 )
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.gate.sized_calls import MAX_LAMBDA_SIZE
-from accel_dask.query_planner.gate.statement import (
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LAMBDA_SIZE
+from accel_dask.sql.frontends.duckdb.statement import (
     MAX_IN_LIST,
 )
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
+from accel_dask.sql.tree import ParsedQuery
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 

@@ -25,16 +25,16 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
-from accel_dask.query_planner.gate.functions import (
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.functions import (
     FUNCTIONS,
     KEYWORDS_BEFORE_PARENTHESIS,
     SERIES,
     SIZED,
     TYPES_WITH_ARGUMENTS,
 )
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.pipeline import plan_query
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.parse import parse
 
 ACME, EPOCH = TenantId("acme"), EpochNumber(1)
 SHARDS = {"flights": ["a" * 32, "b" * 32], "airlines": ["c" * 32]}

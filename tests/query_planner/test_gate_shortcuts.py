@@ -15,10 +15,10 @@ from sqlglot.tokenizer_core import Token
 from test_gate_against_engine import SEEDS, mangled
 
 from accel_dask.errors import QueryError
-from accel_dask.query_planner.gate.grammar import Parser
-from accel_dask.query_planner.gate.lexemes import tokenize
-from accel_dask.query_planner.gate.lookahead import LookaheadParser
-from accel_dask.query_planner.gate.plain_tokens import plain_tokens
+from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.frontends.duckdb.lookahead import LookaheadParser
+from accel_dask.sql.frontends.duckdb.plain_tokens import plain_tokens
 
 pytestmark = pytest.mark.property
 

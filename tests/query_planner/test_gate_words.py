@@ -12,8 +12,8 @@ from accel_dask.errors import InvalidQuery, QueryError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.parse import parse
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 OTHERS = """

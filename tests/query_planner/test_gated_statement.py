@@ -13,10 +13,10 @@ from sqlglot import exp
 from accel_dask.errors import TextLimit
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.gate.ctes import cte_of
-from accel_dask.query_planner.gate.grammar import Parser
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.ctes import cte_of
+from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.duckdb.parse import parse
 
 RECURSIVE = """WITH RECURSIVE r AS (SELECT x FROM flights WHERE x = 1 UNION ALL
     SELECT x + 1 FROM r WHERE x < 5) FROM r"""

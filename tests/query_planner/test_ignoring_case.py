@@ -15,9 +15,9 @@ from planner_spread_world import SpreadWorld, world_of
 
 from accel_dask.model.sort_keys import COLLATOR, leading_weights
 from accel_dask.query_planner.prune.predicates import TRUE, CollatedMatch
-from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
-from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
+from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.scope import Context, Output, Relation
+from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
 
 SHARDS = [["BONN", "Berlin"], ["Ceuta", "Essen"], ["bönn", "ceuta"], ["\u212aiel"], ["Ulm", None]]
 """The fourth shard starts with a character outside ASCII, which could be equal to any letter."""

@@ -14,7 +14,7 @@ from planner_spread_world import SpreadWorld, world_of
 from query_results import without_rewrites
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
-from accel_dask.query_planner.bind.columns import least_width
+from accel_dask.sql.bind.columns import least_width
 
 TABLES = {
     "trips": """SELECT i AS id, {'y': i % 3, 'z': 'q' || i % 4, 'B b': {'deep': i % 2, 'l': [i % 5]}} AS s,

@@ -19,7 +19,7 @@ from accel_dask.errors import (
     QueryError,
     UnsupportedQuery,
 )
-from accel_dask.query_planner.fallback_sql.compile import PortableQuery
+from accel_dask.sql.fallback.compile import PortableQuery
 
 pytestmark = pytest.mark.property
 

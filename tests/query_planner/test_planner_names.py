@@ -8,8 +8,8 @@ from contextlib import suppress
 import duckdb
 import pytest
 
-from accel_dask.query_planner.gate.functions import AGGREGATES, FUNCTIONS
-from accel_dask.query_planner.gate.names import KEYWORDS, RESERVED, derived_name
+from accel_dask.sql.frontends.duckdb.functions import AGGREGATES, FUNCTIONS
+from accel_dask.sql.frontends.duckdb.names import KEYWORDS, RESERVED, derived_name
 
 # One query per line.
 EXPRESSIONS = """

@@ -17,7 +17,7 @@ from accel_dask.query_planner.cache import known_form
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import drafted, explain, plan_query
 from accel_dask.query_planner.plan import FragmentKind, PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget
 
 ACME, RIVAL = TenantId("acme"), TenantId("rival")
 

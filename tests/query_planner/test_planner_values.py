@@ -15,16 +15,17 @@ from accel_dask.errors import AccelError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.gate.places import (
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.places import (
     fits,
     parse_with_places,
     values_of,
     with_values,
 )
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import ParsedQuery
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 
@@ -46,7 +47,7 @@ STATEMENTS = (
 
 def changed(sql: str, draw: random.Random) -> str:
     """Return `sql` with other digits in its literals."""
-    form = DUCKDB.form(sql)
+    form = DUCKDB.fingerprint(sql)
     for start, literal in zip(form.offsets, form.literals, strict=True):
         end = start + len(literal)
         digits = re.sub(r"\d", lambda _: str(draw.randrange(1, 10)), sql[start:end])
@@ -87,7 +88,7 @@ def statements() -> Iterator[str]:
 
 def filled(known: ParsedQuery, sql: str) -> ParsedQuery | None:
     """Return `sql` in the tree of `known`, or None if it does not fit."""
-    form = DUCKDB.form(sql)
+    form = DUCKDB.fingerprint(sql)
     return with_values(known, values_of(known, form)) if fits(known, form) else None
 
 
@@ -103,7 +104,7 @@ def test_substituting_values_equals_parsing(sql: str) -> None:
             continue
         found = next((one for query in known if (one := filled(query, statement))), None)
         if found is None:
-            known.append(parse_with_places(DUCKDB.form(statement), CONTEXT))
+            known.append(parse_with_places(DUCKDB.fingerprint(statement), CONTEXT))
         else:
             count += bool(found.places)
             assert snapshot(found) == expected
@@ -114,7 +115,7 @@ def test_only_values_of_conditions_may_differ() -> None:
     sql = (
         "SELECT a + 1 FROM t WHERE d BETWEEN DATE '1994-01-01' AND DATE '1994-01-01' + 29 LIMIT 10"
     )
-    known = parse_with_places(DUCKDB.form(sql), CONTEXT)
+    known = parse_with_places(DUCKDB.fingerprint(sql), CONTEXT)
     for other, is_same in (
         (sql.replace("1994-01-01'", "1995-12-31'"), True),
         (sql.replace("+ 29", "+ 30"), True),
@@ -128,7 +129,7 @@ def test_only_values_of_conditions_may_differ() -> None:
 
 @pytest.mark.parametrize("sql", STATEMENTS)
 def test_offsets_follow_values_of_other_lengths(sql: str) -> None:
-    draw, known = random.Random(3), parse_with_places(DUCKDB.form(sql), CONTEXT)
+    draw, known = random.Random(3), parse_with_places(DUCKDB.fingerprint(sql), CONTEXT)
     for _ in range(30):
         statement = mutated(draw, DUCKDB, sql, 0.3)
         if found := filled(known, statement):

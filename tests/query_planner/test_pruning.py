@@ -17,14 +17,14 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.bind import binder
-from accel_dask.query_planner.gate.ctes import find_ctes
-from accel_dask.query_planner.gate.lexemes import tokenize
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.gate.statement import parse_statement
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
+from accel_dask.sql.bind import binder
+from accel_dask.sql.frontends.duckdb.ctes import find_ctes
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.statement import parse_statement
 
 Bounds = tuple[str | None, str | None]
 FIRST = date(2013, 1, 1)

@@ -23,9 +23,9 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.gate.ctes import find_ctes
 from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
+from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 
 pytestmark = pytest.mark.property
 

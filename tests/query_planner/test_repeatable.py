@@ -10,8 +10,8 @@ import pytest
 from cut_site import Site, cut_site
 
 from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.gate.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.sql.frontends.duckdb.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 
 EVENTS = """
 SELECT i AS k, i % 90 AS age, i % 2 = 0 AS today,

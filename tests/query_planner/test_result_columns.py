@@ -12,11 +12,11 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.bind.resolve import resolve
-from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.bind.sources import Output
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.bind.resolve import resolve
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.bind.sources import Output
+from accel_dask.sql.frontends.duckdb.parse import parse
 
 ACME = TenantId("acme")
 TABLES = """

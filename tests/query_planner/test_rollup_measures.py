@@ -23,12 +23,12 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.rollup.suggestions import needs_of
-from accel_dask.sql_dialects.mysql import scope as mysql_scope
-from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
-from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+from accel_dask.sql.frontends.mysql import scope as mysql_scope
+from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
+from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 
 pytestmark = pytest.mark.property
 

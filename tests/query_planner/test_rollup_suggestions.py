@@ -20,8 +20,8 @@ from accel_dask.model.datasets.rollup import (
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.replica import Replica
-from accel_dask.query_planner.gate.shapes import shape_of
 from accel_dask.scheduler_plugin.advisor.design import CONSTANT_MS
+from accel_dask.sql.frontends.duckdb.shapes import shape_of
 from flightsql_gateway.observability.history import History
 
 ACME = TenantId("acme")

@@ -21,21 +21,21 @@ from accel_dask.errors import AccelError, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.sql_dialects.cache import conditions
-from accel_dask.sql_dialects.mysql import queries as mysql_queries
-from accel_dask.sql_dialects.mysql import scope
-from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.parse import marks
-from accel_dask.sql_dialects.mysql.parse import parse as parse_mysql
-from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
-from accel_dask.sql_dialects.postgres import templates, types
-from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.syntax.statements import parse
-from accel_dask.sql_dialects.postgres.syntax.tree import QueryText
-from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
-from accel_dask.sql_dialects.postgres.translate.queries import translate
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
-from accel_dask.sql_text.forms import MYSQL, POSTGRES
+from accel_dask.sql.frontends.cache import conditions
+from accel_dask.sql.frontends.mysql import queries as mysql_queries
+from accel_dask.sql.frontends.mysql import scope
+from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.parse import marks
+from accel_dask.sql.frontends.mysql.parse import parse as parse_mysql
+from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
+from accel_dask.sql.frontends.postgres import templates, types
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.syntax.statements import parse
+from accel_dask.sql.frontends.postgres.syntax.tree import QueryText
+from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
+from accel_dask.sql.frontends.postgres.translate.queries import translate
+from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
+from accel_dask.sql.lexer.fingerprint import MYSQL, POSTGRES
 
 pytestmark = pytest.mark.property
 
@@ -162,7 +162,7 @@ def test_postgres_corpus_as_conditions() -> None:
     for case in postgres_oracle.cases("same") + postgres_oracle.cases("analysts"):
         is_query = postgres_oracle.query(case) == case
         sql = case if is_query else f"SELECT id FROM kinds WHERE ({case}) IS NULL"
-        if POSTGRES.form(sql).literals:
+        if POSTGRES.fingerprint(sql).literals:
             for share in 0, 0.3, 0.6:
                 assert_same_in_postgres(
                     translator, mutated(rng, POSTGRES, sql, share), postgres_context()
@@ -218,7 +218,7 @@ def test_new_words_are_not_translated_unless_they_have_quotation_marks(
     sql = "SELECT id FROM u WHERE s = '{0}' OR s IN ('{0}', 'x')"
     for word in "Bonn", "Chef''s", '"Ulm"':
         assert_same_in_mysql(translator, sql.format(word), context)
-    monkeypatch.delattr("accel_dask.sql_dialects.mysql.templates.QueryTranslator")
+    monkeypatch.delattr("accel_dask.sql.frontends.mysql.templates.QueryTranslator")
     assert_same_in_mysql(translator, sql.format("Lyon"), context)
 
 

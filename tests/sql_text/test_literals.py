@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from accel_dask.sql_text.literals import without_literals
+from accel_dask.sql.lexer.redaction import without_literals
 
 MARKERS = ("ZQ", "7")
 """Each generated value contains one of these, and nothing else in a statement does."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from accel_dask.sql_text.forms import DUCKDB, MAX_LENGTH, MYSQL, POSTGRES, Lexicon
-from accel_dask.sql_text.templates import SqlTemplate, marker
+from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_LENGTH, MYSQL, POSTGRES, Lexicon
+from accel_dask.sql.printers.templates import SqlTemplate, marker
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from accel_dask.sql_text.templates import SqlTemplate, marker
     ],
 )
 def test_literals_are_found(lexicon: Lexicon, sql: str, values: list[object]) -> None:
-    assert lexicon.values(lexicon.form(sql)) == values
+    assert lexicon.values(lexicon.fingerprint(sql)) == values
 
 
 @pytest.mark.parametrize(
@@ -40,13 +40,13 @@ def test_literals_are_found(lexicon: Lexicon, sql: str, values: list[object]) ->
     ids=lambda value: repr(value[:20]) if isinstance(value, str) else "",
 )
 def test_ambiguous_statement_is_its_own_form(lexicon: Lexicon, sql: str) -> None:
-    assert lexicon.form(sql) == (sql, (sql,), (), ())
+    assert lexicon.fingerprint(sql) == (sql, (sql,), (), ())
 
 
 def test_key_ignores_comments_and_values_but_not_types() -> None:
-    key = DUCKDB.form("a = 1 AND b IN ('x')").key
-    assert DUCKDB.form("/* c */ a = 22 -- d\n AND b IN ('y', '') --").key == key
-    assert DUCKDB.form("a = '1' AND b IN ('x')").key != key
+    key = DUCKDB.fingerprint("a = 1 AND b IN ('x')").key
+    assert DUCKDB.fingerprint("/* c */ a = 22 -- d\n AND b IN ('y', '') --").key == key
+    assert DUCKDB.fingerprint("a = '1' AND b IN ('x')").key != key
 
 
 def test_escaped_marker_is_not_a_slot() -> None:

@@ -21,8 +21,8 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.datasets.pandas_metadata import nullable_columns
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.frontends.duckdb.parse import parse
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=RoutingTable(1, {}, {}, {}, b""))
 

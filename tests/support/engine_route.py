@@ -18,9 +18,9 @@ from olap_world import LIMITS, TENANT, EngineWorld, columns_of, compile_sql, sch
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
-from accel_dask.query_planner.fallback_sql.compile import PortableQuery
-from accel_dask.query_planner.fallback_sql.dialects import dialect_named
-from accel_dask.query_planner.fallback_sql.from_clause import Table
+from accel_dask.sql.fallback.compile import PortableQuery
+from accel_dask.sql.fallback.dialects import dialect_named
+from accel_dask.sql.fallback.from_clause import Table
 
 _TYPES: Final[Mapping[str, Mapping[str, str]]] = {
     "postgresql": {"DOUBLE": "double precision", "VARCHAR": "text"},

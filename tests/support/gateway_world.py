@@ -45,7 +45,7 @@ from accel_dask.model.serving.ticket import (
     verify_begun,
 )
 from accel_dask.model.tenant import Quota, Tenant, User
-from accel_dask.sql_text.placeholders import placeholders
+from accel_dask.sql.lexer.placeholders import placeholders
 from accel_dask.wire.frames import FrameKind
 from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.pipeline.execution.execute import Order

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import re
 
-from accel_dask.sql_text.forms import MYSQL, Lexicon, LiteralType
+from accel_dask.sql.lexer.fingerprint import MYSQL, Lexicon, LiteralType
 
 STRINGS = (
     "", "a", "it's", "'", "''", '"', 'a""b', "a' OR '1'='1", "-- x", "/* x", "*/", "a;b", "\\",
@@ -22,7 +22,7 @@ _DAY = re.compile(r"\d{4}-\d\d-\d\d")
 
 def mutated(rng: random.Random, lexicon: Lexicon, sql: str, share: float = 0.5) -> str:
     """Return `sql` without comments, and with other values for about `share` of its literals."""
-    form = lexicon.form(sql)
+    form = lexicon.fingerprint(sql)
     sql = form.text
     for kind, offset, old in reversed(
         list(zip(form.types, form.offsets, form.literals, strict=True))

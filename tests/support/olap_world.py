@@ -28,14 +28,14 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.fallback_sql.compile import PortableQuery, compile_portable
-from accel_dask.query_planner.fallback_sql.dialects import dialect_named
-from accel_dask.query_planner.fallback_sql.engine_types import check_columns
-from accel_dask.query_planner.fallback_sql.from_clause import Table
-from accel_dask.query_planner.fallback_sql.tree import Node
-from accel_dask.query_planner.fallback_sql.write import EngineTable
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.fallback.compile import PortableQuery, compile_portable
+from accel_dask.sql.fallback.dialects import dialect_named
+from accel_dask.sql.fallback.engine_types import check_columns
+from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.fallback.tree import Node
+from accel_dask.sql.fallback.write import EngineTable
+from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.wire.arrow_types import result_arrow_type
 
 TENANT = TenantId("acme")

@@ -12,8 +12,8 @@ from prompt_toolkit.document import Document
 
 from accel_dask.cli.terminal import visible
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.gate.functions import FUNCTIONS
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
+from accel_dask.sql.lexer.tokens import tokens
 
 Tables = Mapping[str, Sequence[str]]
 """The column names of each table."""

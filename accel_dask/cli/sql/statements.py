@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from accel_dask.sql_text.tokens import tokens, unterminated_span
+from accel_dask.sql.lexer.tokens import tokens, unterminated_span
 
 
 class Script(NamedTuple):

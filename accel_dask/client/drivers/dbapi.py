@@ -18,7 +18,7 @@ from accel_dask.client.drivers.parameters import bind
 from accel_dask.client.drivers.results import Row, description_of, rows_of
 from accel_dask.client.transport import FlightTransport, reuse_headers
 from accel_dask.errors import AccelError, LimitExceeded, QueryError, ReadOnly, UnsupportedQuery
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.wire.flight_client import trusted_certificates
 
 apilevel: Final = "2.0"

@@ -17,8 +17,8 @@ from typing import Any
 from uuid import UUID
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql_text.placeholders import placeholders, replaced
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.lexer.placeholders import placeholders, replaced
+from accel_dask.sql.lexer.tokens import tokens
 
 
 def bind(sql: str, values: Sequence[object]) -> str:

@@ -43,7 +43,7 @@ from accel_dask.client.lowering.nodes import (
     derived_column,
 )
 from accel_dask.client.lowering.values import Binding, Bound, Reference, Scope, ScopeKey, Values
-from accel_dask.sql_text.placeholders import replaced
+from accel_dask.sql.lexer.placeholders import replaced
 
 _RESERVED_PREFIXES: Final = ("duckdb_", "pragma_", "pg_", "sqlite_", "s_", "information_schema")
 

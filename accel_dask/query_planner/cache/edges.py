@@ -13,14 +13,16 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.query_planner.bind.nodes import has_only
 from accel_dask.query_planner.cache.pruning import Values
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, Limit, ParsedQuery, Period, Scan
-from accel_dask.query_planner.prune.constants import Constant, cast_constant, constant_of
+from accel_dask.query_planner.plan import Limit, Period
 from accel_dask.query_planner.rollup.periods import cut_of, limit_sql
-from accel_dask.sql_text.forms import DUCKDB
-from accel_dask.sql_text.templates import SqlTemplate, marker
+from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.constants import Constant, cast_constant, constant_of
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.printers.templates import SqlTemplate, marker
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 
 class EdgeValues(NamedTuple):

@@ -22,19 +22,19 @@ from typing import Final, NamedTuple
 
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.cache.edges import FormEdges, has_parameters, with_edge_bounds
 from accel_dask.query_planner.cache.outlines import FormOutlines, Outline
 from accel_dask.query_planner.cache.pruning import FormPruning, ShardMasks, Values
 from accel_dask.query_planner.distribute.split import split
-from accel_dask.query_planner.gate.places import with_values
-from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.query_planner.month_starts import optimize_date_trunc
 from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft, QueryPlan
 from accel_dask.query_planner.route import executors_of, in_order
-from accel_dask.sql_text.cache import BoundedCache
-from accel_dask.sql_text.literals import without_literals
-from accel_dask.sql_text.templates import SqlTemplate, marker
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.cache import BoundedCache
+from accel_dask.sql.frontends.duckdb.places import with_values
+from accel_dask.sql.lexer.redaction import without_literals
+from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.printers.templates import SqlTemplate, marker
 
 log = logging.getLogger(__name__)
 

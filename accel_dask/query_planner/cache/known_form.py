@@ -17,12 +17,13 @@ from accel_dask.query_planner.cache.form_plans import (
 )
 from accel_dask.query_planner.cache.outlines import FormOutlines
 from accel_dask.query_planner.cache.pruning import Values
-from accel_dask.query_planner.gate.copies import copy_parsed
-from accel_dask.query_planner.gate.places import values_of, with_values
 from accel_dask.query_planner.pipeline import drafted, plan_of, plan_query
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
-from accel_dask.sql_text.cache import MAX_INLINE_LENGTH
-from accel_dask.sql_text.forms import Form
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.sql.cache import MAX_INLINE_LENGTH
+from accel_dask.sql.frontends.duckdb.copies import copy_parsed
+from accel_dask.sql.frontends.duckdb.places import values_of, with_values
+from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.tree import ParsedQuery
 
 
 class KnownForm:
@@ -49,7 +50,7 @@ class KnownForm:
         warms its caches for the new epoch.
         """
 
-    def find(self, form: Form, context: PlanContext) -> CachedPlan | None:
+    def find(self, form: Fingerprint, context: PlanContext) -> CachedPlan | None:
         """Build the plan for the statement `form` from a cached template.
 
         Return None if no template applies, in which case the caller must run the planner. The
@@ -65,7 +66,7 @@ class KnownForm:
         with self._tree() as has_tree:
             return plans.find(form.text, values, context, has_tree=True) if has_tree else None
 
-    def plan(self, form: Form, context: PlanContext) -> CachedPlan:
+    def plan(self, form: Fingerprint, context: PlanContext) -> CachedPlan:
         """Plan a statement that has the same form as `parsed`.
 
         This raises the same errors as `plan_query`.
@@ -78,7 +79,7 @@ class KnownForm:
             found = plans and plans.find(form.text, values, context, has_tree=True)
             return found or self._run_passes(form.text, values, plans, context)
 
-    def private_copy(self, form: Form) -> ParsedQuery | None:
+    def private_copy(self, form: Fingerprint) -> ParsedQuery | None:
         """Return a copy of the cached parse result, with the literals of `form` filled in.
 
         The caller owns the copied syntax tree. Return None if another statement is using the shared

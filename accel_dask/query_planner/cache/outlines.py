@@ -30,15 +30,17 @@ from accel_dask.query_planner.distribute.split import (
     statement_sql,
     with_fragment,
 )
-from accel_dask.query_planner.duckdb_workarounds import work_around_engine_bugs
-from accel_dask.query_planner.gate.places import with_values
 from accel_dask.query_planner.month_starts import optimize_date_trunc
 from accel_dask.query_planner.pipeline import pruned
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.query_limits import bound
 from accel_dask.query_planner.rollup.rollups import choose_rollups
 from accel_dask.query_planner.route import route
-from accel_dask.sql_text.templates import SqlTemplate, marker
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.frontends.duckdb.places import with_values
+from accel_dask.sql.printers.templates import SqlTemplate, marker
+from accel_dask.sql.rewrites.duckdb_workarounds import work_around_engine_bugs
+from accel_dask.sql.tree import ParsedQuery
 
 _MAX_OUTLINES: Final = 6
 """The maximum number of outlines for one statement form.

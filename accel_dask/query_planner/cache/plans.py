@@ -14,21 +14,22 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.errors import QueryError
-from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.cache.form_plans import CachedPlan, TemplateCache, estimated_bytes
 from accel_dask.query_planner.cache.known_form import KnownForm
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.gate.places import parse_with_places
-from accel_dask.query_planner.gate.statement import check_complexity
-from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql_text.cache import (
+from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
+from accel_dask.sql.bind.resolve import resolve
+from accel_dask.sql.cache import (
     DEFAULT_BUDGET,
     TREE_BYTES_PER_CHARACTER,
     BoundedCache,
     CacheBudget,
     Turn,
 )
-from accel_dask.sql_text.forms import DUCKDB, Form
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.places import parse_with_places
+from accel_dask.sql.frontends.duckdb.statement import check_complexity
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.tree import ParsedQuery
 
 
 class PlanCache:
@@ -80,7 +81,7 @@ class PlanCache:
         """
         if plan := self._cached_plan(sql, context):
             return plan
-        form = DUCKDB.form(sql)
+        form = DUCKDB.fingerprint(sql)
         if form.text == sql:
             return self._plan(sql, form, context, turn)
         plan = self._cached_plan(form.text, context) or self._plan(sql, form, context, turn)
@@ -97,7 +98,7 @@ class PlanCache:
         """
         if self._cached_plan(sql, context):
             return
-        known = self._known(sql, DUCKDB.form(sql), context, turn)
+        known = self._known(sql, DUCKDB.fingerprint(sql), context, turn)
         resolve(QueryDraft(sql=sql, parsed=known.parsed), context)
 
     def statement(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> ParsedQuery:
@@ -109,7 +110,7 @@ class PlanCache:
         Raises:
             QueryError: If the statement is invalid or is not allowed.
         """
-        form = DUCKDB.form(sql)
+        form = DUCKDB.fingerprint(sql)
         parsed = self._known(sql, form, context, turn).private_copy(form)
         if parsed is None:
             with turn():
@@ -123,10 +124,10 @@ class PlanCache:
         Raises:
             QueryError: If the statement is invalid or is not allowed.
         """
-        parsed = self._known(sql, DUCKDB.form(sql), context, turn).parsed
+        parsed = self._known(sql, DUCKDB.fingerprint(sql), context, turn).parsed
         return parsed.form, parsed.fixed
 
-    def _known(self, sql: str, form: Form, context: PlanContext, turn: Turn) -> KnownForm:
+    def _known(self, sql: str, form: Fingerprint, context: PlanContext, turn: Turn) -> KnownForm:
         if known := self._find(form, context):
             return known
         with turn():
@@ -136,7 +137,7 @@ class PlanCache:
         cached = self._plans.get((context.cache_key, sql))
         return cached.plan if cached is not None and cached.inputs.are_current(context) else None
 
-    def _plan(self, sql: str, form: Form, context: PlanContext, turn: Turn) -> QueryPlan:
+    def _plan(self, sql: str, form: Fingerprint, context: PlanContext, turn: Turn) -> QueryPlan:
         known = self._find(form, context)
         cached = known.find(form, context) if known else None
         if cached is None:
@@ -148,14 +149,14 @@ class PlanCache:
         self._plans.put(key, cached, estimated_bytes(cached.plan))
         return cached.plan
 
-    def _find(self, form: Form, context: PlanContext) -> KnownForm | None:
+    def _find(self, form: Fingerprint, context: PlanContext) -> KnownForm | None:
         key = context.cache_key, form.key
         positions = self._fixed.get(key)
         if positions is None:
             return None
         return self._forms.get((key, *[(n, form.literals[n]) for n in positions]))
 
-    def _parse(self, sql: str, form: Form, context: PlanContext) -> KnownForm:
+    def _parse(self, sql: str, form: Fingerprint, context: PlanContext) -> KnownForm:
         try:
             parsed = parse_with_places(form, context)
         except QueryError:

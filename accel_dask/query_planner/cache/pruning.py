@@ -8,13 +8,8 @@ from typing import Any, Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.bind.binder import Bindings, Filter
-from accel_dask.query_planner.bind.sources import Operand
-from accel_dask.query_planner.gate.places import set_value
-from accel_dask.query_planner.plan import ValuePlace
 from accel_dask.query_planner.prune.bounds import TableShards
 from accel_dask.query_planner.prune.conditions import predicate_of
-from accel_dask.query_planner.prune.constants import cast_constant, literal_constant, ranges_for
 from accel_dask.query_planner.prune.filters import filtered_by
 from accel_dask.query_planner.prune.predicates import (
     HIGHEST,
@@ -22,11 +17,15 @@ from accel_dask.query_planner.prune.predicates import (
     And,
     Comparison,
     Predicate,
-    Range,
     operands,
 )
 from accel_dask.query_planner.prune.shards import BOUNDS
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.bind.binder import Bindings, Filter
+from accel_dask.sql.bind.sources import Operand
+from accel_dask.sql.constants import Range, cast_constant, literal_constant, ranges_for
+from accel_dask.sql.frontends.duckdb.places import set_value
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.tree import ValuePlace
 
 Values = Sequence[str]
 """The replaceable literals of a statement. Each is SQL text, such as `42` or `'abc'`."""

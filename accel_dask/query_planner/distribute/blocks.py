@@ -21,8 +21,6 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.nodes import bare, count_of, is_joined_list, own_nodes
-from accel_dask.query_planner.bind.scopes import Key, Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import (
     NUMBER,
     Aggregate,
@@ -36,12 +34,14 @@ from accel_dask.query_planner.distribute.aggregates import (
     is_grouping,
     may_average,
 )
-from accel_dask.query_planner.gate.functions import AGGREGATES, UNREPEATABLE
-from accel_dask.query_planner.gate.grammar import IS_PLUS
-from accel_dask.query_planner.gate.sized_calls import is_generated
-from accel_dask.query_planner.gate.statement import position_of
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Scan
+from accel_dask.sql.bind.nodes import bare, count_of, is_joined_list, own_nodes
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Key, Names, SelectScope
+from accel_dask.sql.frontends.duckdb.functions import AGGREGATES, UNREPEATABLE
+from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
+from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.frontends.duckdb.statement import position_of
+from accel_dask.sql.printers.duckdb import SplicedText
 
 _CLAUSE_LIST: Final = """
 distinct expressions from_ group having joins limit offset order qualify where

@@ -19,12 +19,13 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes, own_select
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.row_filters import row_filters
-from accel_dask.query_planner.physical import SplicedText, scan_relation, shard_ids
-from accel_dask.query_planner.plan import Scan
+from accel_dask.query_planner.physical import scan_relation, shard_ids
+from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes, own_select
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.printers.duckdb import SplicedText
 
 _MAX_DEPTH: Final = 4
 _INEXACT: Final = ("FLOAT", "DOUBLE", "INTERVAL")

@@ -8,9 +8,6 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.bind.columns import least_width
-from accel_dask.query_planner.bind.nodes import own_nodes
-from accel_dask.query_planner.bind.scopes import Key, Names
 from accel_dask.query_planner.distribute.blocks import (
     Block,
     NotMergeable,
@@ -18,14 +15,17 @@ from accel_dask.query_planner.distribute.blocks import (
     source_parts,
     span_of,
 )
-from accel_dask.query_planner.gate.implicit_names import (
+from accel_dask.sql.bind.columns import least_width
+from accel_dask.sql.bind.nodes import own_nodes
+from accel_dask.sql.bind.scopes import Key, Names
+from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
     last_name,
 )
-from accel_dask.query_planner.gate.names import derived_name
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit
+from accel_dask.sql.frontends.duckdb.names import derived_name
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 _COLUMN: Final = "accel_c"
 

@@ -21,10 +21,11 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only
 from accel_dask.query_planner.distribute.ranges import FromShards, column_range
-from accel_dask.query_planner.physical import SplicedText, relation_of
-from accel_dask.query_planner.plan import Scan
+from accel_dask.query_planner.physical import relation_of
+from accel_dask.sql.bind.nodes import conjuncts_of, has_only
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.printers.duckdb import SplicedText
 
 TYPES: Final = frozenset(["TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])
 LIMITS: Final = range(1, 1001)

@@ -10,12 +10,12 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.nodes import count_of, has_only, own_select
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
-from accel_dask.query_planner.gate.ctes import cte_of, is_recursive
-from accel_dask.query_planner.gate.functions import AGGREGATES
-from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import QueryDraft
+from accel_dask.sql.bind.nodes import count_of, has_only, own_select
+from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
+from accel_dask.sql.frontends.duckdb.functions import AGGREGATES
+from accel_dask.sql.printers.duckdb import SplicedText
 
 _TAIL: Final = ("with_", "limit", "offset")
 _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}

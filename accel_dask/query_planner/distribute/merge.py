@@ -15,10 +15,6 @@ from sqlglot import exp
 
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.bind.columns import UsedColumns
-from accel_dask.query_planner.bind.nodes import bare, own_nodes
-from accel_dask.query_planner.bind.result_columns import is_by_all, ordered_by
-from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.aggregates import (
     arguments_of,
     below,
@@ -44,15 +40,14 @@ from accel_dask.query_planner.distribute.items import (
     star_names,
 )
 from accel_dask.query_planner.distribute.ties import FirstRows, directions, first_rows, more_places
-from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
-from accel_dask.query_planner.physical import (
-    SplicedText,
-    relation_of,
-    scan_relation,
-    shard_ids,
-    table_edit,
-)
-from accel_dask.query_planner.plan import Edit
+from accel_dask.query_planner.physical import relation_of, scan_relation, shard_ids
+from accel_dask.sql.bind.columns import UsedColumns
+from accel_dask.sql.bind.nodes import bare, own_nodes
+from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
+from accel_dask.sql.printers.duckdb import SplicedText, table_edit
+from accel_dask.sql.tree import Edit
 
 _ORDER_BY_ALL: Final = re.compile(r"ORDER\s+BY\s+(?:ALL|\*)", re.IGNORECASE)
 _KEY, _PARTIAL, _ITEM, _ORDER = "accel_k", "accel_p", "accel_c", "accel_o"

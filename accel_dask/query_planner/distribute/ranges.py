@@ -15,13 +15,14 @@ from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
-from accel_dask.query_planner.bind.nodes import has_only
-from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.gate.implicit_names import is_part_of_name
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, ParsedQuery, Scan
-from accel_dask.query_planner.prune.constants import DAY_MICROSECONDS
 from accel_dask.query_planner.prune.shards import value_range
+from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.constants import DAY_MICROSECONDS
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 FromShards = Callable[[Scan, Callable[[Scan], str]], str]
 """A function that takes a scan and a callback, and returns the SQL that the callback writes.

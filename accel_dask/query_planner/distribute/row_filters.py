@@ -12,8 +12,8 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.bind.binder import Bindings
-from accel_dask.query_planner.plan import Scan
+from accel_dask.sql.bind.binder import Bindings
+from accel_dask.sql.bind.scans import Scan
 
 _COMPARISONS: Final = (
     exp.EQ,

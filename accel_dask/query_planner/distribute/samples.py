@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.nodes import is_by_chance, own_select
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, Scan
+from accel_dask.sql.bind.nodes import is_by_chance, own_select
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

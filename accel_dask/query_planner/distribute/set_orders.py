@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.result_columns import ordered_by
-from accel_dask.query_planner.bind.scopes import Key, Names, SelectScope
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit
+from accel_dask.sql.bind.result_columns import ordered_by
+from accel_dask.sql.bind.scopes import Key, Names, SelectScope
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 
 def order_edits(

@@ -7,24 +7,22 @@ from dataclasses import replace
 from functools import partial
 
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.query_planner.bind.columns import UsedColumns
-from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.ranges import FromShards, range_edits
 from accel_dask.query_planner.distribute.spread import spread_fragment
 from accel_dask.query_planner.distribute.ties import Relation, first_rows_edits, tie_edits
-from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
-from accel_dask.query_planner.physical import (
+from accel_dask.query_planner.physical import kind_at, scan_relation, shard_ids, tokens_of
+from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft
+from accel_dask.query_planner.series import guard_edits
+from accel_dask.sql.bind.columns import UsedColumns
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.printers.duckdb import (
     SplicedText,
-    kind_at,
     numbered_marks,
     restore_parameters,
-    scan_relation,
-    shard_ids,
     table_edit,
-    tokens_of,
 )
-from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft, Scan
-from accel_dask.query_planner.series import guard_edits
 
 
 def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:

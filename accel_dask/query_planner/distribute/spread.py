@@ -25,9 +25,6 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
-from accel_dask.query_planner.bind.columns import UsedColumns, least_width
-from accel_dask.query_planner.bind.nodes import conjuncts_of, opaque_part, own_select
-from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.blocks import (
     Block,
     BlockKind,
@@ -47,28 +44,28 @@ from accel_dask.query_planner.distribute.merge import Merge, merge_edits, part_s
 from accel_dask.query_planner.distribute.samples import Sample, sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.distribute.ties import tie_edits
-from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
-from accel_dask.query_planner.physical import (
-    SplicedText,
-    kind_at,
-    number_parameters,
-    parameter_edits,
-    scan_relation,
-    shard_ids,
-    table_edit,
-    tokens_of,
-)
+from accel_dask.query_planner.physical import kind_at, scan_relation, shard_ids, tokens_of
 from accel_dask.query_planner.plan import (
-    Edit,
     Fragment,
     Part,
     PartInput,
     PlanContext,
     QueryDraft,
-    Scan,
     SpreadRoute,
 )
 from accel_dask.query_planner.series import guard_edits
+from accel_dask.sql.bind.columns import UsedColumns, least_width
+from accel_dask.sql.bind.nodes import conjuncts_of, opaque_part, own_select
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.printers.duckdb import (
+    SplicedText,
+    number_parameters,
+    parameter_edits,
+    table_edit,
+)
+from accel_dask.sql.tree import Edit
 
 _Reads = list[tuple[DatasetRoute, tuple[ShardId, ...]]]
 _Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]

@@ -17,16 +17,17 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.bind.nodes import count_of
-from accel_dask.query_planner.bind.result_columns import is_by_all, ordered_by
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
-from accel_dask.query_planner.bind.sources import Output
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
 from accel_dask.query_planner.distribute.ranges import FromShards
-from accel_dask.query_planner.gate.functions import UNREPEATABLE
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, Scan
+from accel_dask.sql.bind.nodes import count_of
+from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import Output
+from accel_dask.sql.frontends.duckdb.functions import UNREPEATABLE
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 _WORDS: Final = re.compile(r"[^\W\d][\w$]*")
 _OTHER_QUERIES: Final = re.compile("summarize|pivot|values")

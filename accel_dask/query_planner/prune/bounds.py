@@ -13,10 +13,10 @@ from accel_dask.model.datasets.snapshot import ColumnStats, field_name
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.type_names import field_type
-from accel_dask.query_planner.bind.sources import FIELD, Operand, Step, kind_of
-from accel_dask.query_planner.prune.constants import calendar_day, instant, microseconds_of
-from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bound, Bounds, Value
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bound, Bounds
+from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
+from accel_dask.sql.cache import BoundedCache, CacheBudget
+from accel_dask.sql.constants import Value, calendar_day, instant, microseconds_of
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
 """A function that parses a minimum or maximum from shard statistics.

@@ -13,17 +13,6 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY, leading_weights
-from accel_dask.query_planner.bind.nodes import flat, has_only
-from accel_dask.query_planner.bind.sources import Operand, Step
-from accel_dask.query_planner.gate.sized_calls import called
-from accel_dask.query_planner.prune.constants import (
-    DATE_TYPES,
-    TIMESTAMP_TYPES,
-    Constant,
-    constant_of,
-    is_plain_type,
-    ranges_for,
-)
 from accel_dask.query_planner.prune.predicates import (
     FALSE,
     NULL,
@@ -40,8 +29,19 @@ from accel_dask.query_planner.prune.predicates import (
     Or,
     Predicate,
     Prefix,
-    Range,
 )
+from accel_dask.sql.bind.nodes import flat, has_only
+from accel_dask.sql.bind.sources import Operand, Step
+from accel_dask.sql.constants import (
+    DATE_TYPES,
+    TIMESTAMP_TYPES,
+    Constant,
+    Range,
+    constant_of,
+    is_plain_type,
+    ranges_for,
+)
+from accel_dask.sql.frontends.duckdb.sized_calls import called
 
 Resolve = Callable[[exp.Column], Operand | None]
 """A function that traces a column reference to the table columns that supply its values.

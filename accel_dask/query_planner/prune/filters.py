@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.bind.binder import Bindings, Filter
-from accel_dask.query_planner.bind.sources import Link
 from accel_dask.query_planner.prune.bounds import NullRow
 from accel_dask.query_planner.prune.conditions import predicate_of
 from accel_dask.query_planner.prune.predicates import TRUE, Predicate, operands
+from accel_dask.sql.bind.binder import Bindings, Filter
+from accel_dask.sql.bind.sources import Link
 
 
 @dataclass(eq=False, slots=True)

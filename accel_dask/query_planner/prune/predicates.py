@@ -16,7 +16,8 @@ from os.path import commonprefix
 from typing import Final, NamedTuple, Protocol
 
 from accel_dask.model.sort_keys import leading_weights
-from accel_dask.query_planner.bind.sources import Operand
+from accel_dask.sql.bind.sources import Operand
+from accel_dask.sql.constants import Range, Value
 
 TRUE: Final = 1
 FALSE: Final = 2
@@ -51,7 +52,6 @@ class Extreme:
 LOWEST: Final = Extreme(is_highest=False)
 HIGHEST: Final = Extreme(is_highest=True)
 
-Value = int | float | Decimal | str
 Bound = int | float | Decimal | str | Extreme
 
 
@@ -76,16 +76,6 @@ class Shards(Protocol):
 
     def bounds(self, operand: Operand) -> Bounds | None:
         """Return the bounds of `operand`, or None if it is not a column of this table."""
-
-
-class Range(NamedTuple):
-    """The range of values that a constant may have after DuckDB converts it for a comparison.
-
-    Usually the conversion is exact, and `low` equals `high`.
-    """
-
-    low: Value
-    high: Value
 
 
 @dataclass(frozen=True, slots=True)

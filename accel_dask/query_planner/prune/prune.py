@@ -8,8 +8,9 @@ from dataclasses import replace
 from accel_dask.errors import EpochRetired, InvalidQuery
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.shard_ref import ShardRef
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.prune.shards import RemainingShards, prune_shards
+from accel_dask.sql.bind.scans import Scan
 
 
 def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:

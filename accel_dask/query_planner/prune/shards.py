@@ -14,13 +14,13 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.bind.binder import bind, datasets_of
-from accel_dask.query_planner.bind.sources import Link, kind_of
-from accel_dask.query_planner.log_privacy import without_text
-from accel_dask.query_planner.plan import FormFacts
 from accel_dask.query_planner.prune.bounds import BoundsCache, TableShards
 from accel_dask.query_planner.prune.filters import TableInstance, table_instances
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, TRUE, Bound, operands
+from accel_dask.sql.bind.binder import bind, datasets_of
+from accel_dask.sql.bind.sources import Link, kind_of
+from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.tree import FormFacts
 
 logger = logging.getLogger(__name__)
 

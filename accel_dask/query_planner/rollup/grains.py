@@ -25,18 +25,18 @@ from typing import Final, Literal
 from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
-from accel_dask.query_planner.bind.nodes import has_only
 from accel_dask.query_planner.distribute.aggregates import call_name
-from accel_dask.query_planner.gate.places import is_value
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.prune.constants import (
+from accel_dask.query_planner.rollup.zones import is_zone_aligned
+from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.constants import (
     DATE_TYPES,
     DAY_MICROSECONDS,
     TIMESTAMP_TYPES,
     constant_of,
     is_plain_type,
 )
-from accel_dask.query_planner.rollup.zones import is_zone_aligned
+from accel_dask.sql.frontends.duckdb.places import is_value
+from accel_dask.sql.printers.duckdb import SplicedText
 
 TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
 SECOND: Final = 1_000_000

@@ -16,10 +16,12 @@ from sqlglot import exp
 from accel_dask.model.datasets.rollup import RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
-from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, QueryDraft, Scan
+from accel_dask.query_planner.plan import QueryDraft
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 _MAX_MATCHES: Final = 3
 """The maximum number of cached matches for one table.

@@ -28,16 +28,17 @@ from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.type_names import FLOATS
-from accel_dask.query_planner.bind.nodes import may_be_opaque, opaque_part, own_children, own_nodes
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate, is_grouping
-from accel_dask.query_planner.gate.functions import AGGREGATES
-from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
-from accel_dask.query_planner.gate.names import derived_name
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Edit, Scan
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, total_count
 from accel_dask.query_planner.rollup.periods import TimeUses
+from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_children, own_nodes
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.frontends.duckdb.functions import AGGREGATES
+from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
+from accel_dask.sql.frontends.duckdb.names import derived_name
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit
 
 _CLAUSES: Final = frozenset(
     [

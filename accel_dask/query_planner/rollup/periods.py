@@ -19,20 +19,21 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
-from accel_dask.query_planner.bind.scopes import Names, SelectScope
-from accel_dask.query_planner.bind.sources import kind_of
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import Limit, Period, Scan
+from accel_dask.query_planner.plan import Limit, Period
 from accel_dask.query_planner.prune.bounds import truncated
-from accel_dask.query_planner.prune.constants import (
+from accel_dask.query_planner.prune.shards import BOUNDS, value_range
+from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
+from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import kind_of
+from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
     Constant,
     constant_of,
     ranges_for,
 )
-from accel_dask.query_planner.prune.shards import BOUNDS, value_range
-from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
+from accel_dask.sql.printers.duckdb import SplicedText
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""

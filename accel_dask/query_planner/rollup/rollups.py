@@ -19,28 +19,21 @@ from accel_dask.errors import QueryError
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.bind.nodes import own_select
-from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.set_orders import order_edits
-from accel_dask.query_planner.log_privacy import without_text
-from accel_dask.query_planner.physical import SplicedText, numbered_marks, parameter_edits
-from accel_dask.query_planner.plan import (
-    EdgeBucket,
-    Edges,
-    Edit,
-    ParsedQuery,
-    Period,
-    PlanContext,
-    QueryDraft,
-    Scan,
-)
+from accel_dask.query_planner.plan import Period, PlanContext, QueryDraft
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.known_matches import KnownMatch, known_match
 from accel_dask.query_planner.rollup.match import NoMatch
 from accel_dask.query_planner.rollup.periods import Cut, cut_of, limit_sql, rows_in
 from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
 from accel_dask.query_planner.verdict import rows_of
-from accel_dask.sql_text.literals import without_literals
+from accel_dask.sql.bind.nodes import own_select
+from accel_dask.sql.bind.scans import EdgeBucket, Edges, Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.lexer.redaction import without_literals
+from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, parameter_edits
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 _table = lru_cache(maxsize=1000)(rollup_table)
 logger = logging.getLogger(__name__)

@@ -8,7 +8,8 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.rollup import RollupTable, rollup_key
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.rollups import rollup_shard_id
-from accel_dask.query_planner.plan import PlanContext, Scan
+from accel_dask.query_planner.plan import PlanContext
+from accel_dask.sql.bind.scans import Scan
 
 _MAX_VALUE_BYTES = 16
 

@@ -24,17 +24,18 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_needs import Need, content_of
 from accel_dask.model.type_names import enum_labels
-from accel_dask.query_planner.bind.nodes import own_select
-from accel_dask.query_planner.bind.resolve import resolve
-from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.enum_order import keep_enum_order
-from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.physical import SplicedText, numbered_marks
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
-from accel_dask.query_planner.session import replace_session_values
+from accel_dask.sql.bind.nodes import own_select
+from accel_dask.sql.bind.resolve import resolve
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.rewrites.enum_order import keep_enum_order
+from accel_dask.sql.rewrites.session import replace_session_values
 
 
 class FoundNeed(NamedTuple):

@@ -27,7 +27,7 @@ from accel_dask.model.datasets.rollup import resolve_rollups
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SourceSnapshot
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import did_you_mean
-from accel_dask.query_planner.enum_order import filter_with_enum_order
+from accel_dask.sql.rewrites.enum_order import filter_with_enum_order
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from accel_dask.model.audit import AdminEvent
 from accel_dask.model.codec import encode
 from accel_dask.model.principal import Principal
 from accel_dask.query_log.tables import Row, storable
-from accel_dask.sql_text.literals import without_literals
+from accel_dask.sql.lexer.redaction import without_literals
 from flightsql_gateway.observability.receipts import Receipt
 
 MAX_TEXT_CHARACTERS: Final = 64 * 1024

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 from accel_dask.errors import QueryError
 from accel_dask.executor.catalog.messages import SYSTEM_DATABASE
 from accel_dask.model.system_tables import SCHEMA, system_table
-from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES, LexemeKind, tokenize
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES, LexemeKind, tokenize
+from accel_dask.sql.lexer.tokens import tokens
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 DUCKDB: Final = CatalogFlavor("duckdb", lambda _tenant, _routes: ())

@@ -11,7 +11,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted, quoted_text
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.type_names import FLOATS
-from accel_dask.query_planner.plan import CATALOG
+from accel_dask.sql.tree import CATALOG
 
 
 def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:

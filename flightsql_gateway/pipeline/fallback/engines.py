@@ -25,7 +25,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import EngineLoad
-from accel_dask.query_planner.fallback_sql.engine_types import check_columns
+from accel_dask.sql.fallback.engine_types import check_columns
 from flightsql_gateway.pipeline.fallback.breaker import Breaker
 from flightsql_gateway.pipeline.fallback.engine_metrics import EngineCounts, EngineMetrics
 from flightsql_gateway.pipeline.fallback.target import Target

@@ -10,8 +10,8 @@ from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import FallbackRoute, RoutingTable
-from accel_dask.query_planner.bind.resolve import own_name
-from accel_dask.query_planner.plan import ParsedQuery, TableReference
+from accel_dask.sql.bind.resolve import own_name
+from accel_dask.sql.tree import ParsedQuery, TableReference
 from flightsql_gateway.pipeline.fallback.reasons import reason_of
 from flightsql_gateway.pipeline.requests.query import Query
 

@@ -14,20 +14,18 @@ from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import NotPortable
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import FallbackRoute, RoutingTable
-from accel_dask.query_planner.fallback_sql import literals
-from accel_dask.query_planner.fallback_sql.compile import PortableQuery, compile_portable
-from accel_dask.query_planner.fallback_sql.dialects import dialect_named
-from accel_dask.query_planner.fallback_sql.engine_choice import (
+from accel_dask.sql.fallback import literals
+from accel_dask.sql.fallback.compile import PortableQuery, compile_portable
+from accel_dask.sql.fallback.dialects import dialect_named
+from accel_dask.sql.fallback.engine_choice import (
     engine_table,
     uses_time_travel,
     writer_of,
 )
-from accel_dask.query_planner.fallback_sql.from_clause import Table
-from accel_dask.query_planner.fallback_sql.tree import Node
-from accel_dask.query_planner.fallback_sql.write import EngineTable, Writer
-from accel_dask.query_planner.plan import (
-    ParsedQuery,
-)
+from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.fallback.tree import Node
+from accel_dask.sql.fallback.write import EngineTable, Writer
+from accel_dask.sql.tree import ParsedQuery
 from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_routes
 from flightsql_gateway.pipeline.requests.query import Query

@@ -12,9 +12,9 @@ import pyarrow as pa
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
+from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.turns import Turn

@@ -11,7 +11,7 @@ from collections.abc import Hashable
 from typing import NamedTuple
 
 from accel_dask.query_planner.plan import FragmentKind, QueryPlan
-from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from flightsql_gateway.pipeline.requests.query import Query
 
 
@@ -53,7 +53,7 @@ def statement_of(query: Query) -> Statement:
     """Return the part of the cache key that comes from `query`."""
     sql = query.sql
     has_comments = "--" in sql or "/*" in sql
-    text = DUCKDB.form(sql).text if has_comments else sql
+    text = DUCKDB.fingerprint(sql).text if has_comments else sql
     return Statement(text.strip(" \t\r\n"), query.parameters, query.is_rewritten)
 
 

@@ -11,15 +11,15 @@ from accel_dask.errors import QueryCancelled, QueryError
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.clock import (
+from accel_dask.sql.cache import BoundedCache, CacheBudget
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.rewrites.clock import (
     ClockForm,
     ClockTemplate,
     clock_form,
     clock_template,
     may_read_clock,
 )
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
-from accel_dask.sql_text.forms import DUCKDB
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
@@ -90,7 +90,7 @@ class ClockConstants:
     def _new_template(
         self, query: Query, statement: str, is_cancelled: Callable[[], bool]
     ) -> ClockTemplate | None:
-        forms, form = self._forms[query.principal.tenant], DUCKDB.form(statement)
+        forms, form = self._forms[query.principal.tenant], DUCKDB.fingerprint(statement)
         variants = forms.get(form.key) or ()
         for variant in variants:
             if template := variant.template(form):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
-from accel_dask.sql_text.placeholders import parameter_names, replaced
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql.lexer.placeholders import parameter_names, replaced
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 
 

@@ -18,20 +18,20 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.information_schema import (
+from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.information_schema import (
     METADATA,
     SYSTEM_SCHEMAS,
     Row,
     catalog_setup,
     metadata_table,
 )
-from accel_dask.sql_dialects.mysql.parse import refused
-from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
-from accel_dask.sql_dialects.mysql.show import NAME, as_select
-from accel_dask.sql_dialects.mysql.translator import Description
-from accel_dask.sql_dialects.mysql.values import TEXT, Constant
-from accel_dask.sql_dialects.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
+from accel_dask.sql.frontends.mysql.parse import refused
+from accel_dask.sql.frontends.mysql.scope import Context, Output, Relation
+from accel_dask.sql.frontends.mysql.show import NAME, as_select
+from accel_dask.sql.frontends.mysql.translator import Description
+from accel_dask.sql.frontends.mysql.values import TEXT, Constant
+from accel_dask.sql.frontends.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
 from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor

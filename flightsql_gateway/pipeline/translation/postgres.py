@@ -12,12 +12,12 @@ from accel_dask.errors import EpochRetired, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.catalog.contents import catalog_setup
-from accel_dask.sql_dialects.postgres.settings import Settings
-from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
-from accel_dask.sql_dialects.postgres.translate.scope import name_hint
-from accel_dask.sql_dialects.postgres.types import Field
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.catalog.contents import catalog_setup
+from accel_dask.sql.frontends.postgres.settings import Settings
+from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
+from accel_dask.sql.frontends.postgres.translate.scope import name_hint
+from accel_dask.sql.frontends.postgres.types import Field
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 

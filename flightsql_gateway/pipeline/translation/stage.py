@@ -10,7 +10,7 @@ from typing import TypeVar
 from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
-from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query

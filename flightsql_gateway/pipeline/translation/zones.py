@@ -11,7 +11,7 @@ from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.query_planner.session_zone import TimeKind, in_zone, mentions_zones, not_in_zone
+from accel_dask.sql.rewrites.session_zone import TimeKind, in_zone, mentions_zones, not_in_zone
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained

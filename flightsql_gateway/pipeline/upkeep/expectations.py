@@ -18,11 +18,11 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.nodes import bare, count_of, has_only
-from accel_dask.query_planner.gate.functions import AGGREGATES, GROUPS
-from accel_dask.query_planner.physical import SplicedText
-from accel_dask.query_planner.plan import ParsedQuery
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.bind.nodes import bare, count_of, has_only
+from accel_dask.sql.frontends.duckdb.functions import AGGREGATES, GROUPS
+from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import ParsedQuery
 
 _OVER_ROWS: Final = AGGREGATES.union(GROUPS["Windows"])
 """The functions that combine several rows."""

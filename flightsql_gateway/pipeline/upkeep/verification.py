@@ -20,9 +20,9 @@ from accel_dask.errors import AccelError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Mismatch
 from accel_dask.model.routing import DisabledRollups, RoutingTable
-from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_text.literals import without_literals
+from accel_dask.sql.lexer.redaction import without_literals
+from accel_dask.sql.log_privacy import without_text
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.entries import CachedResult

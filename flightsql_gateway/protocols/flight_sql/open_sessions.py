@@ -11,7 +11,7 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.principal import Principal
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting
 from flightsql_gateway.protocols.sessions.commands import Command

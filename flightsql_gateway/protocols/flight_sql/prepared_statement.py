@@ -16,7 +16,7 @@ from pyarrow import flight
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql_text.placeholders import parameter_names
+from accel_dask.sql.lexer.placeholders import parameter_names
 from accel_dask.wire.arrow_types import arrow_type
 from flightsql_gateway.protocols.flight_sql import messages
 from flightsql_gateway.protocols.flight_sql.call import FlightCall

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from accel_dask.query_planner.plan import CATALOG
+from accel_dask.sql.tree import CATALOG
 from flightsql_gateway.protocols.flight_sql import messages
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 

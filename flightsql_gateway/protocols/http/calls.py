@@ -28,7 +28,7 @@ from accel_dask.errors import (
 from accel_dask.model.fair_slots import has_room
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from flightsql_gateway.authentication.credentials import MISMATCH, BearerToken, Login
 from flightsql_gateway.pipeline.requests.options import AS_USER, Options, read_options
 from flightsql_gateway.protocols.base import GatewayParts

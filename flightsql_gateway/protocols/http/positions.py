@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
 from accel_dask.model.names import folded
-from accel_dask.query_planner.gate.lexemes import position
-from accel_dask.sql_text.placeholders import original_span, replaced
-from accel_dask.sql_text.tokens import tokens
+from accel_dask.sql.frontends.duckdb.lexemes import position
+from accel_dask.sql.lexer.placeholders import original_span, replaced
+from accel_dask.sql.lexer.tokens import tokens
 
 _MAX_SEARCHED: Final = 50_000
 """The maximum length of a statement that is searched for the name that caused an error.

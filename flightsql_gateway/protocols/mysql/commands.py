@@ -12,8 +12,8 @@ import pyarrow as pa
 from mysql_mimic.types import Commands, ServerStatus, uint_len
 
 from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, QueryCancelled
-from accel_dask.sql_dialects.mysql.column_types import MySqlType, definition, mysql_type
-from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql.frontends.mysql.column_types import MySqlType, definition, mysql_type
+from accel_dask.sql.frontends.mysql.parse import refused
 from flightsql_gateway.pipeline.translation.mysql import returns_rows
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
 from flightsql_gateway.protocols.mysql.prepared import PreparedStatements

@@ -11,7 +11,7 @@ from mysql_mimic.types import Capabilities, ServerStatus, uint_2
 
 from accel_dask import errors
 from accel_dask.errors import AccelError, InvalidQuery, TextLimit
-from accel_dask.sql_dialects.raised_errors import raised_message
+from accel_dask.sql.frontends.raised_errors import raised_message
 from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
 from flightsql_gateway.protocols.tcp.link import Link
 

@@ -12,8 +12,8 @@ import pyarrow.compute as pc
 from mysql_mimic.types import str_len
 
 from accel_dask.errors import UnsupportedQuery
-from accel_dask.sql_dialects.mysql.column_types import MySqlType
-from accel_dask.sql_dialects.mysql.values import Kind
+from accel_dask.sql.frontends.mysql.column_types import MySqlType
+from accel_dask.sql.frontends.mysql.values import Kind
 from flightsql_gateway.protocols.rows.cells import is_small, joined, lengths, packed, python_text
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 

@@ -14,15 +14,15 @@ from sqlglot import exp
 from accel_dask.errors import AccelError, EpochRetired, InvalidQuery, ReadOnly
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
-from accel_dask.sql_dialects.mysql.column_types import MySqlType, mysql_type
-from accel_dask.sql_dialects.mysql.information_schema import METADATA, Row
-from accel_dask.sql_dialects.mysql.parse import parse, refused
-from accel_dask.sql_dialects.mysql.queries import translate
-from accel_dask.sql_dialects.mysql.scope import Context, Output
-from accel_dask.sql_dialects.mysql.show import NAME, check_database, unquoted
-from accel_dask.sql_dialects.mysql.translator import Description
-from accel_dask.sql_dialects.mysql.values import Constant
-from accel_dask.sql_dialects.mysql.variables import DEFAULTS, Variables
+from accel_dask.sql.frontends.mysql.column_types import MySqlType, mysql_type
+from accel_dask.sql.frontends.mysql.information_schema import METADATA, Row
+from accel_dask.sql.frontends.mysql.parse import parse, refused
+from accel_dask.sql.frontends.mysql.queries import translate
+from accel_dask.sql.frontends.mysql.scope import Context, Output
+from accel_dask.sql.frontends.mysql.show import NAME, check_database, unquoted
+from accel_dask.sql.frontends.mysql.translator import Description
+from accel_dask.sql.frontends.mysql.values import Constant
+from accel_dask.sql.frontends.mysql.variables import DEFAULTS, Variables
 from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.options import DEFAULTS as NO_OPTIONS

@@ -16,12 +16,12 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.model.routing import RoutingTable
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
-from accel_dask.sql_dialects.postgres.syntax.tree import Copy, QueryText
-from accel_dask.sql_dialects.postgres.translate.context import Parameters
-from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.settings import REPORTED, Settings
+from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
+from accel_dask.sql.frontends.postgres.syntax.tree import Copy, QueryText
+from accel_dask.sql.frontends.postgres.translate.context import Parameters
+from accel_dask.sql.frontends.postgres.types import PgType
 from flightsql_gateway.protocols.postgres import messages
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
 from flightsql_gateway.protocols.postgres.messages import Body

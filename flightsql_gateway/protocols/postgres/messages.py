@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Final
 
 from accel_dask.errors import AccelError
-from accel_dask.sql_dialects.postgres.sqlstate import State, sqlstate_of
-from accel_dask.sql_dialects.postgres.types import Field, PgType
-from accel_dask.sql_dialects.raised_errors import raised_message
+from accel_dask.sql.frontends.postgres.sqlstate import State, sqlstate_of
+from accel_dask.sql.frontends.postgres.types import Field, PgType
+from accel_dask.sql.frontends.raised_errors import raised_message
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
 

@@ -9,9 +9,9 @@ from typing import Final, Generic, TypeVar
 import pyarrow as pa
 
 from accel_dask.errors import LimitExceeded, PermissionDenied
-from accel_dask.sql_dialects.postgres.sqlstate import State
-from accel_dask.sql_dialects.postgres.syntax.tree import Statement
-from accel_dask.sql_dialects.postgres.types import Field, PgType
+from accel_dask.sql.frontends.postgres.sqlstate import State
+from accel_dask.sql.frontends.postgres.syntax.tree import Statement
+from accel_dask.sql.frontends.postgres.types import Field, PgType
 from flightsql_gateway.protocols.rows.cells import slices
 
 T = TypeVar("T")

@@ -12,8 +12,8 @@ import pyarrow as pa
 from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.access.roles import NO_DEFINITIONS
 from accel_dask.model.ids import DatasetId, EpochNumber
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.settings import (
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.settings import (
     REPORTED,
     Settings,
     all_settings,
@@ -21,8 +21,8 @@ from accel_dask.sql_dialects.postgres.settings import (
     setting,
     timeout_ms,
 )
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
-from accel_dask.sql_dialects.postgres.syntax.tree import (
+from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
+from accel_dask.sql.frontends.postgres.syntax.tree import (
     Copy,
     Declare,
     Explain,
@@ -35,11 +35,11 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     Statement,
     TransactionControl,
 )
-from accel_dask.sql_dialects.postgres.translate.context import Parameters
-from accel_dask.sql_dialects.postgres.translate.queries import (
+from accel_dask.sql.frontends.postgres.translate.context import Parameters
+from accel_dask.sql.frontends.postgres.translate.queries import (
     constant_arguments,
 )
-from accel_dask.sql_dialects.postgres.types import Field
+from accel_dask.sql.frontends.postgres.types import Field
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from accel_dask.model.verifiers import SCRAM_ITERATIONS, Verifiers, scram_salt
-from accel_dask.sql_dialects.postgres.sqlstate import State
+from accel_dask.sql.frontends.postgres.sqlstate import State
 
 MECHANISM: Final = "SCRAM-SHA-256"
 _FIRST: Final = re.compile(rb"([ny],,)(n=[^,]*,r=([!-+\--~]+))")

@@ -11,9 +11,9 @@ from typing import Final
 from accel_dask.errors import AccelError, UnsupportedQuery
 from accel_dask.model.access.providers import JWT_USER, MAX_JWT_CHARACTERS
 from accel_dask.model.principal import Principal
-from accel_dask.query_planner.plan import CATALOG
-from accel_dask.sql_dialects.postgres.settings import Settings, initial_settings, with_setting
-from accel_dask.sql_dialects.postgres.sqlstate import State
+from accel_dask.sql.frontends.postgres.settings import Settings, initial_settings, with_setting
+from accel_dask.sql.frontends.postgres.sqlstate import State
+from accel_dask.sql.tree import CATALOG
 from flightsql_gateway.authentication.credentials import ChallengeResponse, Login, Password
 from flightsql_gateway.pipeline.running import client_limit
 from flightsql_gateway.protocols.base import GatewayParts

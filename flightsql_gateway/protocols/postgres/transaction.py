@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from accel_dask.errors import LimitExceeded
-from accel_dask.sql_dialects.postgres.settings import Settings, setting, with_setting
-from accel_dask.sql_dialects.postgres.sqlstate import State
-from accel_dask.sql_dialects.postgres.syntax.tree import Set, Statement, TransactionControl
+from accel_dask.sql.frontends.postgres.settings import Settings, setting, with_setting
+from accel_dask.sql.frontends.postgres.sqlstate import State
+from accel_dask.sql.frontends.postgres.syntax.tree import Set, Statement, TransactionControl
 from flightsql_gateway.protocols.sessions.session import Session
 
 _MAX_SAVEPOINTS: Final = 256

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from accel_dask.errors import InvalidQuery, ReadOnly
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
-from accel_dask.query_planner.gate.lexemes import tokenize
-from accel_dask.query_planner.plan import CATALOG
-from accel_dask.sql_dialects.postgres.literals import zone_name
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.frontends.postgres.literals import zone_name
+from accel_dask.sql.tree import CATALOG
 
 
 class Command(Enum):

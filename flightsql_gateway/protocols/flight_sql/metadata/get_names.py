@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from accel_dask.query_planner.plan import CATALOG
+from accel_dask.sql.tree import CATALOG
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.metadata.get_tables import TABLE_TYPES
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional

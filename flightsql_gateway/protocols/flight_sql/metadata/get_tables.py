@@ -13,8 +13,8 @@ import pyarrow as pa
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.type_names import FLOATS, enum_labels
-from accel_dask.query_planner.bind.lineage import Lineage
-from accel_dask.query_planner.plan import CATALOG
+from accel_dask.sql.bind.lineage import Lineage
+from accel_dask.sql.tree import CATALOG
 from accel_dask.wire.arrow_types import schema_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.protocols.flight_sql.call import FlightCall

@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.types import PgType
 from flightsql_gateway.protocols.postgres.values.text_format import plain_digits
 from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
 from flightsql_gateway.protocols.rows.text import concat, interval_parts

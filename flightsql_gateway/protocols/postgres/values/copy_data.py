@@ -12,9 +12,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from accel_dask.sql_dialects.postgres.sqlstate import State
-from accel_dask.sql_dialects.postgres.syntax.tree import CopyOptions
-from accel_dask.sql_dialects.postgres.types import Field
+from accel_dask.sql.frontends.postgres.sqlstate import State
+from accel_dask.sql.frontends.postgres.syntax.tree import CopyOptions
+from accel_dask.sql.frontends.postgres.types import Field
 from flightsql_gateway.protocols.postgres.messages import message
 from flightsql_gateway.protocols.postgres.values.data_rows import conformed, data_rows
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells

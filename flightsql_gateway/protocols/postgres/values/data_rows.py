@@ -9,9 +9,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_supported
-from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.sqlstate import not_supported
+from accel_dask.sql.frontends.postgres.types import PgType
 from flightsql_gateway.protocols.postgres.values.binary_format import binary_cells
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells
 from flightsql_gateway.protocols.rows.cells import contiguous, is_small, python_text

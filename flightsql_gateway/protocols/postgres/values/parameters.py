@@ -9,10 +9,10 @@ import uuid
 from decimal import Decimal
 from typing import Final
 
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.literals import Interval
-from accel_dask.sql_dialects.postgres.sqlstate import State
-from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.literals import Interval
+from accel_dask.sql.frontends.postgres.sqlstate import State
+from accel_dask.sql.frontends.postgres.types import PgType
 from flightsql_gateway.protocols.postgres import messages
 
 _EPOCH: Final = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)

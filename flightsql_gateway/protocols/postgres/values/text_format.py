@@ -14,9 +14,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_supported
-from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.sqlstate import not_supported
+from accel_dask.sql.frontends.postgres.types import PgType
 from flightsql_gateway.protocols.rows.text import as_text, concat, interval_parts, joined_items
 
 _FIRST_DAY: Final = -719_162

@@ -1,0 +1,1 @@
+"""The SQL compiler's front half: lexer, front ends, binder, rewrites and printers."""

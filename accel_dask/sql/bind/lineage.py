@@ -1,0 +1,51 @@
+"""Finds the result columns that are plain copies of dataset columns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.plan import QueryDraft
+from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.scopes import Names
+
+
+@dataclass(frozen=True, slots=True)
+class Lineage:
+    """The origin of a result's columns."""
+
+    columns: tuple[tuple[Column, ...], ...] = ()
+    """For each result column, the dataset columns from which its values are copied.
+
+    A column of a UNION has several source columns, and a computed column has none. The tuple can
+    have fewer elements than the result has columns. This happens if the planner cannot determine
+    the last columns of the result.
+    """
+    rows_of: DatasetRoute | None = None
+    """The dataset that a plain `SELECT ... FROM dataset [WHERE ...]` reads. Otherwise None."""
+
+
+def lineage_of(draft: QueryDraft) -> Lineage:
+    """Trace each result column of `draft` to the dataset columns that it is copied from.
+
+    The `resolve` pass must already have run on `draft`.
+    """
+    names = Names(draft)
+    query = names.parsed.tree.unnest()
+    routes = [names.scans[id(node)].route for node in names.bindings.nodes]
+    columns = tuple(
+        tuple(routes[place.table].columns[place.column] for place in column.copy_of)
+        for column in names.columns_of(query).columns
+    )
+    source = query.args.get("from_")
+    scan = names.scans.get(id(source.this)) if source is not None else None
+    is_projection = (
+        isinstance(query, exp.Select)
+        and scan is not None
+        and has_only(query, "expressions", "from_", "where")
+        and has_only(scan.reference.node, "this", "db", "catalog", "alias")
+    )
+    return Lineage(columns, scan.route if scan is not None and is_projection else None)

@@ -1,0 +1,82 @@
+"""A table reference together with the data that it reads."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.serving.executor import Attachment
+from accel_dask.sql.tree import TableReference
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EdgeBucket:
+    """A time bucket that is only partly inside the query's time range.
+
+    The query reads such a bucket from the dataset's rows instead of the rollup.
+    """
+
+    column: str
+    start: str
+    end: str
+    """The exclusive end of the bucket.
+
+    `start` and `end` are SQL expressions. Their parameters are written as temporary markers; see
+    `physical.parameter_edits`.
+    """
+    shards: tuple[int, ...]
+    """The indexes of the shards that might have rows in the bucket."""
+    is_lower: bool | None
+    """Whether the time range in the query's WHERE clause starts or ends inside this bucket.
+
+    True means that the range starts here, so the WHERE clause excludes the bucket's start time.
+    False means that the range ends here, so the clause excludes all later buckets. None means that
+    neither is known.
+    """
+    number: int
+    """The index of this bucket among all edge buckets of `QueryDraft.periods`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Edges:
+    """The dataset rows that a scan reads in addition to a rollup.
+
+    These rows belong to time buckets that are only partly inside the query's time range.
+    """
+
+    route: DatasetRoute
+    """The route of the dataset itself, as opposed to the route of its rollup.
+
+    Both routes list the shards in the same order.
+    """
+    buckets: tuple[EdgeBucket, ...]
+    measures: Mapping[str, str]
+    """Maps each measure column of the rollup to SQL that computes the measure for a single row."""
+
+    @property
+    def shards(self) -> tuple[ShardSummary, ...]:
+        """The shards whose rows are read."""
+        indexes = {index for bucket in self.buckets for index in bucket.shards}
+        return tuple(self.route.shards[index] for index in sorted(indexes))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scan:
+    """A resolved table reference, with the epoch and the shards that it reads."""
+
+    reference: TableReference
+    route: DatasetRoute
+    shards: tuple[int, ...]
+    """The indexes of the shards in `route.shards`."""
+    edges: Edges | None = None
+    """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
+
+    @property
+    def attachments(self) -> dict[Attachment, ShardSummary]:
+        """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
+        name, epoch = self.route.dataset_id.name, self.route.epoch
+        shards = [self.route.shards[index] for index in self.shards]
+        shards += self.edges.shards if self.edges else ()
+        return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}

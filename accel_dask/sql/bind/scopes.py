@@ -1,0 +1,222 @@
+"""Resolves a statement's column references, and detects references to outer queries."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlglot import exp
+
+from accel_dask.errors import UnsupportedQuery
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import TenantId
+from accel_dask.model.names import folded
+from accel_dask.query_planner.plan import QueryDraft
+from accel_dask.sql.bind.binder import bind
+from accel_dask.sql.bind.nodes import column_at, is_joined_list
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Source
+from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import CATALOG, Edit
+
+Key = tuple[str, str]
+"""The identity of a column: the pair (table name or alias, column name), in lowercase.
+
+The table name is empty if several tables share the column, as with USING. For a struct field, the
+second element is the column name and the field names, joined with NUL characters. For example, the
+field `t.address.city` has the table name `t` and the names `address` and `city`.
+"""
+
+
+class Names:
+    """The resolved names of one statement."""
+
+    def __init__(self, draft: QueryDraft) -> None:
+        assert draft.parsed is not None
+        self.parsed = draft.parsed
+        self.scans = {id(scan.reference.node): scan for scan in draft.scans}
+        """The scans, by the ID of their table node."""
+        tables = [(scan.reference.node, scan.route) for scan in draft.scans]
+        self.bindings = bind(draft.parsed.tree, tables, draft.parsed.facts)
+
+    def columns_of(self, query: exp.Expr) -> Output:
+        """Return the output columns of a SELECT or set operation."""
+        return self.bindings.outputs.get(id(query), UNKNOWN_OUTPUT)
+
+    def table_column(self, column: exp.Expr) -> tuple[Scan, Column] | None:
+        """Return the scan and dataset column that `column` refers to, or None if uncertain."""
+        key = self.bindings.find(column)
+        scan = self.scans.get(id(key[0].node)) if key is not None else None
+        if key is None or scan is None:
+            return None
+        (origin,) = key[0].columns[key[1]].origins
+        return scan, scan.route.columns[origin.place.column]
+
+    def own_prefixes(self, text: SplicedText, tenant: TenantId) -> Iterator[Edit]:
+        """Yield edits that remove `tenant.` or `accel.tenant.` from qualified column names.
+
+        For example, `acme.orders.amount` becomes `orders.amount`. The prefix must be removed
+        because executors have no schema with the tenant's name.
+
+        Raises:
+            UnsupportedQuery: If the unqualified name would refer to another table.
+        """
+        own = folded(tenant)
+        for column, joined in self.bindings.columns.values():
+            if column.args.get("db") is None:
+                continue
+            words = [folded(part.name) for part in column.parts]
+            place = 2 if words[:2] == [CATALOG, own] else int(words[0] == own)
+            sources = joined.named(words[place]) if 0 < place < len(words) - 1 else []
+            if not any(source.tenant for source in sources):
+                continue
+            if not sources[0].tenant:
+                raise UnsupportedQuery(
+                    f"The column reference {'.'.join(words)} is ambiguous. Give the table an alias."
+                )
+            first, table = (text.name_span(column.parts[at]) for at in (0, place))
+            if first is not None and table is not None:
+                yield Edit(start=first[0], end=table[0], replacement="")
+
+    def is_closed(self, query: exp.Expr) -> bool:
+        """Return whether the subquery `query` is certainly independent of its outer queries."""
+        pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
+        while pending:
+            node, scopes = pending.pop()
+            if isinstance(node, exp.Select):
+                scope = SelectScope(node, self)
+                if not scope.is_plain:
+                    return False
+                scopes = (scope, *scopes)
+            elif isinstance(node, exp.With | exp.Lateral | exp.Unnest) and not is_joined_list(node):
+                return False
+            column = column_at(node)
+            is_name = column is not None and isinstance(column.this, exp.Identifier)
+            if column is not None and is_name and not _is_known(column, scopes):
+                return False
+            if not isinstance(node, exp.Lambda):  # `opaque_part` handles columns inside lambdas
+                pending += [(child, scopes) for child in node.iter_expressions()]
+        return True
+
+
+class SelectScope:
+    """The sources in the FROM clause of one SELECT."""
+
+    def __init__(self, select: exp.Select, names: Names) -> None:
+        self.select = select
+        self._names = names
+        from_ = select.args.get("from_")
+        self._nodes = [from_.this] if from_ is not None else []
+        self._nodes += [join.this for join in select.args.get("joins") or ()]
+        known = names.bindings.sources
+        self.sources = tuple(
+            known.get(id(node)) or Source(folded(node.alias_or_name), UNKNOWN_OUTPUT)
+            for node in self._nodes
+        )
+        self._all = Joined(tuple(map(Member, self.sources)))
+        self._resolved: dict[int, tuple[exp.Column, Key | None]] = {}
+        """The results of `resolve`, keyed by node ID.
+
+        Each entry keeps its node alive, so that Python cannot give the ID to another node.
+        """
+        self.scans = {
+            source.name: names.scans[id(node)]
+            for source, node in zip(self.sources, self._nodes, strict=True)
+            if id(node) in names.scans
+        }
+        """The scans, by their name or alias in FROM."""
+        self.aliases = frozenset(
+            folded(item.alias) for item in select.expressions if isinstance(item, exp.Alias)
+        )
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the FROM clause is simple enough to analyze and rewrite.
+
+        Each table or subquery must have a unique name. The clause must not contain a PIVOT, a
+        sample or a nested join.
+        """
+        return len({source.name for source in self.sources}) == len(self._nodes) and all(
+            node.alias_or_name
+            and not any(node.args.get(name) for name in ("joins", "pivots", "sample"))
+            and (
+                source.output.is_complete
+                if is_joined_list(node) or _is_constant(node)
+                else isinstance(node, exp.Table | exp.Subquery) and not node.alias_column_names
+            )
+            for node, source in zip(self._nodes, self.sources, strict=True)
+        )
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the columns of all sources are known."""
+        return all(source.output.is_complete for source in self.sources)
+
+    def is_alias(self, column: exp.Column) -> bool:
+        """Return whether `column` refers to an alias in the select list.
+
+        The caller must first check that no table in FROM has a column with this name. A name can
+        also be both an alias and a table name. It then means the alias in ORDER BY, and the table's
+        whole row elsewhere.
+        """
+        name = folded(column.name)
+        is_row = any(source.name == name for source in self.sources)
+        is_row = is_row and not isinstance(column.parent, exp.Ordered)
+        return not column.table and name in self.aliases and not is_row
+
+    def is_own_alias(self, column: exp.Expr) -> bool:
+        """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
+        name, key = folded(column.name), self.resolve(column)
+        named = [item.this for item in self.select.expressions if folded(item.alias) == name]
+        return key is not None and len(named) == 1 and self.resolve(named[0]) == key
+
+    def column(self, column: exp.Expr) -> Column | None:
+        """Return the dataset column that `column` refers to, or None if that is uncertain."""
+        found = self._names.table_column(column)
+        return found[1] if found is not None else None
+
+    def spelling_of(self, column: exp.Column) -> str:
+        """Return DuckDB's result column name for `column`, with its exact letter case."""
+        known = self._names.bindings.columns.get(id(column))
+        return (known[1] if known is not None else self._all).spelling_of(column)
+
+    def type_of(self, column: exp.Expr) -> str:
+        """Return the DuckDB type of a dataset column or struct field, or '' if it is unknown."""
+        known = self.column(column)
+        if known is not None:
+            return known.type
+        field = self._all.field_of(column) if isinstance(column, exp.Column) else None
+        return field.type if field is not None else ""
+
+    def resolve(self, column: exp.Expr) -> Key | None:
+        """Return the source column that `column` refers to, or None if that is uncertain."""
+        if not isinstance(column, exp.Column):
+            return None
+        if id(column) not in self._resolved:
+            self._resolved[id(column)] = column, self._resolve(column)
+        return self._resolved[id(column)][1]
+
+    def _resolve(self, column: exp.Column) -> Key | None:
+        key = self._all.key_of(column)
+        if key is not None:
+            return key[0].name, key[1]
+        field = self._all.field_of(column)
+        if field is not None:
+            return field.column[0].name, "\0".join((field.column[1], *field.path))
+        name = folded(column.name)
+        is_shared = not column.table and self.is_known
+        # A column that two sources share, as with USING, belongs to neither of them.
+        is_shared = is_shared and any(name in source.columns for source in self.sources)
+        return ("", name) if is_shared else None
+
+
+def _is_constant(source: exp.Expr) -> bool:
+    """Return whether `source` is a constant series or a constant VALUES list."""
+    return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
+
+
+def _is_known(column: exp.Column, scopes: tuple[SelectScope, ...]) -> bool:
+    if any(scope.resolve(column) for scope in scopes):
+        return True
+    # The name may refer to an alias in the select list, unless a column shadows the alias.
+    return bool(scopes) and scopes[0].is_alias(column)

@@ -1,0 +1,261 @@
+"""Compiles the functions that can be sent to a fallback engine.
+
+These are date parts, date truncation, interval arithmetic, string functions and `abs`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
+from accel_dask.sql.fallback.tree import Node, signed
+from accel_dask.sql.fallback.types import (
+    BIGINT,
+    BOOL,
+    DATE,
+    TEXT,
+    TIMESTAMP,
+    TypeKind,
+)
+
+Read = Callable[[exp.Expr], Node]
+
+_TRUNCATIONS: Final = frozenset({"YEAR", "QUARTER", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE"})
+_DATE_PARTS: Final = frozenset({"YEAR", "QUARTER", "MONTH", "DAY", "DOW", "ISODOW", "DOY", "WEEK"})
+_TIME_PARTS: Final = frozenset({"HOUR", "MINUTE", "SECOND"})
+_PART_NAMES: Final = {
+    "YEARS": "YEAR", "MONTHS": "MONTH", "DAYS": "DAY", "DAYOFWEEK": "DOW", "WEEKDAY": "DOW",
+    "DAYOFYEAR": "DOY", "HOURS": "HOUR", "MINUTES": "MINUTE", "SECONDS": "SECOND",
+}  # fmt: skip
+_SHIFTS: Final = frozenset({"YEAR", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE", "SECOND"})
+_COUNT: Final = re.compile(r"-?\d{1,6}")
+_COUNT_AND_UNIT: Final = re.compile(r"(-?\d{1,6}) +([A-Za-z]+)")
+
+
+def _date_or_timestamp(node: exp.Expr, read: Read) -> Node:
+    value = read(node)
+    if value.type not in {DATE, TIMESTAMP}:
+        refuse(describe(node), "the value is not a date or timestamp")
+    return value
+
+
+def _truncated(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "unit")
+    unit = node.text("unit").upper()
+    if unit not in _TRUNCATIONS:
+        refuse(f"date_trunc to {unit or 'a unit that is not a literal'}")
+    value = _date_or_timestamp(node.this, read)
+    if value.type == DATE:
+        value = Node("cast", TIMESTAMP, (value,))
+    return Node("trunc", TIMESTAMP, (value,), text=unit)
+
+
+def _extracted(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "expression")
+    return date_parts(node.this.name, node.expression, read)
+
+
+def date_parts(part: str, of: exp.Expr, read: Read) -> Node:
+    """Compile `extract(part FROM value)`. The argument `of` is the date or timestamp value."""
+    name = _PART_NAMES.get(part.upper(), part.upper())
+    value = _date_or_timestamp(of, read)
+    if name not in _DATE_PARTS | _TIME_PARTS:
+        refuse(f"the date part {part}")
+    if name in _TIME_PARTS and value.type == DATE:
+        refuse(f"the date part {part}", "a date has no time of day")
+    return Node("part", BIGINT, (value,), text=name, size=14)
+
+
+def _part(name: str) -> Callable[[exp.Expr, Read], Node]:
+    def read_part(node: exp.Expr, read: Read) -> Node:
+        check_arguments(node, "this")
+        return date_parts(name, node.this, read)
+
+    return read_part
+
+
+def _day_of_week(node: exp.Expr, read: Read) -> Node:
+    """Compile `dayofweek`, which returns 0 for Sunday.
+
+    Newer versions of sqlglot set the argument `zero_based` on this node. It is accepted and
+    ignored, because DuckDB always counts from 0.
+    """
+    check_arguments(node, "this", "zero_based")
+    return date_parts("DOW", node.this, read)
+
+
+def _anonymous(node: exp.Expr, read: Read) -> Node:
+    name = str(node.this).lower()
+    if name in {"date_part", "datepart"} and len(node.expressions) == 2:
+        part = node.expressions[0]
+        if isinstance(part, exp.Literal) and part.is_string:
+            return date_parts(part.this, node.expressions[1], read)
+    return refuse(f"{name}()")
+
+
+def _days_between(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "expression", "unit", "date_part_boundary")
+    end, start = read(node.this), read(node.expression)
+    if node.text("unit").upper() != "DAY" or not end.type == start.type == DATE:
+        refuse(describe(node), "only the number of days between two dates is supported")
+    return Node("days_between", BIGINT, (end, start), size=32)
+
+
+def only_handles_infinity(node: exp.Expr) -> bool:
+    """Return whether the `coalesce` call `node` exists only to handle infinite dates.
+
+    The translator from PostgreSQL's SQL to DuckDB's turns a date function `f(d)` into
+    `coalesce(f(d), CASE WHEN isinf(d) THEN ... END)`. For a finite date, the two expressions are
+    equal.
+    """
+    call = node.this.this if type(node.this) is exp.Cast else node.this
+    if isinstance(call, exp.DateDiff):
+        dates = [call.this, call.expression]
+    elif isinstance(call, exp.Anonymous) and call.name.lower() == "date_part":
+        dates = call.expressions[1:]
+    else:
+        return False
+    match node.expressions:
+        case [exp.Case(args={"ifs": [branch]}) as case] if not (
+            case.this or case.args.get("default")
+        ):
+            tests = branch.this.flatten() if isinstance(branch.this, exp.Or) else [branch.this]
+            return all(
+                isinstance(test, exp.IsInf) and _untruncated(test.this) in map(_untruncated, dates)
+                for test in tests
+            )
+        case _:
+            return False
+
+
+def _untruncated(node: exp.Expr) -> exp.Expr:
+    while isinstance(node, exp.TimestampTrunc | exp.DateTrunc):
+        node = node.this
+    return node
+
+
+def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
+    """Return `value` shifted by a literal interval. The result is always a TIMESTAMP."""
+    check_arguments(interval, "this", "unit")
+    if value.type not in {DATE, TIMESTAMP}:
+        refuse(f"{value.type} {sign} an interval")
+    written = interval.this
+    text = str(written.this) if isinstance(written, exp.Literal) else ""
+    unit_node = interval.args.get("unit")
+    unit = unit_node.name.upper() if unit_node is not None else ""
+    both = _COUNT_AND_UNIT.fullmatch(text)
+    if both and not unit:
+        text, unit = both[1], both[2].upper()
+    unit = unit.removesuffix("S") if unit not in _SHIFTS else unit
+    if not _COUNT.fullmatch(text) or unit not in _SHIFTS:
+        refuse(
+            describe(interval),
+            "the interval must be an integer literal with a unit, as in INTERVAL 3 DAY",
+        )
+    if value.type == DATE:
+        value = Node("cast", TIMESTAMP, (value,))
+    count = int(text) * (-1 if sign == "-" else 1)
+    return Node("shift", TIMESTAMP, (value,), text=f"{count} {unit}")
+
+
+def _abs(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this")
+    value = read(node.this)
+    if not value.type.is_number:
+        refuse(describe(node))
+    return signed(value, "abs")
+
+
+def _length(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this")
+    value = read(node.this)
+    if value.type != TEXT:
+        refuse(describe(node))
+    return Node("length", BIGINT, (value,), size=40)
+
+
+def _substring(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "start", "length")
+    value, start = read(node.this), read(node.args["start"])
+    length = read(node.args["length"]) if node.args.get("length") is not None else None
+    return _slice(value, start, length, describe(node))
+
+
+def _left(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "expression")
+    one = Node("literal", BIGINT, text="1")
+    return _slice(read(node.this), one, read(node.expression), describe(node))
+
+
+def _slice(value: Node, start: Node, length: Node | None, what: str) -> Node:
+    numbers = [start] if length is None else [start, length]
+    if value.type != TEXT or any(
+        number.op != "literal" or number.type.kind is not TypeKind.INT for number in numbers
+    ):
+        refuse(what, "the arguments must be a string and literal positions")
+    if int(start.text) < 1 or (length is not None and int(length.text) < 0):
+        refuse(what, "databases treat zero and negative positions differently")
+    text = start.text if length is None else f"{start.text},{length.text}"
+    return Node("substring", TEXT, (value,), text=text)
+
+
+def _concatenated(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "expression", "safe")
+    left, right = read(node.this), read(node.expression)
+    if left.type != TEXT or right.type != TEXT:
+        refuse(describe(node), "|| is supported only for strings; cast the operands to VARCHAR")
+    return Node("concat", TEXT, (left, right))
+
+
+def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
+    """Return a compiler that turns `starts_with`, `ends_with` or `contains` into a LIKE.
+
+    `before` and `after` are the wildcards to put around the search string: '%' or ''.
+    """
+
+    def read_test(node: exp.Expr, read: Read) -> Node:
+        check_arguments(node, "this", "expression")
+        value, part = read(node.this), read(node.expression)
+        if value.type != TEXT or part.type != TEXT or part.op != "literal":
+            refuse(describe(node), "the arguments must be a string and a string literal")
+        plain = "".join("\\" + letter if letter in "%_\\" else letter for letter in part.text)
+        return Node("like", BOOL, (value,), text=before + plain + after)
+
+    return read_test
+
+
+CALLS: Final[Mapping[type[exp.Expr], Callable[[exp.Expr, Read], Node]]] = MappingProxyType(
+    {
+        exp.TimestampTrunc: _truncated,
+        exp.DateTrunc: _truncated,
+        exp.DateDiff: _days_between,
+        exp.Extract: _extracted,
+        exp.Year: _part("YEAR"),
+        exp.Quarter: _part("QUARTER"),
+        exp.Month: _part("MONTH"),
+        exp.Week: _part("WEEK"),
+        exp.WeekOfYear: _part("WEEK"),
+        exp.Day: _part("DAY"),
+        exp.DayOfMonth: _part("DAY"),
+        exp.DayOfWeek: _day_of_week,
+        exp.DayOfWeekIso: _part("ISODOW"),
+        exp.DayOfYear: _part("DOY"),
+        exp.Hour: _part("HOUR"),
+        exp.Minute: _part("MINUTE"),
+        exp.Second: _part("SECOND"),
+        exp.Anonymous: _anonymous,
+        exp.Abs: _abs,
+        exp.Length: _length,
+        exp.Substring: _substring,
+        exp.Left: _left,
+        exp.DPipe: _concatenated,
+        exp.StartsWith: _like_call("", "%"),
+        exp.EndsWith: _like_call("%", ""),
+        exp.Contains: _like_call("%", "%"),
+    }
+)

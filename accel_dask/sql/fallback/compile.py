@@ -1,0 +1,175 @@
+"""Compiles a validated statement into a `PortableQuery`, which can be written in any dialect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from sqlglot import exp
+
+from accel_dask.errors import NotPortable
+from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.fallback.refusals import describe, refuse
+from accel_dask.sql.fallback.select import QueryReader
+from accel_dask.sql.fallback.tree import (
+    Block,
+    Derived,
+    Node,
+    Output,
+    Query,
+    Scan,
+    UnionBlock,
+)
+from accel_dask.sql.frontends.duckdb.names import derived_name
+from accel_dask.sql.printers.duckdb import SplicedText, placeholders
+from accel_dask.sql.tree import ParsedQuery
+
+
+@dataclass(frozen=True, slots=True)
+class PortableQuery:
+    """A dialect-independent query with its scans and expected result columns."""
+
+    query: Query
+    scans: tuple[Scan, ...]
+    parameters: int
+    """The number of parameter values that must be bound."""
+
+    @property
+    def outputs(self) -> tuple[Output, ...]:
+        return self.query.outputs
+
+    @property
+    def max_rows(self) -> int | None:
+        """The maximum number of rows that the query can return, or None if there is no maximum."""
+        return self.query.max_rows
+
+
+def compile_portable(
+    parsed: ParsedQuery, tables: Mapping[int, Table], parameters: Sequence[Node] = ()
+) -> PortableQuery:
+    """Compile `parsed` into a portable query.
+
+    `tables` maps the node ID of each table reference to its dataset. `parameters` contains the
+    parameter values.
+
+    Raises:
+        NotPortable: If a fallback engine could return a different result than DuckDB. The message
+            names the construct.
+    """
+    reader = QueryReader(
+        tables=tables,
+        name_of=lambda item: _name_of(parsed, item),
+        tenant=next((str(table.dataset.tenant) for table in tables.values()), ""),
+        parameters=_parameters(parsed, parameters),
+    )
+    try:
+        query = reader.read(parsed.tree)
+    except RecursionError as error:
+        raise NotPortable(
+            "The statement is nested too deeply for the fallback engine. Use fewer levels of "
+            "subqueries and expressions."
+        ) from error
+    used = {node.text for node in _nodes(query) if node.op == "column"}
+    query = _pruned(query, used)
+    return PortableQuery(query, tuple(_scans(query)), parsed.parameters)
+
+
+def _name_of(parsed: ParsedQuery, item: exp.Expr) -> str:
+    """Return the name that DuckDB gives to a select-list item without an alias."""
+    span = SplicedText(parsed, ()).span(item)
+    name = derived_name(parsed.text[slice(*span)]) if span is not None else None
+    return name or refuse(describe(item), "the column has no name; add an alias with AS")
+
+
+def _parameters(parsed: ParsedQuery, values: Sequence[Node]) -> dict[int, Node]:
+    """Map the node ID of each placeholder to its parameter value."""
+    marks = placeholders(parsed)
+    if len(marks) != len(parsed.marks):
+        refuse("a parameter that is used several times")
+    return {id(mark): values[number] for mark, number in marks if number < len(values)}
+
+
+def _relations(block: Block) -> Iterator[Scan | Derived]:
+    yield block.relation
+    for join in block.joins:
+        yield join.relation
+
+
+def _own_nodes(query: Query) -> Iterator[Node]:
+    yield from (key.node for key in query.order)
+    if isinstance(query, UnionBlock):
+        return
+    yield from (item.node for item in query.items)
+    if query.where is not None:
+        yield query.where
+    yield from (join.on for join in query.joins if join.on is not None)
+    yield from (
+        relation.row_filter
+        for relation in _relations(query)
+        if isinstance(relation, Scan) and relation.row_filter is not None
+    )
+    if query.grouping is not None:
+        yield from (key.node for key in (*query.grouping.keys, *query.grouping.aggregates))
+        if query.grouping.having is not None:
+            yield query.grouping.having
+
+
+def _inner(query: Query) -> Iterator[Query]:
+    if isinstance(query, UnionBlock):
+        yield from query.branches
+        return
+    yield from (relation.query for relation in _relations(query) if isinstance(relation, Derived))
+
+
+def _nodes(query: Query) -> Iterator[Node]:
+    """Yield all expression nodes in `query`, including those of its subqueries."""
+    pending = list(_own_nodes(query))
+    while pending:
+        node = pending.pop()
+        yield node
+        pending += node.args
+        if node.query is not None:
+            yield from _nodes(node.query)
+    for inner in _inner(query):
+        yield from _nodes(inner)
+
+
+def _pruned(query: Query, used: set[str]) -> Query:
+    """Return `query` with the unused columns removed from its scans."""
+    if isinstance(query, UnionBlock):
+        return replace(query, branches=tuple(_pruned(branch, used) for branch in query.branches))
+    return replace(
+        query,
+        relation=_pruned_relation(query.relation, used),
+        joins=tuple(
+            replace(join, relation=_pruned_relation(join.relation, used)) for join in query.joins
+        ),
+    )
+
+
+def _pruned_relation(relation: Scan | Derived, used: set[str]) -> Scan | Derived:
+    if isinstance(relation, Derived):
+        return replace(relation, query=_pruned(relation.query, used))
+    columns = tuple(
+        column for column in relation.columns if f"{relation.alias}.{column.alias}" in used
+    )
+    columns = columns or relation.columns[:1]
+    if not columns:
+        refuse(f"{relation.dataset}, which has no column of a portable type")
+    return replace(relation, columns=columns)
+
+
+def _scans(query: Query) -> Iterator[Scan]:
+    if isinstance(query, Block):
+        yield from (relation for relation in _relations(query) if isinstance(relation, Scan))
+    for inner in _inner(query):
+        yield from _scans(inner)
+    for node in _own_nodes(query):
+        yield from _scans_in(node)
+
+
+def _scans_in(node: Node) -> Iterator[Scan]:
+    if node.query is not None:
+        yield from _scans(node.query)
+    for argument in node.args:
+        yield from _scans_in(argument)

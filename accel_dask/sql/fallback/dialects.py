@@ -1,0 +1,381 @@
+"""The SQL writers for the supported fallback engines.
+
+Differential tests run each writer's SQL and compare the results with DuckDB's. A writer without
+such tests is marked as unverified. An operator must explicitly enable an unverified writer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Final
+
+from accel_dask.errors import ConfigError, NotPortable
+from accel_dask.sql.fallback.tree import Node, OrderKey, ScannedColumn
+from accel_dask.sql.fallback.types import TEXT, TIMESTAMP, SqlType, TypeKind
+from accel_dask.sql.fallback.write import Writer
+
+
+class PostgresWriter(Writer):
+    """Writes SQL for PostgreSQL.
+
+    The SQL compensates for two behaviors of PostgreSQL. First, PostgreSQL's tables can contain NaN,
+    whereas accel-dask loads NaN as NULL. Second, PostgreSQL's string comparisons depend on the
+    locale.
+    """
+
+    name = "postgres"
+    division = "/"
+
+    def type_name(self, kind: SqlType, size: int) -> str:
+        plain = {TypeKind.DOUBLE: "DOUBLE PRECISION", TypeKind.TEXT: "TEXT"}
+        return plain.get(kind.kind) or super().type_name(kind, size)
+
+    def text_literal(self, value: str) -> str:
+        return f'({self.text(value)} COLLATE "C")'
+
+    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
+        written = super().cast(text, kind, size)
+        return f'({written} COLLATE "C")' if kind == TEXT else written
+
+    def scanned(self, column: ScannedColumn) -> str:
+        name = self.quote(column.name)
+        if column.type.kind is TypeKind.TEXT:
+            return f'({name} COLLATE "C")'
+        if column.type.kind is TypeKind.DOUBLE:
+            return f"NULLIF({name}, CAST('NaN' AS DOUBLE PRECISION))"
+        return name
+
+    def part(self, node: Node) -> str:
+        value = self.expression(node.args[0])
+        return f"CAST(FLOOR(EXTRACT({node.text} FROM {value})) AS BIGINT)"
+
+    def shifted(self, node: Node) -> str:
+        return f"({self.expression(node.args[0])} + INTERVAL '{node.text}')"
+
+    def add_days(self, node: Node) -> str:
+        return f"({self.expression(node.args[0])} + ({node.text}))"
+
+    def days_between(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        return f"CAST(({left} - {right}) AS BIGINT)"
+
+
+class SparkWriter(Writer):
+    """Writes Spark SQL for Sail, a Spark-compatible engine.
+
+    The SQL compensates for several behaviors of Sail. In strings, Sail drops doubled quotes and
+    treats a backslash as an escape character. Integers wrap around on overflow. TIMESTAMP has a
+    time zone. -0.0 is less than 0.0.
+    """
+
+    name = "spark"
+    as_of = "VERSION AS OF {}"
+
+    def quote(self, name: str) -> str:
+        return "`" + name.replace("`", "``") + "`"
+
+    def text(self, value: str) -> str:
+        return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
+
+    def type_name(self, kind: SqlType, size: int) -> str:
+        plain = {TypeKind.TEXT: "STRING", TypeKind.TIMESTAMP: "TIMESTAMP_NTZ"}
+        return plain.get(kind.kind) or super().type_name(kind, size)
+
+    def timestamp(self, value: str) -> str:
+        return f"TIMESTAMP_NTZ '{value}'"
+
+    def scanned(self, column: ScannedColumn) -> str:
+        name = self.quote(column.name)
+        if column.type.kind is TypeKind.DOUBLE:
+            return f"CASE WHEN isnan({name}) THEN NULL ELSE {self._unsigned(name)} END"
+        return name
+
+    @staticmethod
+    def _unsigned(number: str) -> str:
+        """Return SQL that turns -0.0 into 0.0.
+
+        Sail treats the two zeros as different values in ORDER BY and NULLIF.
+        """
+        return f"({number} + CAST(0e0 AS DOUBLE))"
+
+    def in_list(self, node: Node) -> str:
+        """Return the SQL for `x IN (a, b)`.
+
+        If the list contains anything other than literals, the SQL is `x = a OR x = b` instead. With
+        IN, Sail would return wrong results for some strings.
+        """
+        value, *others = node.args
+        if all(one.op == "literal" for one in others):
+            return super().in_list(node)
+        text = self.expression(value)
+        return "(" + " OR ".join(f"{text} = {self.expression(one)}" for one in others) + ")"
+
+    def expression(self, node: Node) -> str:
+        written = super().expression(node)
+        is_signed = node.op in {"neg", "mul", "div"} and node.type.kind is TypeKind.DOUBLE
+        return self._unsigned(written) if is_signed else written
+
+    def part(self, node: Node) -> str:
+        value = self.expression(node.args[0])
+        spellings = {
+            "DOW": f"(dayofweek({value}) - 1)",
+            "ISODOW": f"((dayofweek({value}) + 5) % 7 + 1)",
+            "DOY": f"dayofyear({value})",
+            "WEEK": f"weekofyear({value})",
+        }
+        return self.cast(spellings.get(node.text) or f"{node.text.lower()}({value})", _BIGINT)
+
+    def shifted(self, node: Node) -> str:
+        number, unit = node.text.split()
+        count = int(number)
+        if unit == "WEEK":
+            count, unit = 7 * count, "DAY"
+        sign = "-" if count < 0 else "+"
+        return f"({self.expression(node.args[0])} {sign} INTERVAL '{abs(count)}' {unit})"
+
+    def add_days(self, node: Node) -> str:
+        return f"date_add({self.expression(node.args[0])}, {node.text})"
+
+    def days_between(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        return self.cast(f"datediff({left}, {right})", _BIGINT)
+
+
+_BIGINT: Final = SqlType(TypeKind.INT, 64)
+
+
+_INT_CHARACTERS: Final = 40
+
+
+class MariaDbWriter(Writer):
+    """Writes SQL for MariaDB.
+
+    The SQL compensates for these defaults of MariaDB: string comparisons ignore case and trailing
+    spaces, booleans are integers, and NULLs sort first.
+    """
+
+    name = "mariadb"
+    collation = "utf8mb4_nopad_bin"
+
+    def quote(self, name: str) -> str:
+        return "`" + name.replace("`", "``") + "`"
+
+    def text(self, value: str) -> str:
+        return "'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
+
+    def text_literal(self, value: str) -> str:
+        return f"(_utf8mb4{self.text(value)} COLLATE {self.collation})"
+
+    def type_name(self, kind: SqlType, size: int) -> str:
+        plain = {
+            TypeKind.INT: "SIGNED",
+            TypeKind.BOOL: "SIGNED",
+            TypeKind.TEXT: "CHAR",
+            TypeKind.TIMESTAMP: "DATETIME(6)",
+        }
+        return plain.get(kind.kind) or super().type_name(kind, size)
+
+    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
+        if kind == TEXT:  # without a length, MariaDB truncates to its own estimate
+            return self._plain_text(f"CAST({text} AS CHAR({_INT_CHARACTERS}))")
+        return super().cast(text, kind, size)
+
+    def _plain_text(self, text: str) -> str:
+        return f"(CONVERT({text} USING utf8mb4) COLLATE {self.collation})"
+
+    def scanned(self, column: ScannedColumn) -> str:
+        name = self.quote(column.name)
+        if column.type.kind is TypeKind.TEXT:
+            return self._plain_text(name)
+        return f"({name} <> 0)" if column.type.kind is TypeKind.BOOL else name
+
+    def order_key(self, text: str, key: OrderKey) -> str:
+        nulls = "DESC" if key.nulls_first else "ASC"
+        return f"({text} IS NULL) {nulls}, {text} {'DESC' if key.is_descending else 'ASC'}"
+
+    def limited(self, limit: int | None, offset: int) -> str:
+        return super().limited((1 << 63) - 1 if offset and limit is None else limit, offset)
+
+    def same(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        return f"({left} <=> {right})"
+
+    def narrowed(self, node: Node) -> str:
+        # No cast is written: MariaDB would clamp a value that overflows instead of failing, and it
+        # computes with 65 digits anyway.
+        return self.expression(node.args[0])
+
+    def concat(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        return f"CONCAT({left}, {right})"
+
+    def truncated(self, node: Node) -> str:
+        value = self.expression(node.args[0])
+        day = f"DATE({value})"
+        year = f"({day} - INTERVAL (DAYOFYEAR({value}) - 1) DAY)"
+        spellings = {
+            "DAY": day,
+            "WEEK": f"({day} - INTERVAL WEEKDAY({value}) DAY)",
+            "MONTH": f"({day} - INTERVAL (DAYOFMONTH({value}) - 1) DAY)",
+            "QUARTER": f"({year} + INTERVAL (QUARTER({value}) - 1) QUARTER)",
+            "YEAR": year,
+        }
+        if node.text in spellings:
+            return self.cast(spellings[node.text], TIMESTAMP)
+        start = self.cast(day, TIMESTAMP)
+        minutes = f"HOUR({value}) * 60" + (f" + MINUTE({value})" if node.text == "MINUTE" else "")
+        return f"({start} + INTERVAL ({minutes}) MINUTE)"
+
+    def part(self, node: Node) -> str:
+        value = self.expression(node.args[0])
+        spellings = {
+            "DAY": f"DAYOFMONTH({value})",
+            "DOW": f"(DAYOFWEEK({value}) - 1)",
+            "ISODOW": f"(WEEKDAY({value}) + 1)",
+            "DOY": f"DAYOFYEAR({value})",
+            "WEEK": f"WEEK({value}, 3)",
+        }
+        return spellings.get(node.text) or f"{node.text}({value})"
+
+    def shifted(self, node: Node) -> str:
+        count, unit = node.text.split()
+        value = self.expression(node.args[0])
+        return self._in_calendar(f"{value} + INTERVAL ({count}) {unit}", value, node.type)
+
+    def add_days(self, node: Node) -> str:
+        value = self.expression(node.args[0])
+        return self._in_calendar(f"DATE_ADD({value}, INTERVAL ({node.text}) DAY)", value, node.type)
+
+    def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:
+        """Wrap the date arithmetic `moved` in SQL that fails if the result is out of range.
+
+        MariaDB returns NULL for a result outside the years 1 to 9999. The wrapper raises an
+        overflow error if `moved` is NULL but the original date, `value`, is not.
+        """
+        return f"COALESCE({moved}, {self.cast(f'EXP(1000 + YEAR({value}))', kind)})"
+
+    def days_between(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        return f"DATEDIFF({left}, {right})"
+
+
+class MySqlWriter(MariaDbWriter):
+    """Writes SQL for MySQL 8, based on its documentation.
+
+    The SQL differs from MariaDB's only in the name of the binary collation.
+    """
+
+    name = "mysql"
+    is_verified = False
+    collation = "utf8mb4_0900_bin"
+
+
+class StarRocksWriter(MariaDbWriter):
+    """Writes the SQL of StarRocks 3.4 and later, based on its documentation.
+
+    StarRocks compares strings byte by byte. Its only LIKE escape character is the backslash. It can
+    read a specific snapshot of an Iceberg table.
+    """
+
+    name = "starrocks"
+    is_verified = False
+    as_of = "FOR VERSION AS OF {}"
+
+    def text_literal(self, value: str) -> str:
+        return self.text(value)
+
+    def type_name(self, kind: SqlType, size: int) -> str:
+        plain = {
+            TypeKind.INT: "BIGINT",
+            TypeKind.BOOL: "BOOLEAN",
+            TypeKind.TEXT: "VARCHAR",
+            TypeKind.TIMESTAMP: "DATETIME",
+        }
+        return plain.get(kind.kind) or super().type_name(kind, size)
+
+    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
+        return f"CAST({text} AS {self.type_name(kind, size)})"
+
+    def scanned(self, column: ScannedColumn) -> str:
+        return self.quote(column.name)
+
+    def timestamp(self, value: str) -> str:
+        return f"CAST('{value}' AS DATETIME)"
+
+    def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:  # noqa: ARG002
+        return moved
+
+    def order_key(self, text: str, key: OrderKey) -> str:
+        return Writer.order_key(self, text, key)
+
+    def narrowed(self, node: Node) -> str:
+        raise NotPortable(
+            f"The query cannot be sent to {self.name}. A {node.type} value in the query could "
+            f"overflow, and {self.name} would then return NULL instead of an error."
+        )
+
+    def like(self, node: Node) -> str:
+        return f"({self.expression(node.args[0])} LIKE {self.text(node.text)})"
+
+    def truncated(self, node: Node) -> str:
+        return f"date_trunc('{node.text.lower()}', {self.expression(node.args[0])})"
+
+    def part(self, node: Node) -> str:
+        if node.text == "WEEK":
+            return f"weekofyear({self.expression(node.args[0])})"
+        if node.text == "ISODOW":
+            return f"((dayofweek({self.expression(node.args[0])}) + 5) % 7 + 1)"
+        return super().part(node)
+
+    def shifted(self, node: Node) -> str:
+        count, unit = node.text.split()
+        return f"date_add({self.expression(node.args[0])}, INTERVAL {count} {unit})"
+
+
+class DorisWriter(StarRocksWriter):
+    """Writes the SQL of Apache Doris, based on its documentation."""
+
+    name = "doris"
+
+
+class DremioWriter(Writer):
+    """Writes Dremio's SQL, based on its documentation: standard SQL with Iceberg time travel."""
+
+    name = "dremio"
+    is_verified = False
+    as_of = "AT SNAPSHOT '{}'"
+    division = "/"
+
+    def scanned(self, column: ScannedColumn) -> str:
+        name = self.quote(column.name)
+        if column.type.kind is TypeKind.DOUBLE:
+            return f"CASE WHEN IS_NAN({name}) THEN NULL ELSE {self.cast(name, column.type)} END"
+        return name
+
+
+_WRITERS: Final[tuple[type[Writer], ...]] = (
+    PostgresWriter,
+    SparkWriter,
+    MariaDbWriter,
+    MySqlWriter,
+    StarRocksWriter,
+    DorisWriter,
+    DremioWriter,
+)
+DIALECTS: Final[Mapping[str, type[Writer]]] = MappingProxyType(
+    {writer.name: writer for writer in _WRITERS}
+)
+
+
+def dialect_named(name: str) -> type[Writer]:
+    """Return the writer for the dialect `name`.
+
+    Raises:
+        ConfigError: If there is no such dialect.
+    """
+    if name not in DIALECTS:
+        raise ConfigError(
+            f"Unknown dialect {name!r}. The supported dialects are {', '.join(sorted(DIALECTS))}."
+        )
+    return DIALECTS[name]

@@ -1,0 +1,130 @@
+"""Checks that a fallback engine's column types are compatible with the dataset's types."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final
+
+from accel_dask.errors import EngineDisagrees
+from accel_dask.sql.fallback.tree import Scan
+from accel_dask.sql.fallback.types import SqlType, TypeKind
+
+_NUMBER: Final = re.compile(r"(?:decimal\d*|numeric)\((\d+), ?(\d+)\)")
+_INTS: Final = frozenset({"smallint", "integer", "bigint"})
+_MYSQL_INT: Final = re.compile(r"(?:tinyint|smallint|mediumint|int|bigint)(?:\(\d+\))?")
+_MYSQL_TEXT: Final = re.compile(r"varchar\(\d+\)|(?:tiny|medium|long)?text|string")
+_ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
+
+
+def _decimal(kind: SqlType, name: str) -> bool:
+    """Return whether the fallback engine's type `name` is compatible with the decimal `kind`.
+
+    `name` must be a decimal type with no more decimal places than `kind`. If it had more, the
+    results could differ: the values in memory were rounded to `kind`, but the fallback engine's
+    values were not.
+    """
+    match = _NUMBER.fullmatch(name)
+    return match is not None and int(match[2]) <= kind.scale
+
+
+def _postgres(kind: SqlType, name: str) -> bool:
+    fits = {
+        TypeKind.INT: name in _INTS,
+        TypeKind.DOUBLE: name == "double precision",
+        TypeKind.TEXT: name == "text" or name.startswith("character varying"),
+        TypeKind.BOOL: name == "boolean",
+        TypeKind.DATE: name == "date",
+        TypeKind.TIMESTAMP: name == "timestamp without time zone",
+    }
+    return fits.get(kind.kind, False) or (kind.kind is TypeKind.DECIMAL and _decimal(kind, name))
+
+
+def _mysql(kind: SqlType, name: str) -> bool:
+    fits = {
+        TypeKind.INT: bool(_MYSQL_INT.fullmatch(name)),
+        TypeKind.DOUBLE: name == "double",
+        TypeKind.TEXT: bool(_MYSQL_TEXT.fullmatch(name)),
+        TypeKind.BOOL: name in {"tinyint(1)", "boolean"},
+        TypeKind.DATE: name == "date",
+        TypeKind.TIMESTAMP: name == "datetime(6)",
+    }
+    return fits.get(kind.kind, False) or (kind.kind is TypeKind.DECIMAL and _decimal(kind, name))
+
+
+def _starrocks(kind: SqlType, name: str) -> bool:
+    return _mysql(kind, name) or (kind.kind is TypeKind.TIMESTAMP and name == "datetime")
+
+
+def _arrow(kind: SqlType, name: str) -> bool:
+    fits = {
+        TypeKind.INT: bool(_ARROW_INT.fullmatch(name)),
+        TypeKind.DOUBLE: name == "double",
+        TypeKind.TEXT: name in {"string", "large_string", "string_view"},
+        TypeKind.BOOL: name == "bool",
+        TypeKind.DATE: name == "date32[day]",
+        TypeKind.TIMESTAMP: name in {"timestamp[us]", "timestamp[ms]", "timestamp[s]"},
+    }
+    is_decimal = kind.kind is TypeKind.DECIMAL
+    return fits.get(kind.kind, False) or (is_decimal and _decimal(kind, name))
+
+
+_ACCEPTS: Final[Mapping[str, Callable[[SqlType, str], bool]]] = MappingProxyType(
+    {
+        "postgres": _postgres,
+        "mariadb": _mysql,
+        "mysql": _mysql,
+        "starrocks": _starrocks,
+        "doris": _starrocks,
+        "spark": _arrow,
+        "dremio": _arrow,
+    }
+)
+
+
+def check_columns(
+    scan: Scan,
+    listed: Sequence[tuple[str, str]],
+    dialect: str,
+    table: str,
+    *,
+    by_arrow: bool,
+    is_pinned: bool = False,
+    renamed: Mapping[str, str | None] = MappingProxyType({}),
+) -> None:
+    """Check that the fallback engine has each column of `scan`, with a compatible type.
+
+    Args:
+        scan: The scan whose columns are required.
+        listed: The column names and types that the fallback engine reports.
+        dialect: The name of the fallback engine's dialect.
+        table: The table name for error messages.
+        by_arrow: Whether `listed` uses Arrow's type names.
+        is_pinned: Whether the fallback engine reads the served snapshot.
+        renamed: See `EngineTable.renamed`.
+
+    Raises:
+        EngineDisagrees: If a column is missing or has an incompatible type.
+    """
+    accepts = _arrow if by_arrow else _ACCEPTS[dialect]
+    types = dict(listed)
+    for column in scan.columns:
+        remote_name = renamed.get(column.name, column.name)
+        if remote_name is None:
+            continue
+        name = types.get(remote_name)
+        if name is None:
+            raise EngineDisagrees(
+                f"Dataset {scan.dataset}: the fallback engine's table {table} has no column "
+                f"{remote_name!r}. Its columns are: {', '.join(sorted(types)[:20]) or 'none'}."
+            )
+        # In an older snapshot, a DOUBLE column may still be a FLOAT, because Iceberg allows
+        # widening the type. The values are the same.
+        is_promoted = is_pinned and column.type.kind is TypeKind.DOUBLE and name.lower() == "float"
+        if not (is_promoted or accepts(column.type, name.lower())):
+            raise EngineDisagrees(
+                f"Dataset {scan.dataset}: column {column.name} is {column.type} in memory but "
+                f"{name} in the fallback engine's table {table}, so the results could differ. "
+                "Give the column the same type in both places."
+            )

@@ -1,0 +1,632 @@
+"""Compiles DuckDB expressions into portable expressions that have DuckDB's result types.
+
+This module accepts only the nodes and arguments that it knows. If a fallback engine could interpret
+an expression differently, the expression is rewritten or rejected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.sql.fallback import literals
+from accel_dask.sql.fallback.calls import CALLS, only_handles_infinity, shift
+from accel_dask.sql.fallback.coerce import adapted, cast, coerced, compared, unified
+from accel_dask.sql.fallback.names_in_scope import Scope
+from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
+from accel_dask.sql.fallback.tree import (
+    AGGREGATES,
+    Node,
+    Query,
+    digits_of_bits,
+    signed,
+)
+from accel_dask.sql.fallback.types import (
+    BIGINT,
+    BOOL,
+    DATE,
+    DOUBLE,
+    MAX_DIGITS,
+    NULL,
+    TEXT,
+    SqlType,
+    TypeKind,
+    arithmetic_type,
+    decimal,
+    sum_type,
+    type_named,
+)
+
+_COMPARISONS: Final[dict[type[exp.Expr], tuple[str, str]]] = {
+    exp.EQ: ("eq", "="),
+    exp.NEQ: ("ne", "<>"),
+    exp.LT: ("lt", "<"),
+    exp.LTE: ("le", "<="),
+    exp.GT: ("gt", ">"),
+    exp.GTE: ("ge", ">="),
+}
+_ARITHMETIC: Final[dict[type[exp.Expr], tuple[str, str]]] = {
+    exp.Add: ("add", "+"),
+    exp.Sub: ("sub", "-"),
+    exp.Mul: ("mul", "*"),
+}
+_AGGREGATES: Final = frozenset({exp.Count, exp.Sum, exp.Avg, exp.Min, exp.Max})
+_BOOL_AGGREGATES: Final = frozenset({exp.LogicalOr, exp.LogicalAnd})
+_KNOWN: Final = _AGGREGATES | {
+    exp.Column, exp.Literal, exp.Boolean, exp.Null, exp.Paren, exp.Placeholder, exp.And, exp.Or,
+    exp.Not, exp.Is, exp.Between, exp.In, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Neg, exp.Div,
+    exp.IntDiv, exp.Mod, exp.Cast, exp.Case, exp.If, exp.Coalesce, exp.Nullif, exp.Like,
+    exp.Escape, exp.Filter, exp.Subquery,
+}  # fmt: skip
+_SUM_BITS: Final = 34
+"""The extra bits reserved for a sum. They are enough to add up 17 billion values."""
+_SUM_DIGITS: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """Compiles the expressions of one SELECT for a fallback engine."""
+
+    scope: Scope
+    query_of: Callable[[exp.Expr], Query]
+    """The function that compiles an uncorrelated subquery."""
+    parameters: Mapping[int, Node] = field(default_factory=dict)
+    """Maps the node ID of each placeholder to its parameter value."""
+    aliases: Mapping[str, exp.Expr] = field(default_factory=dict)
+    """The aliases in the select list. A name refers to an alias only if no column has that name."""
+    is_grouped: bool = False
+    """Whether the SELECT has a GROUP BY. If so, `count(*)` is never 0 and is safe to divide by."""
+
+    def read(self, node: exp.Expr) -> Node:  # noqa: C901, PLR0911, PLR0912 - a table of nodes
+        """Compile an expression.
+
+        Raises:
+            NotPortable: If the expression is outside the portable subset.
+        """
+        if type(node) in _COMPARISONS:
+            return self._comparison(node)
+        if type(node) in _ARITHMETIC:
+            return self._arithmetic(node)
+        if isinstance(node, exp.Anonymous) and str(node.this).lower() == "divide":
+            return self._divided("intdiv", node, *node.expressions)
+        if type(node) in CALLS:
+            return CALLS[type(node)](node, self.read)
+        if type(node) in _BOOL_AGGREGATES:
+            return self._bool_aggregate(node)
+        if type(node) not in _KNOWN:  # subclasses are rejected too
+            return refuse(describe(node))
+        match node:
+            case exp.Column():
+                return self._column(node)
+            case exp.Literal():
+                return literals.text(node.this) if node.is_string else literals.number(node.this)
+            case exp.Boolean():
+                return literals.boolean(bool(node.this))
+            case exp.Null():
+                return literals.null()
+            case exp.Paren():
+                return self.read(node.this)
+            case exp.Placeholder():
+                return self.parameters.get(id(node)) or refuse("a parameter without a value")
+            case exp.And() | exp.Or() | exp.Not():
+                return self._logic(node)
+            case exp.Is():
+                return self._is(node)
+            case exp.Between():
+                return self._between(node)
+            case exp.In():
+                return self._in(node)
+            case exp.NullSafeEQ() | exp.NullSafeNEQ():
+                return self._null_safe(node)
+            case exp.Neg():
+                return self._negated(node)
+            case exp.Div():
+                return self._division(node)
+            case exp.IntDiv() | exp.Mod():
+                return self._whole_division(node)
+            case exp.Cast():
+                return self._cast(node)
+            case exp.Case():
+                return self._case(node)
+            case exp.If():
+                return self._if(node)
+            case exp.Coalesce() if only_handles_infinity(node):
+                return self.read(node.this)
+            case exp.Coalesce():
+                check_arguments(node, "this", "expressions")
+                values = [self.read(expression) for expression in (node.this, *node.expressions)]
+                kind, values = unified(values, "coalesce")
+                return _joined("coalesce", kind, values, values)
+            case exp.Nullif():
+                return self._nullif(node)
+            case exp.Like() | exp.Escape():
+                return self._like(node)
+            case exp.Filter():
+                return self._filtered(node)
+            case exp.Count() | exp.Sum() | exp.Avg() | exp.Min() | exp.Max():
+                return self._aggregate(node, None)
+            case exp.Subquery():
+                return self._scalar(node)
+            case _:
+                return refuse(describe(node))
+
+    def condition(self, node: exp.Expr) -> Node:
+        """Compile the condition of a WHERE, HAVING or ON clause."""
+        found = self.read(node)
+        if found.type == NULL:
+            return literals.null(BOOL)
+        return (
+            found
+            if found.type == BOOL
+            else refuse(describe(node), "the condition is not a boolean")
+        )
+
+    def _column(self, node: exp.Column) -> Node:
+        found = self.scope.find(node)
+        if found is not None and found[1].op == "unread":
+            refuse(f"the column {found[1].text}", "databases represent this type differently")
+        if found is not None:
+            return found[1]
+        alias = self.aliases.get(folded(node.name)) if not node.table else None
+        if alias is None:
+            return refuse(
+                f"the column {describe(node)}", "no table in this SELECT has such a column"
+            )
+        if self.scope.joined.named(folded(node.name)):
+            refuse(
+                f"the column {describe(node)}",
+                "the name is also a table, so it would be a whole-row reference",
+            )
+        left = {name: item for name, item in self.aliases.items() if item is not alias}
+        return replace(self, aliases=left).read(alias)
+
+    def _comparison(self, node: exp.Expr) -> Node:
+        check_arguments(node, "this", "expression")
+        op, sign = _COMPARISONS[type(node)]
+        left, right = compared(self.read(node.this), self.read(node.expression), sign)
+        if op in {"eq", "ne"}:
+            _check_equality(left, right)
+        return Node(op, BOOL, (left, right))
+
+    def _logic(self, node: exp.Expr) -> Node:
+        check_arguments(node, "this", "expression")
+        parts = [node.this] if isinstance(node, exp.Not) else [node.this, node.expression]
+        args = tuple(self.condition(part) for part in parts)
+        return Node(type(node).__name__.lower(), BOOL, args)
+
+    def _is(self, node: exp.Is) -> Node:
+        check_arguments(node, "this", "expression")
+        if not isinstance(node.expression, exp.Null):
+            refuse(describe(node), "only IS NULL is supported; use x = true or x = false")
+        return Node("is_null", BOOL, (self.read(node.this),))
+
+    def _between(self, node: exp.Between) -> Node:
+        check_arguments(node, "this", "low", "high")
+        value = self.read(node.this)
+        low = compared(value, self.read(node.args["low"]), "BETWEEN")
+        high = compared(value, self.read(node.args["high"]), "BETWEEN")
+        return Node("and", BOOL, (Node("ge", BOOL, low), Node("le", BOOL, high)))
+
+    def _in(self, node: exp.In) -> Node:
+        check_arguments(node, "this", "expressions", "query")
+        value = self.read(node.this)
+        query = node.args.get("query")
+        if query is not None:
+            return self._in_query(value, query)
+        # Coerce each element separately, because some databases convert the whole list to one type.
+        pairs = [compared(value, self.read(expression), "IN") for expression in node.expressions]
+        for left, right in pairs:
+            _check_equality(left, right)
+        if all(left == pairs[0][0] for left, _ in pairs):
+            return Node("in", BOOL, (pairs[0][0], *(right for _, right in pairs)))
+        return Node("or", BOOL, tuple(Node("eq", BOOL, pair) for pair in pairs))
+
+    def _in_query(self, value: Node, query: exp.Expr) -> Node:
+        found = self.query_of(query)
+        if len(found.outputs) != 1 or found.limit is not None:
+            refuse(describe(query), "an IN subquery must have one column and no LIMIT")
+        kind = found.outputs[0].type
+        if kind != value.type:
+            refuse(
+                f"{value.type} IN (SELECT {kind})",
+                "the types differ; cast both sides to the same type",
+            )
+        _check_equality(value, value)
+        return Node("in_query", BOOL, (value,), query=found)
+
+    def _scalar(self, node: exp.Subquery) -> Node:
+        check_arguments(node, "this")
+        found = self.query_of(node)
+        if len(found.outputs) != 1 or found.max_rows != 1:
+            refuse(describe(node), "a scalar subquery must be a single aggregate without GROUP BY")
+        kind = found.outputs[0].type
+        return Node("scalar", kind, size=_full_size(kind), is_exact=kind != DOUBLE, query=found)
+
+    def _null_safe(self, node: exp.Expr) -> Node:
+        check_arguments(node, "this", "expression")
+        left, right = compared(self.read(node.this), self.read(node.expression), "IS DISTINCT")
+        _check_equality(left, right)
+        same = Node("same", BOOL, (left, right))
+        return same if isinstance(node, exp.NullSafeEQ) else Node("not", BOOL, (same,))
+
+    def _negated(self, node: exp.Neg) -> Node:
+        value = self.read(node.this)
+        if value.op == "literal" and value.type.is_number:
+            return literals.negated(value)
+        if not value.type.is_number:
+            refuse(describe(node))
+        return signed(value, "neg")
+
+    def _arithmetic(self, node: exp.Expr) -> Node:
+        check_arguments(node, "this", "expression")
+        op, sign = _ARITHMETIC[type(node)]
+        for one, other in ((node.this, node.expression), (node.expression, node.this)):
+            if isinstance(other, exp.Interval):
+                if op == "mul" or (op == "sub" and other is node.this):
+                    refuse(describe(node))
+                return shift(self.read(one), other, sign)
+        left, right = adapted([self.read(node.this), self.read(node.expression)])
+        if DATE in {left.type, right.type}:
+            return _day_arithmetic(op, left, right, describe(node))
+        if not (left.type.is_number and right.type.is_number):
+            refuse(describe(node), f"{left.type} {sign} {right.type} is not numeric arithmetic")
+        return _number_arithmetic(op, sign, left, right, describe(node))
+
+    def _division(self, node: exp.Div) -> Node:
+        check_arguments(node, "this", "expression")
+        value, divisor = self.read(node.this), self.read(node.expression)
+        if not (value.type.is_number and divisor.type.is_number):
+            refuse(describe(node))
+        if not self._is_never_zero(divisor):
+            refuse(
+                describe(node),
+                "databases handle division by zero differently; use x / nullif(y, 0)",
+            )
+        left, right = coerced(value, DOUBLE), coerced(divisor, DOUBLE)
+        exact = left.is_exact and right.is_exact
+        return Node("div", DOUBLE, (left, right), is_exact=exact)
+
+    def _is_never_zero(self, node: Node) -> bool:
+        if node.op == "literal":
+            return float(node.text) != 0
+        if node.op == "nullif":
+            return node.args[1].op == "literal" and float(node.args[1].text) == 0
+        return node.op == "count_star" and self.is_grouped and not node.args
+
+    def _whole_division(self, node: exp.Expr) -> Node:
+        check_arguments(node, "this", "expression")
+        op = "mod" if isinstance(node, exp.Mod) else "intdiv"
+        return self._divided(op, node, node.this, node.expression)
+
+    def _divided(self, op: str, node: exp.Expr, *sides: exp.Expr) -> Node:
+        if len(sides) != 2:
+            refuse(describe(node))
+        value, divisor = adapted([self.read(side) for side in sides])
+        is_integer = value.type.kind is TypeKind.INT and divisor.type.kind is TypeKind.INT
+        if not is_integer or divisor.op != "literal" or int(divisor.text) == 0 or value.is_wide:
+            refuse(
+                describe(node),
+                "the dividend must be an integer, and the divisor a nonzero integer literal",
+            )
+        kind = arithmetic_type("+", value.type, divisor.type)
+        assert kind is not None
+        size = min(value.size, divisor.size) if op == "mod" else value.size
+        return Node(op, kind, (value, divisor), size=size)
+
+    def _cast(self, node: exp.Cast) -> Node:
+        check_arguments(node, "this", "to")
+        if type(node) is not exp.Cast:
+            refuse(describe(node), "only plain CAST is supported")
+        kind = type_named(node.to.sql(dialect="duckdb").replace(" ", ""))
+        if kind is None or node.to.args.get("nested"):
+            return refuse(f"CAST to {node.to.sql(dialect='duckdb')}")
+        return cast(self.read(node.this), kind)
+
+    def _case(self, node: exp.Case) -> Node:
+        check_arguments(node, "this", "ifs", "default")
+        conditions = []
+        for one in node.args["ifs"]:
+            check_arguments(one, "this", "true")
+            condition = one.this
+            if node.this is not None:
+                condition = exp.EQ(this=node.this.copy(), expression=one.this.copy())
+                _keep_ids(node.this, condition.this)
+            conditions.append(self.condition(condition))
+        values = [self.read(branch.args["true"]) for branch in node.args["ifs"]]
+        default = node.args.get("default")
+        values.append(literals.null() if default is None else self.read(default))
+        return _case_of(conditions, values)
+
+    def _if(self, node: exp.If) -> Node:
+        check_arguments(node, "this", "true", "false")
+        other = node.args.get("false")
+        values = [self.read(node.args["true"])]
+        values.append(literals.null() if other is None else self.read(other))
+        return _case_of([self.condition(node.this)], values)
+
+    def _nullif(self, node: exp.Nullif) -> Node:
+        check_arguments(node, "this", "expression")
+        value = self.read(node.this)
+        left, right = compared(value, self.read(node.expression), "nullif")
+        _check_equality(left, right)
+        if left.type != value.type:
+            refuse(describe(node), "both arguments must have the same type")
+        return replace(
+            left, op="nullif", args=(left, right), text="", query=None, is_adaptable=False
+        )
+
+    def _like(self, node: exp.Expr) -> Node:
+        escape = ""
+        if isinstance(node, exp.Escape):
+            check_arguments(node, "this", "expression")
+            mark = self.read(node.expression)
+            if mark.op != "literal" or len(mark.text) != 1 or not isinstance(node.this, exp.Like):
+                refuse(describe(node))
+            escape, node = mark.text, node.this
+        check_arguments(node, "this", "expression", "negate")
+        value, pattern = self.read(node.this), self.read(node.expression)
+        if value.type != TEXT or pattern.type != TEXT or pattern.op != "literal":
+            refuse(describe(node), "LIKE requires a string and a literal pattern")
+        found = Node("like", BOOL, (value,), text=plain_pattern(pattern.text, escape))
+        return Node("not", BOOL, (found,)) if node.args.get("negate") else found
+
+    def _filtered(self, node: exp.Filter) -> Node:
+        check_arguments(node, "this", "expression")
+        if type(node.this) not in _AGGREGATES:
+            refuse(describe(node))
+        return self._aggregate(node.this, self.condition(node.expression.this))
+
+    def _bool_aggregate(self, node: exp.Expr) -> Node:
+        """Compile `bool_or` or `bool_and` into an equivalent expression that uses `count`.
+
+        The result is NULL if all input values are NULL.
+        """
+        check_arguments(node, "this")
+        value = self.condition(node.this)
+        if contains_aggregate(value) or not reads_column(value):
+            refuse(describe(node))
+        deciding = value if isinstance(node, exp.LogicalOr) else Node("not", BOOL, (value,))
+        one, zero = literals.integer(1), literals.integer(0)
+        found = Node("count", BIGINT, (_case_of([deciding], [one]),), size=63)
+        non_null = Node("count", BIGINT, (value,), size=63)
+        op = "gt" if isinstance(node, exp.LogicalOr) else "eq"
+        result = Node(op, BOOL, compared(found, zero, "="))
+        return _case_of([Node("gt", BOOL, compared(non_null, zero, ">"))], [result])
+
+    def _aggregate(self, node: exp.Expr, where: Node | None) -> Node:
+        check_arguments(node, "this", "big_int")
+        inner, argument = self, node.this
+        if isinstance(argument, exp.Star) and isinstance(node, exp.Count):
+            check_arguments(argument)
+            if where is None:
+                return Node("count_star", BIGINT, size=63)
+            return Node("count", BIGINT, (_case_of([where], [literals.integer(1)]),), size=63)
+        is_distinct = isinstance(argument, exp.Distinct)
+        if is_distinct:
+            check_arguments(argument, "expressions")
+            if len(argument.expressions) != 1:
+                refuse(describe(node), "DISTINCT must have exactly one argument")
+            argument = argument.expressions[0]
+        if argument is None:
+            return refuse(describe(node))
+        value = replace(inner.read(argument), is_adaptable=False)
+        if contains_aggregate(value):
+            refuse(describe(node), "aggregate calls cannot be nested")
+        if is_distinct:
+            _check_equality(value, value)
+        if where is not None:
+            value = _case_of([where], [value])
+        if not reads_column(value) and (is_distinct or not isinstance(node, exp.Count)):
+            refuse(
+                describe(node),
+                "some databases return a value when a constant is aggregated over no rows",
+            )
+        return _aggregate_of(node, value, is_distinct)
+
+
+def _keep_ids(original: exp.Expr, copied: exp.Expr) -> None:
+    if any(isinstance(node, exp.Placeholder) for node in original.walk()):
+        refuse(describe(copied), "a parameter would be compared several times")
+
+
+def contains_aggregate(node: Node) -> bool:
+    return node.op in AGGREGATES or any(contains_aggregate(argument) for argument in node.args)
+
+
+def check_subqueries(condition: Node | None) -> None:
+    """Check that `IN (SELECT ...)` occurs only at the top level of the WHERE condition.
+
+    The IN test may be the whole condition or an operand of a top-level AND. If no value matches and
+    the subquery returns a NULL, the test is FALSE in some databases but NULL in DuckDB. At the top
+    level, FALSE and NULL both discard the row, so the difference does not matter.
+    """
+    if condition is None:
+        return
+    if condition.op == "and":
+        for argument in condition.args:
+            check_subqueries(argument)
+    elif condition.op == "in_query":
+        check_no_subquery(*condition.args)
+        if not reads_column(condition.args[0]):
+            refuse(
+                "an IN subquery with a constant on its left side",
+                "some databases ignore the subquery's NULLs",
+            )
+    else:
+        check_no_subquery(condition)
+
+
+def check_no_subquery(*nodes: Node | None) -> None:
+    for node in nodes:
+        if node is None:
+            continue
+        if node.op == "in_query":
+            refuse(
+                "NOT IN (SELECT ...), or IN (SELECT ...) that is not a top-level condition of "
+                "WHERE",
+                "some databases ignore the subquery's NULLs in that position",
+            )
+        check_no_subquery(*node.args)
+
+
+def reads_column(node: Node) -> bool:
+    """Return whether the value of `node` may differ between rows."""
+    return (node.op == "column" and not node.is_constant) or any(map(reads_column, node.args))
+
+
+def _check_equality(left: Node, right: Node) -> None:
+    if not (left.is_exact and right.is_exact):
+        refuse(
+            "an equality test on doubles that were summed or rounded",
+            "their last digits depend on the database",
+        )
+
+
+def _joined(op: str, kind: SqlType, values: list[Node], args: list[Node]) -> Node:
+    return Node(
+        op,
+        kind,
+        tuple(args),
+        size=max(value.size for value in values),
+        is_exact=all(value.is_exact for value in values),
+    )
+
+
+def _case_of(conditions: list[Node], values: list[Node]) -> Node:
+    """Return a CASE expression that pairs each of `conditions` with one of `values`.
+
+    If there is one more value than there are conditions, the last value is the ELSE branch.
+    """
+    if len(values) == len(conditions):
+        values = [*values, literals.null()]
+    kind, values = unified(values, "CASE")
+    if kind == NULL:
+        refuse("a CASE whose branches are all NULL")
+    args = [part for pair in zip(conditions, values, strict=False) for part in pair]
+    return _joined("case", kind, values, [*args, values[-1]])
+
+
+def _aggregate_of(node: exp.Expr, value: Node, is_distinct: bool) -> Node:
+    text = "distinct" if is_distinct else ""
+    if value.type == NULL:
+        refuse(describe(node))
+    if isinstance(node, exp.Count):
+        return Node("count", BIGINT, (value,), text=text, size=63)
+    if isinstance(node, exp.Min | exp.Max):
+        if value.type == BOOL:
+            refuse(describe(node), "not all databases support this aggregate for booleans")
+        return replace(value, op=type(node).__name__.lower(), args=(value,), text="", query=None)
+    if not value.type.is_number:
+        refuse(describe(node))
+    total = _sum(value, text)
+    if isinstance(node, exp.Sum):
+        return total
+    count = Node("count", BIGINT, (value,), text=text, size=63)
+    # Databases differ in the type and scale of avg, so it is computed as sum / count. The count is
+    # wrapped in nullif because one database raises an error even for NULL / 0.
+    some = replace(count, op="nullif", args=(count, literals.integer(0)), text="")
+    parts = (coerced(total, DOUBLE), coerced(some, DOUBLE))
+    return Node("div", DOUBLE, parts, is_exact=False)
+
+
+def _sum(value: Node, text: str) -> Node:
+    kind = sum_type(value.type)
+    if kind == DOUBLE:
+        return Node("sum", DOUBLE, (value,), text=text, is_exact=False)
+    if kind.kind is TypeKind.DECIMAL and value.size + _SUM_DIGITS > MAX_DIGITS:
+        value = _narrowed(value)
+    size = value.size + (_SUM_BITS if kind.kind is TypeKind.INT else _SUM_DIGITS)
+    digits = digits_of_bits(size) if kind.kind is TypeKind.INT else size
+    if digits > MAX_DIGITS:
+        refuse(f"a sum of {value.type}", f"the result might have more than {MAX_DIGITS} digits")
+    return Node("sum", kind, (value,), text=text, size=size)
+
+
+def _number_arithmetic(op: str, sign: str, left: Node, right: Node, construct: str) -> Node:
+    kind = arithmetic_type(sign, left.type, right.type)
+    if kind is None:
+        return refuse(construct, f"the result might have more than {MAX_DIGITS} digits")
+    if kind == DOUBLE:
+        left, right = coerced(left, DOUBLE), coerced(right, DOUBLE)
+        return Node(op, DOUBLE, (left, right), is_exact=left.is_exact and right.is_exact)
+    if kind.kind is TypeKind.INT:
+        size = left.size + right.size if op == "mul" else max(left.size, right.size) + 1
+        if digits_of_bits(size) > MAX_DIGITS:
+            refuse(construct, f"the result might have more than {MAX_DIGITS} digits")
+        return Node(op, kind, (left, right), size=size)
+    if _decimal_digits(op, left, right) > MAX_DIGITS:
+        left, right = _narrowed(left), _narrowed(right)
+    size = _decimal_digits(op, left, right)
+    if size > MAX_DIGITS:
+        refuse(
+            construct, f"a fallback engine might need more than {MAX_DIGITS} digits for the result"
+        )
+    return Node(op, kind, (_decimal_operand(left), _decimal_operand(right)), size=size)
+
+
+def _decimal_digits(op: str, left: Node, right: Node) -> int:
+    """Return how many digits a fallback engine might need for the result of `left op right`."""
+    if op == "mul":
+        return left.digits + right.digits + 1
+    scales = left.type.scale, right.type.scale
+    whole = max(left.digits - scales[0], right.digits - scales[1])
+    return whole + max(scales) + 1
+
+
+def _narrowed(node: Node) -> Node:
+    """Cast a decimal expression to the precision that it would have in DuckDB.
+
+    The cast is added only if the fallback engine could produce more digits than DuckDB. The cast
+    fails on overflow. This is acceptable because the expression would also overflow in DuckDB.
+    """
+    if node.type.kind is not TypeKind.DECIMAL or node.size <= node.type.width:
+        return node
+    return Node("narrow", node.type, (node,), size=node.type.width)
+
+
+def _decimal_operand(node: Node) -> Node:
+    if node.type.kind is TypeKind.DECIMAL:
+        return node
+    return coerced(node, decimal(min(max(node.digits, 1), MAX_DIGITS), 0))
+
+
+def _day_arithmetic(op: str, left: Node, right: Node, construct: str) -> Node:
+    if op == "sub" and left.type == right.type == DATE:
+        return Node("days_between", BIGINT, (left, right), size=32)
+    day, days = (left, right) if left.type == DATE else (right, left)
+    is_plain = (
+        days.op == "literal" and days.type.kind is TypeKind.INT and abs(int(days.text)) < 10**6
+    )
+    if op == "mul" or not is_plain or (op == "sub" and day is right):
+        refuse(construct)
+    count = int(days.text) * (-1 if op == "sub" else 1)
+    return Node("add_days", DATE, (day,), text=str(count))
+
+
+def _full_size(kind: SqlType) -> int:
+    if kind.kind is TypeKind.INT:
+        return min(kind.width - 1, 120)
+    return kind.width
+
+
+def plain_pattern(pattern: str, escape: str) -> str:
+    """Rewrite a LIKE pattern to use a backslash as its escape character instead of `escape`."""
+    found = []
+    characters = iter(pattern)
+    for character in characters:
+        if escape and character == escape:
+            following = next(characters, "")
+            if following not in {"%", "_", escape}:
+                refuse(
+                    f"the pattern {pattern!r}", "the escape character must precede %, _ or itself"
+                )
+            found.append("\\" + following)
+        elif character == "\\":
+            found.append("\\\\")
+        else:
+            found.append(character)
+    return "".join(found)

@@ -1,0 +1,222 @@
+"""Compiles FROM and JOIN clauses for a fallback engine, and determines the visible columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import folded
+from accel_dask.sql.bind.sources import Joined, merged_columns, star_of
+from accel_dask.sql.fallback.coerce import compared
+from accel_dask.sql.fallback.expressions import (
+    Reader,
+    check_no_subquery,
+    contains_aggregate,
+    reads_column,
+)
+from accel_dask.sql.fallback.names_in_scope import Named, Scope
+from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
+from accel_dask.sql.fallback.tree import (
+    Derived,
+    Join,
+    Node,
+    Query,
+    Scan,
+    ScannedColumn,
+)
+from accel_dask.sql.fallback.types import BOOL, NULL, SqlType, TypeKind, type_named
+
+Relation = Scan | Derived
+_KINDS: Final = {"": "INNER", "INNER": "INNER", "CROSS": "CROSS", "OUTER": "INNER"}
+
+
+@dataclass(frozen=True, slots=True)
+class FromClause:
+    relation: Relation
+    joins: tuple[Join, ...]
+    scope: Scope
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A dataset with its columns and row filter."""
+
+    dataset: DatasetId
+    columns: tuple[Column, ...]
+    row_filter: str | None = None
+
+
+class Queries(Protocol):
+    """The methods of `QueryReader` that are needed to compile a FROM clause."""
+
+    @property
+    def tenant(self) -> str: ...
+
+    def read(self, node: exp.Expr) -> Query: ...
+
+    def cte(self, node: exp.Table) -> Query | None: ...
+
+    def table(self, node: exp.Table) -> Table | None: ...
+
+    def row_filter(self, table: Table, scope: Scope) -> Node | None: ...
+
+    def next_alias(self) -> str: ...
+
+
+def full_size(kind: SqlType) -> int:
+    """Return the maximum size of a value of the type `kind`.
+
+    An integer's size is in bits, excluding the sign. A decimal's size is in digits.
+    """
+    return kind.width - 1 if kind.kind is TypeKind.INT else kind.width
+
+
+class FromReader:
+    """Compiles the FROM clause of one SELECT."""
+
+    def __init__(self, queries: Queries, reader_of: Callable[[Scope], Reader]) -> None:
+        self._queries = queries
+        self._reader_of = reader_of
+        self._scope = Scope(Joined(), {})
+        """The columns of the tables and joins that have been compiled so far."""
+
+    def read(self, select: exp.Select) -> FromClause:
+        from_ = select.args["from_"]
+        check_arguments(from_, "this")
+        relation = self._relation(from_.this)
+        joins = tuple(self._join(one) for one in select.args.get("joins") or ())
+        return FromClause(relation, joins, self._scope)
+
+    def _relation(self, node: exp.Expr) -> Relation:
+        alias = node.args.get("alias")
+        if alias is not None:
+            check_arguments(alias, "this")
+        if isinstance(node, exp.Subquery):
+            check_arguments(node, "this", "alias")
+            return self._derived(self._queries.read(node.this), node.alias)
+        if not isinstance(node, exp.Table):
+            return refuse(describe(node))
+        check_arguments(node, "this", "db", "catalog", "alias")
+        table = self._queries.table(node)
+        if table is not None:
+            return self._scan(table, node)
+        query = self._queries.cte(node)
+        if query is None:
+            return refuse(f"the table {describe(node)}")
+        return self._derived(query, node.alias_or_name)
+
+    def _derived(self, query: Query, name: str) -> Derived:
+        alias = self._queries.next_alias()
+        columns = tuple(
+            (
+                output.name,
+                Node(
+                    "column",
+                    output.type,
+                    text=f"{alias}.c{index}",
+                    size=_size(query, index),
+                    is_exact=_is_exact(query, index),
+                    is_constant=is_constant(query, index),
+                ),
+            )
+            for index, output in enumerate(query.outputs)
+        )
+        self._scope = Scope.of(name, columns)
+        return Derived(alias, query)
+
+    def _scan(self, table: Table, named: exp.Table) -> Scan:
+        alias = self._queries.next_alias()
+        columns: list[Named] = []
+        scanned = []
+        for index, column in enumerate(table.columns):
+            kind = type_named(column.type)
+            node = Node("unread", NULL, text=f"{column.name} of type {column.type}")
+            if kind is not None:
+                scanned.append(ScannedColumn(f"c{index}", column.name, kind))
+                text = f"{alias}.c{index}"
+                node = Node("column", kind, text=text, size=full_size(kind))
+            columns.append((column.name, node))
+        tenant = "" if named.alias else self._queries.tenant
+        self._scope = Scope.of(named.alias_or_name, columns, tenant)
+        row_filter = self._queries.row_filter(table, self._scope)
+        return Scan(alias, table.dataset, tuple(scanned), row_filter)
+
+    def _join(self, join: exp.Join) -> Join:
+        check_arguments(join, "this", "side", "kind", "on", "using")
+        side, kind = join.side.upper(), _KINDS.get(join.kind.upper())
+        if kind is None or side not in {"", "LEFT"} or join.this.args.get("joins"):
+            refuse(f"{side or join.kind} JOIN", "only inner, left and cross joins are supported")
+        if side == "LEFT":
+            kind = "LEFT"
+        assert kind is not None
+        left = self._scope
+        relation = self._relation(join.this)
+        condition = self._using(join, left, self._scope)
+        self._scope = _joined(left, self._scope, join, kind)
+        if join.args.get("on") is not None:
+            condition = self._reader_of(self._scope).condition(join.args["on"])
+            if contains_aggregate(condition):
+                refuse("an aggregate in ON")
+            check_no_subquery(condition)
+        if condition is None:
+            if kind == "LEFT":
+                refuse("a LEFT JOIN without a condition")
+            kind = "CROSS"
+        return Join(kind, relation, condition)
+
+    @staticmethod
+    def _using(join: exp.Join, left: Scope, right: Scope) -> Node | None:
+        condition: Node | None = None
+        for identifier in join.args.get("using") or ():
+            name = folded(identifier.name)
+            pair = [scope.find(exp.column(identifier.copy())) for scope in (left, right)]
+            if pair[0] is None or pair[1] is None:
+                return refuse(f"USING ({name})", "both sides must have the column")
+            ours, theirs = pair[0][1], pair[1][1]
+            if not (ours.is_exact and theirs.is_exact) or ours.type != theirs.type:
+                refuse(
+                    f"USING ({name})",
+                    "the columns must have the same type and must not be rounded doubles",
+                )
+            equal = Node("eq", BOOL, compared(ours, theirs, "="))
+            condition = equal if condition is None else Node("and", BOOL, (condition, equal))
+        return condition
+
+
+def _joined(left: Scope, right: Scope, join: exp.Join, how: str) -> Scope:
+    names = [folded(name.name) for name in join.args.get("using") or ()]
+    ours, theirs = left.joined, right.joined
+    joined = Joined(
+        (*ours.members, *theirs.members),
+        merged={**ours.merged, **merged_columns(names, ours, theirs, how)},
+        star=star_of(ours, theirs, names, how),
+    )
+    return Scope(joined, {**left.nodes, **right.nodes})
+
+
+def _size(query: Query, index: int) -> int:
+    items = getattr(query, "items", None)
+    if items is not None:
+        return int(items[index].node.size)
+    return max(_size(branch, index) for branch in getattr(query, "branches", ())) or full_size(
+        query.outputs[index].type
+    )
+
+
+def is_constant(query: Query, index: int) -> bool:
+    items = getattr(query, "items", None)
+    if items is not None:
+        return not reads_column(items[index].node)
+    return all(is_constant(branch, index) for branch in getattr(query, "branches", ()))
+
+
+def _is_exact(query: Query, index: int) -> bool:
+    items = getattr(query, "items", None)
+    if items is not None:
+        return bool(items[index].node.is_exact)
+    return all(_is_exact(branch, index) for branch in getattr(query, "branches", ()))

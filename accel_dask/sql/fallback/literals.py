@@ -1,0 +1,135 @@
+"""Converts DuckDB literals into portable nodes."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from datetime import date, datetime
+from typing import Final
+
+from accel_dask.sql.fallback.refusals import refuse
+from accel_dask.sql.fallback.tree import Node
+from accel_dask.sql.fallback.types import (
+    BOOL,
+    DATE,
+    DOUBLE,
+    MAX_DIGITS,
+    NULL,
+    TEXT,
+    TIMESTAMP,
+    SqlType,
+    TypeKind,
+    decimal,
+    int_of_bits,
+)
+
+_MAX_BITS: Final = 63
+_INTEGER: Final = re.compile(r"\d+")
+_DECIMAL: Final = re.compile(r"\d+\.\d+")
+_DOUBLE: Final = re.compile(r"\d+(\.\d+)?[eE][+-]?\d+")
+_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
+_TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d)(:\d\d(?:\.\d{1,6})?)?)?")
+
+
+def null(kind: SqlType = NULL) -> Node:
+    return Node("null", kind, size=_size(kind))
+
+
+def _size(kind: SqlType) -> int:
+    return kind.width
+
+
+def boolean(value: bool) -> Node:
+    return Node("literal", BOOL, text="true" if value else "false")
+
+
+def text(value: str) -> Node:
+    if "\0" in value:
+        refuse("a string with a NUL character")
+    return Node("literal", TEXT, text=value)
+
+
+def integer(value: int) -> Node:
+    """Return the node for an integer literal, which can be negative."""
+    bits = (value if value >= 0 else ~value).bit_length()
+    if bits > _MAX_BITS:
+        refuse(f"the number {value}", "the value does not fit in 64 bits")
+    kind = int_of_bits(bits)
+    return Node("literal", kind, text=str(value), size=max(bits, 1), is_adaptable=True)
+
+
+def number(spelling: str) -> Node:
+    """Compile an unsigned numeric literal from its SQL text, `spelling`."""
+    spelling = spelling.replace("_", "")
+    if _INTEGER.fullmatch(spelling):
+        return integer(int(spelling))
+    if _DECIMAL.fullmatch(spelling):
+        whole, fraction = spelling.split(".")
+        width = len(whole) + len(fraction)
+        if width > MAX_DIGITS:
+            refuse(f"the number {spelling}", f"the value has more than {MAX_DIGITS} digits")
+        return Node("literal", decimal(width, len(fraction)), text=spelling, size=width)
+    if _DOUBLE.fullmatch(spelling):
+        return double(float(spelling))
+    return refuse(f"the number {spelling}")
+
+
+def double(value: float) -> Node:
+    if value - value != 0:
+        refuse(f"the number {value}", "not all databases support infinity and NaN")
+    return Node("literal", DOUBLE, text=repr(value))
+
+
+def negated(node: Node) -> Node:
+    """Return the negation of the numeric literal `node`."""
+    opposite = node.text[1:] if node.text.startswith("-") else "-" + node.text
+    if node.type.kind is TypeKind.INT:
+        constant = integer(int(opposite))
+        if not fits(constant, node.type):
+            refuse(f"-({node.text}) as {node.type}", "the value does not fit the type")
+        # DuckDB infers the type from the digits before it applies the sign.
+        return replace(constant, type=node.type, is_adaptable=node.is_adaptable)
+    if node.type == DOUBLE:
+        return double(float(opposite) + 0.0)  # never send -0.0 to a fallback engine
+    return Node("literal", node.type, text=opposite, size=node.size, is_adaptable=node.is_adaptable)
+
+
+def date_of(value: str) -> Node:
+    """Return the date literal for an ISO date string, and reject any other format."""
+    value = value.strip()
+    try:
+        if _DATE.fullmatch(value):
+            date.fromisoformat(value)
+            return Node("literal", DATE, text=value)
+    except ValueError:
+        pass
+    return refuse(f"the date {value!r}", "dates must have the format 2023-01-31")
+
+
+def timestamp_of(value: str) -> Node:
+    """Convert an ISO timestamp string to a timestamp literal with microsecond precision."""
+    match = _TIMESTAMP.fullmatch(value.strip())
+    try:
+        if match:
+            day, minute, second = match[1], match[2] or "00:00", match[3] or ":00"
+            read = datetime.fromisoformat(f"{day} {minute}{second}")
+            return Node("literal", TIMESTAMP, text=read.isoformat(" ", "microseconds"))
+    except ValueError:
+        pass
+    return refuse(f"the timestamp {value!r}", "timestamps must have the format 2023-01-31 12:00:00")
+
+
+def of_type(value: Node, kind: SqlType) -> Node | None:
+    """Convert the string literal `value` to a DATE or TIMESTAMP literal.
+
+    Return None if `kind` is any other type.
+    """
+    if kind == DATE:
+        return date_of(value.text)
+    return timestamp_of(value.text) if kind == TIMESTAMP else None
+
+
+def fits(value: Node, kind: SqlType) -> bool:
+    """Return whether an integer literal is within the range of the integer type `kind`."""
+    least = -(1 << (kind.width - 1))
+    return least <= int(value.text) < -least

@@ -1,0 +1,256 @@
+"""Extends sqlglot's parser to record source positions and to normalize every query to a SELECT.
+
+`VALUES`, `PIVOT`, `UNPIVOT` and `SUMMARIZE` statements become `SELECT * FROM ...`, as they do in
+DuckDB. The added `SELECT * FROM` exists only in the syntax tree and has no position in the SQL
+text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, ClassVar, Final, TypeVar
+
+from sqlglot import exp
+from sqlglot.parsers.duckdb import DuckDBParser
+from sqlglot.tokenizer_core import TokenType
+
+from accel_dask.errors import UnsupportedQuery
+from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
+from accel_dask.sql.frontends.duckdb.functions import SIZED
+from accel_dask.sql.frontends.duckdb.lookahead import (
+    ENDS_OF_EXPRESSION,
+    ENDS_OF_OPERAND,
+    LookaheadParser,
+)
+from accel_dask.sql.tree import FIRST_TOKEN, OPERAND_SPAN, SPAN
+
+IS_PLUS: Final = "is_plus"
+"""The key in a syntax node's `meta` dictionary that marks a unary plus.
+
+The parser represents `+x` with the same node type as `(x)`. This key tells the two apart.
+"""
+LACKS_FROM: Final = "lacks_from"
+"""The `meta` key that marks the table `t` in `SUMMARIZE t`.
+
+The planner replaces `t` with a subquery over shards. DuckDB requires the keyword FROM between
+SUMMARIZE and that subquery, so the planner must insert the keyword too.
+"""
+
+_Node = TypeVar("_Node", bound=exp.Expr | None)
+
+_UNIT_POSITIONS: Final = {
+    "DATE_DIFF": 0, "DATE_TRUNC": 0, "DATEDIFF": 0, "DATETRUNC": 0, "TIME_BUCKET": 2,
+}  # fmt: skip
+"""For each function, the position of the argument that sqlglot treats as a time unit.
+
+For `time_bucket`, this argument is really the origin of the buckets.
+"""
+
+
+def _keeping_column(
+    build: Callable[[list[exp.Expr]], exp.Expr], position: int, arguments: list[exp.Expr]
+) -> exp.Expr:
+    """Build the node of a call, and keep the argument at `position` even if it is a column.
+
+    sqlglot reads `date_trunc(month, d)` as `date_trunc('month', d)`, but for DuckDB `month` is a
+    column. Parentheses around the column prevent this conversion.
+    """
+    return build(
+        [
+            exp.Paren(this=one) if at == position and isinstance(one, exp.Column) else one
+            for at, one in enumerate(arguments)
+        ]
+    )
+
+
+class Parser(LookaheadParser):
+    """A parser that records the first and last token of every expression and clause."""
+
+    UNARY_PARSERS: ClassVar = {
+        **DuckDBParser.UNARY_PARSERS,
+        TokenType.PLUS: lambda self: self._parse_plus(),
+    }
+
+    # Parse the functions in `SIZED` as generic calls. The gate checks their arguments as written,
+    # and sqlglot's dedicated nodes would add or drop some. The node for `decode` drops one too.
+    FUNCTIONS: ClassVar = {
+        name: partial(_keeping_column, build, _UNIT_POSITIONS[name])
+        if name in _UNIT_POSITIONS
+        else build
+        for name, build in DuckDBParser.FUNCTIONS.items()
+        if name.lower() not in {*SIZED, "decode"}
+    }
+
+    _pivot_width = 1
+    """The number of value combinations in the PIVOT that is being parsed."""
+
+    def _parse_plus(self) -> exp.Expr:
+        """Parse a unary plus and keep it in the syntax tree.
+
+        sqlglot would drop the plus sign. `ORDER BY +1` would then sort by the first column instead
+        of by a constant.
+        """
+        node: exp.Expr = self.expression(exp.Paren(this=self._parse_unary()))
+        node.meta[IS_PLUS] = True
+        return node
+
+    def _with_span(self, first: int, node: _Node) -> _Node:
+        if node is not None:
+            node.meta[SPAN] = (first, self._index - 1)
+        return node
+
+    def _parse_expression(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_expression())
+
+    def _parse_disjunction(self) -> exp.Expr | None:
+        first = self._index
+        if (node := self._sole_operand(ENDS_OF_EXPRESSION)) is None:
+            return self._with_span(first, super()._parse_disjunction())
+        meta = node.meta
+        meta[SPAN] = meta[OPERAND_SPAN] = (first, self._index - 1)
+        return node
+
+    def _parse_equality(self, parse_is: bool = True) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_equality(parse_is))
+
+    def _parse_bitwise(self) -> exp.Expr | None:
+        first = self._index
+        node = self._sole_operand(ENDS_OF_OPERAND) or super()._parse_bitwise()
+        if node is not None:
+            node.meta[OPERAND_SPAN] = (first, self._index - 1)
+        return node
+
+    def _parse_function(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_function(*args, **kwargs))
+
+    def _parse_placeholder(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_placeholder())
+
+    def _parse_from(self, *args: Any, **kwargs: Any) -> exp.From | None:
+        return self._with_span(self._index, super()._parse_from(*args, **kwargs))
+
+    def _parse_join(self, *args: Any, **kwargs: Any) -> exp.Join | None:
+        return self._with_span(self._index, super()._parse_join(*args, **kwargs))
+
+    def _parse_where(self, *args: Any, **kwargs: Any) -> exp.Where | None:
+        return self._with_span(self._index, super()._parse_where(*args, **kwargs))
+
+    def _parse_group(self, *args: Any, **kwargs: Any) -> exp.Group | None:
+        return self._with_span(self._index, super()._parse_group(*args, **kwargs))
+
+    def _parse_having(self, *args: Any, **kwargs: Any) -> exp.Having | None:
+        return self._with_span(self._index, super()._parse_having(*args, **kwargs))
+
+    def _parse_qualify(self) -> exp.Qualify | None:
+        return self._with_span(self._index, super()._parse_qualify())
+
+    def _parse_order(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        first = self._index
+        node = super()._parse_order(*args, **kwargs)
+        return self._with_span(first, node) if isinstance(node, exp.Order) else node
+
+    def _parse_limit(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        first = self._index
+        found = super()._parse_limit(*args, **kwargs)
+        if isinstance(found, exp.Fetch):
+            found = _limit_of(found)
+        return self._with_span(first, found) if isinstance(found, exp.Limit) else found
+
+    def _parse_offset(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        first = self._index
+        node = super()._parse_offset(*args, **kwargs)
+        return self._with_span(first, node) if isinstance(node, exp.Offset) else node
+
+    def _parse_table_sample(self, *args: Any, **kwargs: Any) -> exp.TableSample | None:
+        return self._with_span(self._index, super()._parse_table_sample(*args, **kwargs))
+
+    def _parse_statement(self) -> exp.Expr | None:
+        node = super()._parse_statement()
+        return self._values_to_select(node) if isinstance(node, exp.Values) else node
+
+    def _values_to_select(self, values: exp.Values) -> exp.Select:
+        select = _select_all_from(values)
+        for name in exp.QUERY_MODIFIERS:
+            select.set(name, values.args.pop(name, None))
+        return select
+
+    def _parse_summarize(self) -> exp.Select:
+        query = self._parse_select(nested=True, parse_subquery_alias=False)
+        if query is None:
+            table = self._parse_table_parts()
+            assert table is not None
+            table.meta[LACKS_FROM] = True
+            query = _select_all_from(table)
+        return _select_all_from(exp.Summarize(this=self._parse_tail(query)))
+
+    def _parse_simplified_pivot(self, is_unpivot: bool | None = None) -> Any:
+        pivot = super()._parse_simplified_pivot(is_unpivot) if is_unpivot else self._parse_wide()
+        source = pivot.this.pop()
+        source.append("pivots", pivot)
+        return self._parse_tail(_select_all_from(source))
+
+    def _parse_wide(self) -> exp.Pivot:
+        """Parse the rest of a statement of the form `PIVOT t ON fields USING aggregates`.
+
+        The result is the same node as for `t PIVOT (aggregates FOR fields)`.
+        """
+        source = self._parse_table()
+        fields = self._parse_csv(self._parse_wide_field) if self._match(TokenType.ON) else []
+        values = self._parse_expressions() if self._match(TokenType.USING) else []
+        return exp.Pivot(this=source, fields=fields, expressions=values, group=self._parse_group())
+
+    def _parse_wide_field(self) -> exp.Expr | None:
+        value = self._parse_bitwise()
+        return self._parse_in(value, alias=True) if self._match(TokenType.IN) else value
+
+    def _parse_tail(self, query: exp.Expr) -> exp.Expr | None:
+        return self._parse_query_modifiers(self._parse_set_operations(query))
+
+    def _parse_pivot(self) -> exp.Pivot | None:
+        outer, self._pivot_width = self._pivot_width, 1
+        try:
+            return super()._parse_pivot()
+        finally:
+            self._pivot_width = outer
+
+    def _parse_pivot_in(self) -> exp.In:
+        """Parse a PIVOT's IN list and enforce the limit on the number of result columns.
+
+        The check must run here, before sqlglot generates a name for each combination of values.
+        """
+        field = super()._parse_pivot_in()
+        self._pivot_width *= len(field.expressions) or 1
+        check_pivot_width(self._pivot_width)
+        return field
+
+    def _pivot_column_names(self, aggregations: list[exp.Expr]) -> list[str]:  # noqa: ARG002
+        return []  # DuckDB names the columns
+
+    def _parse_select_query(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        first = self._index
+        if self._match(TokenType.SUMMARIZE):
+            return self._parse_summarize()
+        node = super()._parse_select_query(*args, **kwargs)
+        innermost = node
+        while isinstance(innermost, exp.SetOperation):
+            innermost = innermost.this
+        if isinstance(innermost, exp.Select):
+            # A SELECT that follows WITH already has its position.
+            innermost.meta.setdefault(FIRST_TOKEN, first)
+        return node
+
+
+def _limit_of(fetch: exp.Fetch) -> exp.Limit:
+    """Convert `FETCH FIRST 5 ROWS ONLY` to the equivalent `LIMIT 5`."""
+    options = fetch.args.get("limit_options")
+    if options is not None and (options.args.get("percent") or options.args.get("with_ties")):
+        raise UnsupportedQuery(
+            "FETCH FIRST supports only a row count with ROWS ONLY, not PERCENT or WITH TIES. "
+            "For a percentage, use LIMIT 10%."
+        )
+    return exp.Limit(expression=fetch.args.get("count") or exp.Literal.number(1))
+
+
+def _select_all_from(source: exp.Expr) -> exp.Select:
+    return exp.Select(expressions=[exp.Star()], from_=exp.From(this=source))

@@ -1,0 +1,448 @@
+"""Translates function calls, including functions with special syntax."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache, partial, reduce
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import InvalidQuery, TextLimit
+from accel_dask.model.names import did_you_mean
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql.frontends.mysql import (
+    aggregates,
+    collations,
+    numbers,
+    strings,
+    time_formats,
+    times,
+)
+from accel_dask.sql.frontends.mysql.coercions import (
+    as_condition,
+    as_integer,
+    as_number,
+    as_shown,
+    as_text,
+    comparable,
+    unified,
+)
+from accel_dask.sql.frontends.mysql.parse import only, refused
+from accel_dask.sql.frontends.mysql.rounding import Rounding
+from accel_dask.sql.frontends.mysql.scope import Scope
+from accel_dask.sql.frontends.mysql.values import (
+    BOOLEAN,
+    INTEGER,
+    MOMENTS,
+    NULL,
+    NUMBERS,
+    TEXT,
+    Kind,
+    Value,
+    constant_integer,
+    decimal,
+    guarded,
+    literal,
+    null_of,
+)
+
+ORDERINGS: Final = frozenset(["<", "<=", ">", ">="])
+
+
+def choice(conditions: list[Value], results: list[Value]) -> Value:
+    """Return a CASE expression. The last of `results` is the ELSE branch."""
+    (*branches, otherwise), kind = unified(results)
+    pairs = zip(map(as_condition, conditions), branches, strict=True)
+    whens = " ".join(f"WHEN {condition} THEN {result}" for condition, result in pairs)
+    sql = f"CASE {whens} ELSE {otherwise} END"
+    # DuckDB does not recognize a GROUP BY key with a subquery inside another expression.
+    are_labels = (
+        kind.kind is Kind.TEXT and "SELECT" not in sql and all(x.is_constant for x in results)
+    )
+    is_exact = are_labels and collations.have_one_spelling(str(x.constant) for x in results)
+    return Value(sql, kind, has_one_spelling=is_exact)
+
+
+def compare(operator: str, left: Value, right: Value) -> Value:
+    a, b = comparable(left, right, is_ordered=operator in ORDERINGS)
+    return Value(f"({a} {operator} {b})", BOOLEAN)
+
+
+def _coalesce(first: Value, *others: Value) -> Value:
+    values, kind = unified([first, *others])
+    return Value(f"coalesce({', '.join(map(str, values))})", kind)
+
+
+def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
+    """Translate GREATEST or LEAST. As in MySQL, the result is NULL if any argument is NULL."""
+    given = [first, second, *others]
+    if len({value.kind is Kind.TEXT for value in given}) > 1:
+        raise refused(
+            f"{name.upper()} with a mix of string and non-string arguments",
+            "CAST the values to a common type",
+        )
+    if comparable(*given, is_ordered=True) != given and first.kind is Kind.TEXT:
+        return reduce(partial(_extreme_string, ">=" if name == "greatest" else "<="), given)
+    values, kind = unified(given)
+    known = " AND ".join(f"{value} IS NOT NULL" for value in values)
+    return Value(f"CASE WHEN {known} THEN {name}({', '.join(map(str, values))}) END", kind)
+
+
+def _extreme_string(operator: str, left: Value, right: Value) -> Value:
+    if len(left.sql) > MAX_TEXT_BYTES:
+        raise TextLimit(
+            "GREATEST or LEAST has too many string arguments. Put the values in rows, and use "
+            "MAX or MIN instead."
+        )
+    test = f" {operator} ".join(map(str, collations.collation_keys([left, right])))
+    return Value(f"CASE {test} WHEN TRUE THEN {left} WHEN FALSE THEN {right} END", TEXT)
+
+
+def _compare_strings(left: Value, right: Value) -> Value:
+    a, b = comparable(as_text(left), as_text(right), is_ordered=True)
+    return Value(f"(CAST({a} > {b} AS BIGINT) - CAST({a} < {b} AS BIGINT))", INTEGER)
+
+
+def _element(position: Value, first: Value, *others: Value) -> Value:
+    branches = enumerate(map(as_text, (first, *others)), 1)
+    whens = " ".join(f"WHEN {n} THEN {text}" for n, text in branches)
+    return Value(f"CASE {as_integer(position)} {whens} END", TEXT)
+
+
+def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
+    parts = (as_text(part).sql for part in (separator, first, *others))
+    return Value(f"concat_ws({', '.join(parts)})", TEXT)
+
+
+def _field(value: Value, first: Value, *others: Value) -> Value:
+    if len(value.sql) * len(others) > MAX_TEXT_BYTES:
+        raise TextLimit(
+            "FIELD has too many arguments. Put the values in a table and join with that table "
+            "instead."
+        )
+    # FIELD compares dates as strings
+    if {one.kind for one in (value, first, *others)} <= {Kind.TEXT, *MOMENTS}:
+        return _field_position(*map(as_text, (value, first, *others)))
+    return _field_position(value, first, *others)
+
+
+def _field_position(value: Value, *others: Value) -> Value:
+    comparable(value, *others)
+    tests = [compare("=", value, other) for other in others]
+    return choice(tests, [literal(place) for place in (*range(1, len(tests) + 1), 0)])
+
+
+_STRICT: Final[dict[str, Callable[..., Value]]] = {
+    **numbers.FUNCTIONS,
+    **strings.FUNCTIONS,
+    **times.FUNCTIONS,
+    **time_formats.FUNCTIONS,
+    "GREATEST": partial(_extreme, "greatest"),
+    "LEAST": partial(_extreme, "least"),
+    "STRCMP": _compare_strings,
+}
+"""The functions that return NULL if any argument is NULL."""
+SCALARS: Final[dict[str, Callable[..., Value]]] = {
+    **_STRICT,
+    "COALESCE": _coalesce,
+    "CONCAT_WS": _concat_with,
+    "ELT": _element,
+    "FIELD": _field,
+    "IF": lambda test, yes, no: choice([test], [yes, no]),
+    "IFNULL": _coalesce,
+    "ISNULL": lambda x: Value(f"({x} IS NULL)", BOOLEAN),
+    "NULLIF": lambda x, y: choice([compare("=", x, y)], [NULL, x]),
+}
+_NOW: Final = frozenset(
+    ["NOW", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "SYSDATE", "UTC_TIMESTAMP"]
+)
+_DERIVED_FROM_NOW: Final = {
+    **dict.fromkeys(["CURDATE", "CURRENT_DATE", "UTC_DATE"], "DATE"),
+    **dict.fromkeys(["CURTIME", "CURRENT_TIME", "UTC_TIME"], "TIME"),
+    "UNIX_TIMESTAMP": "UNIX_TIMESTAMP",
+}
+_SHIFTS: Final = {"DATE_ADD": "+", "ADDDATE": "+", "DATE_SUB": "-", "SUBDATE": "-"}
+_ALTERNATIVES: Final = {
+    "DATE_PART": "use EXTRACT(YEAR FROM x)",
+    "DATE_TRUNC": "use DATE(x) or DATE_FORMAT(x, '%Y-%m-01')",
+    "JSON_ARRAYAGG": "use GROUP_CONCAT",
+    "MAKETIME": "use SEC_TO_TIME(h * 3600 + m * 60 + s)",
+    "PERIOD_ADD": "use x + INTERVAL n MONTH with a date",
+}
+_GEOMETRIES: Final = frozenset(["POINT", "LINESTRING", "POLYGON", "MBRCONTAINS", "MBRWITHIN"])
+_signature: Final = cache(inspect.signature)
+
+
+def _apply(name: str, function: Callable[..., Value], *arguments: object) -> Value:
+    try:
+        _signature(function).bind(*arguments)
+    except TypeError:
+        instead = "omit the optional arguments, and check the required ones"
+        raise refused(f"{name} with this number of arguments", instead) from None
+    return (null_of if name in _STRICT and NULL in arguments else function)(*arguments)
+
+
+def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
+    """Translate a call of the function `name`, which must be in uppercase."""
+    context = scope.translator.context
+    if name in aggregates.FUNCTIONS:
+        return _aggregate(name, nodes, scope, "")
+    if name == "ANY_VALUE" and len(nodes) == 1:
+        return _any_value(nodes[0], scope)
+    if name in context.facts and not nodes:
+        return literal(context.facts[name])
+    if name in _NOW:
+        return _apply(name, times.clock, context.now(), *map(scope.value, nodes))
+    if name in _DERIVED_FROM_NOW and not nodes:
+        return SCALARS[_DERIVED_FROM_NOW[name]](times.clock(context.now()))
+    if name in _SHIFTS and len(nodes) == 2:
+        return shift(scope.value(nodes[0]), _SHIFTS[name], nodes[1], scope)
+    if name in {"TIMESTAMPADD", "TIMESTAMPDIFF"} and len(nodes) == 3:
+        unit, a, b = times.unit_of(nodes[0].name), scope.value(nodes[1]), scope.value(nodes[2])
+        return times.shifted(b, "+", a, unit) if "ADD" in name else times.difference(unit, a, b)
+    if name.startswith("ST_") or name in _GEOMETRIES:
+        raise refused(
+            f"spatial functions such as {name[:64]}",
+            "select the coordinates and compute the value in the client. For a distance on a "
+            "sphere, use SIN, COS and ACOS",
+        )
+    if name not in SCALARS:
+        hint = did_you_mean(name, [*SCALARS, *aggregates.FUNCTIONS])
+        instead = "select its arguments and compute the value in the client"
+        raise refused(
+            f"the function {name[:64]}", _ALTERNATIVES.get(name, instead + hint.rstrip("?."))
+        )
+    return _apply(name, SCALARS[name], *map(scope.value, nodes))
+
+
+def shift(start: Value, sign: str, interval: exp.Expr, scope: Scope) -> Value:
+    if not isinstance(interval, exp.Interval):
+        return times.shifted(start, sign, scope.value(interval), "DAY")
+    return times.shifted(
+        start, sign, scope.value(interval.this), times.unit_of(interval.text("unit"))
+    )
+
+
+def _argument_scope(scope: Scope) -> Scope:
+    return replace(
+        scope, preferred=(), keys={}, rounding=Rounding(), groups=None, is_in_aggregate=True
+    )
+
+
+def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
+    """Determine which SELECT an aggregate belongs to. Return its scope and a FILTER clause.
+
+    An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL chooses the
+    innermost SELECT whose columns appear in the aggregate's arguments. If the subquery is in a
+    clause of that SELECT that forbids aggregates, such as WHERE, MySQL tries the next SELECT
+    inward, and so on.
+
+    DuckDB uses a different rule, so it could choose the wrong SELECT. The FILTER clause prevents
+    that by naming a column of the right SELECT. Its condition is always true. If no FILTER clause
+    is needed, an empty string is returned in its place.
+
+    `counts` is the result of `scope.reference_counts()` before the arguments were translated.
+    """
+    referenced = [depth for depth, found in enumerate(scope.referenced_since(counts)) if found]
+    owner, anchor = scope, ""
+    if any(referenced):
+        candidates = list(scope.levels())[referenced[0] :: -1]
+        owner = next((level for level in candidates if level.allows_aggregates), scope)
+        if owner.columns:
+            anchor = f" FILTER (WHERE {owner.columns[0].value} IS NULL OR TRUE)"
+        elif owner is not scope:
+            raise refused(
+                "an aggregate in a subquery that has no FROM clause",
+                "move the aggregate to the outer query",
+            )
+    owner.usage.has_aggregates = True
+    return owner, anchor
+
+
+def _any_value(node: exp.Expr, scope: Scope) -> Value:
+    """Translate ANY_VALUE.
+
+    MySQL does not treat ANY_VALUE as an aggregate. Unlike SUM, a call in a subquery never belongs
+    to the outer query.
+    """
+    counts = scope.reference_counts()
+    value = _argument_scope(scope).value(node)
+    if not scope.rounding.is_grouped:
+        raise refused("ANY_VALUE without GROUP BY", "use MIN")
+    own, *outer = scope.referenced_since(counts)
+    if any(outer) and not own:
+        return value
+    return Value(f"any_value({value}){_owner(scope, counts)[1]}", value.type)
+
+
+def _aggregate(name: str, nodes: list[exp.Expr], scope: Scope, over: str) -> Value:
+    rows = aggregates.Rows(len(nodes) == 1 and isinstance(nodes[0], exp.Distinct), over)
+    if name == "COUNT" and nodes == [exp.Star()]:
+        scope.usage.has_aggregates |= not over
+        return rows.call("count", INTEGER, "*")
+    counts = scope.reference_counts()
+    inner = replace(scope, preferred=()) if over else _argument_scope(scope)
+    values = list(map(inner.value, nodes[0].expressions if rows.is_distinct else nodes))
+    stores_arguments = stores_result = True  # a window function reads and writes temporary tables
+    if not over:
+        owner, anchor = _owner(scope, counts)
+        rounding = owner.rounding
+        rows = replace(rows, anchor=anchor, accumulates=rounding.accumulates)
+        stores_result = rounding.stores_results
+        stores_arguments = (rows.is_distinct and name in {"SUM", "AVG"}) or (
+            rounding.stores_arguments and not (rounding.accumulates and name in aggregates.SPREADS)
+        )
+    arguments = map(as_shown, values) if stores_arguments else values
+    result = _apply(name, aggregates.FUNCTIONS[name], rows, *arguments)
+    return as_shown(result) if stores_result else result
+
+
+def group_concat(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "separator")
+    counts, scope, inner = scope.reference_counts(), _argument_scope(scope), node.this
+    keys: list[tuple[Value, str]] = []
+    if isinstance(inner, exp.Order):
+        inner, keys = inner.this, _sort_keys(inner, scope)
+    is_distinct = isinstance(inner, exp.Distinct)
+    if is_distinct and isinstance(inner.expressions[0], exp.Concat):
+        raise refused("GROUP_CONCAT(DISTINCT a, b)", "use GROUP_CONCAT(DISTINCT CONCAT(a, b))")
+    value = as_shown(scope.value(inner.expressions[0] if is_distinct else inner))
+    text = as_text(value)
+    separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
+    rows = aggregates.Rows(is_distinct, "", _owner(scope, counts)[1])
+    is_sorted_by_itself = all(key.sql == value.sort_key.sql for key, _ in keys)
+    if is_distinct and not value.is_constant and value.collation.ignores_case:
+        if not is_sorted_by_itself:
+            raise refused(
+                "GROUP_CONCAT(DISTINCT a ORDER BY b)",
+                "order by the expression that is concatenated, as in "
+                "GROUP_CONCAT(DISTINCT a ORDER BY a)",
+            )
+        return _distinct_strings(rows, value, separator, keys[0][1] if keys else "ASC")
+    if is_distinct and not value.is_constant:
+        # With DISTINCT, DuckDB can sort only by the aggregated value itself. The values are
+        # therefore sorted first and converted to strings afterward.
+        item = as_number(value) if value.kind is Kind.BOOLEAN else value
+        item = item.cast(decimal(item.type.places)) if item.kind is Kind.DECIMAL else item
+        item = item if item.kind in NUMBERS else text.sort_key
+        keys = [(item if key.sql == value.sort_key.sql else key, how) for key, how in keys]
+        if item != text or not keys:
+            items = rows.call("array_agg", TEXT, f"{item}{_order_by(keys)}").sql
+            items = items if keys else f"list_sort({items})"  # MySQL removes duplicates by sorting
+            return Value(f"array_to_string({items}, {separator})", TEXT)
+    return rows.call("string_agg", TEXT, text, f"{separator}{_order_by(keys)}")
+
+
+def _distinct_strings(rows: aggregates.Rows, text: Value, separator: Value, how: str) -> Value:
+    """Translate GROUP_CONCAT(DISTINCT text) where `text` has a case-insensitive collation."""
+    pairs = rows.call("array_agg", TEXT, f"struct_pack(k := {text.sort_key}, v := {text})")
+    ordered = f"{'list_reverse_sort' if how.startswith('DESC') else 'list_sort'}({pairs})"
+    items = f"list_transform({ordered}, lambda pair: struct_extract(pair, 'v'))"
+    exact, ignoring_case = (rows.call("count", INTEGER, x) for x in (text, text.distinct_key))
+    return guarded(
+        Value(f"array_to_string({items}, {separator})", TEXT),
+        f"{exact} <> {ignoring_case}",
+        "GROUP_CONCAT(DISTINCT x) found strings that differ only in case or accents; use "
+        "DISTINCT LOWER(x) COLLATE utf8mb4_bin",
+    )
+
+
+def direction(ordered: exp.Expr) -> str:
+    """Return the sort direction of an ORDER BY item. MySQL sorts NULL as the smallest value."""
+    only(ordered, "this", "desc", "nulls_first")
+    nulls = "FIRST" if ordered.args.get("nulls_first") else "LAST"
+    return f"{'DESC' if ordered.args.get('desc') else 'ASC'} NULLS {nulls}"
+
+
+def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
+    keys = []
+    for ordered in order.expressions:
+        (key,) = comparable(as_shown(scope.value(ordered.this)))
+        if key.is_constant:
+            raise refused(
+                "a constant in the ORDER BY of a window or GROUP_CONCAT",
+                "order by an expression instead",
+            )
+        keys.append((key.sort_key, direction(ordered)))
+    return keys
+
+
+def _order_by(keys: list[tuple[Value, str]]) -> str:
+    return f" ORDER BY {', '.join(f'{key} {how}' for key, how in keys)}" if keys else ""
+
+
+_PEER_FRAME: Final = re.compile(
+    " RANGE BETWEEN (UNBOUNDED PRECEDING|CURRENT ROW) AND (CURRENT ROW|UNBOUNDED FOLLOWING)"
+)
+
+
+def window(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "partition_by", "order", "spec", "alias", "over")
+    name = node.this.name.upper()
+    if not isinstance(node.this, exp.Anonymous) or name not in aggregates.FUNCTIONS:
+        raise refused(
+            "this function as a window function (with OVER)",
+            "compute it in a subquery with GROUP BY, and join the result",
+        )
+    parts = {key: part for key, part in node.args.items() if part}
+    if node.alias:
+        if node.alias.lower() not in scope.windows:
+            raise InvalidQuery(f"Unknown window {node.alias[:64]!r}. Define it in a WINDOW clause.")
+        named = scope.windows[node.alias.lower()]
+        only(named, "this", "partition_by", "order", "spec")
+        parts = named.args | parts
+    inner, over = replace(scope, windows={}), ""
+    if keys := parts.get("partition_by"):
+        over += (
+            f"PARTITION BY {', '.join(as_shown(inner.value(key)).distinct_key.sql for key in keys)}"
+        )
+    order, frame = parts.get("order"), _frame(parts.get("spec"), inner)
+    if order and not all(isinstance(key.this, exp.Null) for key in order.expressions):
+        over += _order_by(_sort_keys(order, inner)) + frame
+    else:
+        over += _unordered(name, frame, scope)
+    return _aggregate(name, node.this.expressions, inner, f" OVER ({over.strip()})")
+
+
+def _unordered(name: str, frame: str, scope: Scope) -> str:
+    """Return the order and the frame for the function `name` over a window without ORDER BY.
+
+    The function sees the rows in `scope.row_order`. All rows remain peers, so they have the same
+    rank, and a RANGE frame contains all of them.
+    """
+    if frame.startswith(" RANGE") and not _PEER_FRAME.fullmatch(frame):
+        raise InvalidQuery(
+            "This RANGE frame needs an ORDER BY in its window, or bounds such as BETWEEN "
+            "UNBOUNDED PRECEDING AND CURRENT ROW."
+        )
+    order = scope.row_order
+    if frame.startswith(" ROWS") and name not in aggregates.RANKS:
+        return order + frame
+    if name in {"FIRST_VALUE", "LAST_VALUE", "NTH_VALUE"}:
+        return order and f"{order} ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
+    return order if name in {"LAG", "LEAD", "NTILE", "ROW_NUMBER"} else ""
+
+
+def _frame(frame: exp.Expr | None, scope: Scope) -> str:
+    if frame is None:
+        return ""
+    only(frame, "kind", "start", "start_side", "end", "end_side")
+    unit = frame.text("kind").upper()
+    if unit not in {"ROWS", "RANGE"}:
+        raise refused("this window frame unit", "use ROWS or RANGE")
+    return f" {unit} BETWEEN {_bound(frame, 'start', scope)} AND {_bound(frame, 'end', scope)}"
+
+
+def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:
+    bound = frame.args.get(which) or "CURRENT ROW"
+    side = "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
+    if isinstance(bound, str):
+        return f"UNBOUNDED {side}" if bound.upper() == "UNBOUNDED" else "CURRENT ROW"
+    if isinstance(bound, exp.Interval):
+        count = constant_integer(as_integer(scope.value(bound.this)), "a bound of a frame")
+        return f"INTERVAL '{count} {times.unit_of(bound.text('unit'))}' {side}"
+    return f"{constant_integer(scope.value(bound), 'a bound of a frame')} {side}"

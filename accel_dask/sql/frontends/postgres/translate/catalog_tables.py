@@ -1,0 +1,65 @@
+"""Generates the SQL that reads a system relation. Its rows can vary by session and statement."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from accel_dask.model.names import quoted, quoted_text
+from accel_dask.sql.frontends.postgres.catalog.contents import (
+    DATABASE,
+    FILLED,
+    rows_query,
+    setting_rows,
+)
+from accel_dask.sql.frontends.postgres.catalog.relations import RELATIONS
+from accel_dask.sql.frontends.postgres.translate.context import Context
+
+_SCHEMA_COLUMNS: Final = ("nspname", "schemaname", "schema_name", "table_schema", "object_schema")
+_ROLE_COLUMNS: Final = {
+    "pg_catalog.pg_roles": ("oid", "rolname"),
+    "pg_catalog.pg_user": ("usesysid", "usename"),
+}
+_USER_OID: Final = 16_384
+_TIME_ZONES: Final = (
+    "(SELECT name, CAST(NULL AS VARCHAR) AS abbrev, utc_offset, is_dst FROM pg_timezone_names())"
+)
+
+
+def asks_for_public(text: str, context: Context) -> bool:
+    """Return whether a statement refers to the tenant's schema as `public`.
+
+    The statement's string literals and parameters are searched for `public` and for the tenant's
+    name. The name that occurs first decides.
+
+    `public` is an alias of the tenant's schema. If the catalog listed both names, tools would show
+    every table twice. A statement therefore sees the schema under the name that it asks for.
+    """
+    values = [value for value in context.parameters.text_values or () if value]
+    if "public" not in text and not any("public" in value for value in values):
+        return False
+    strings = " ".join([*re.findall("'([^']*)'", text), *values])
+    first = re.search(rf"\b(public|{re.escape(context.principal.tenant)})\b", strings)
+    return first is not None and first[1] == "public"
+
+
+def relation_sql(context: Context, key: str) -> str | None:
+    """Return a FROM item for the system relation `key`, or None if the relation has no rows."""
+    columns = RELATIONS[key].columns
+    tenant, user = quoted_text(context.principal.tenant), quoted_text(context.principal.user)
+    if key == "pg_catalog.pg_settings":
+        return f"({rows_query(columns, setting_rows(context.settings))})"
+    if key == "pg_catalog.pg_timezone_names":
+        return _TIME_ZONES
+    if key not in FILLED:
+        return None
+    table = f"{DATABASE}.{quoted(key)}"
+    if key in _ROLE_COLUMNS and user != tenant:  # The users of a tenant share the stored rows.
+        oid, name = _ROLE_COLUMNS[key]
+        own = f"SELECT * REPLACE ({_USER_OID} AS {oid}, {user} AS {name}) FROM {table}"
+        return f"(SELECT * FROM {table} UNION ALL {own})"
+    schema = next((name for name in _SCHEMA_COLUMNS if name in columns), None)
+    if schema and context.asks_for_public:
+        renamed = f"CASE {schema} WHEN {tenant} THEN 'public' ELSE {schema} END"
+        return f"(SELECT * REPLACE ({renamed} AS {schema}) FROM {table})"
+    return table

@@ -1,0 +1,335 @@
+"""Translated expressions and constants."""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+import re
+import zoneinfo
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from itertools import islice
+from typing import Final
+
+from accel_dask.errors import TextLimit
+from accel_dask.model.names import quoted_text
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.literals import (
+    read_array,
+    read_boolean,
+    read_bytes,
+    read_float,
+    read_interval,
+    read_moment,
+    read_number,
+    read_time,
+    read_uuid,
+    trimmed,
+)
+from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
+from accel_dask.sql.frontends.postgres.types import PgType
+from accel_dask.sql.frontends.raised_errors import failing_cast
+
+MAX_ITEMS: Final = 10_000
+_MAX_SQL: Final = 1_000_000
+_COLUMN: Final = re.compile(r'_t\d+\.(?:_\d+|"(?:[^"]|"")*")')
+_NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|avg|min|max)\(")
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    """A translated expression, consisting of its DuckDB SQL and its PostgreSQL type.
+
+    The SQL can be embedded in a larger expression without adding parentheses.
+    """
+
+    sql: str
+    type: PgType
+    is_constant: bool = False
+    text: str | None = None
+    """The value of a constant in PostgreSQL's text format. It is None for NULL and for a parameter
+    that has no value yet.
+    """
+    parameter: int = 0
+    """The parameter's number if the value is a parameter of unknown type, such as 2 for `$2`.
+
+    Otherwise 0.
+    """
+    items: tuple[Value, ...] | None = None
+    """The elements, if the value is an array constructor or an array constant."""
+    is_never_zero: bool = False
+    """Whether the value is known to be nonzero or NULL. An example is `nullif(x, 0)`."""
+    template: str = ""
+    """The SQL template of this value, such as `({0} + {1})`. It is set by the function `composed`.
+    """
+    as_double: str = ""
+    """SQL that computes this value as a double.
+
+    This field is set only if the value can be infinite. `sql` computes a decimal, which cannot
+    represent infinity.
+    """
+    group_key: str = ""
+    """A cheaper GROUP BY key that forms the same groups as `sql`.
+
+    For `floor(n / 10) * 10`, the key is `floor(n / 10)`. DuckDB then computes the rest of `sql`
+    only once per group. If a range check in `sql` is needed for correct grouping, the key must
+    include that check.
+    """
+    unscaled: str = ""
+    """SQL that computes a numeric's digits as an integer, such as 1234 for 12.34.
+
+    This field is set only if the integer is cheaper to compute than `sql`.
+    """
+    magnitude: float = math.inf
+    """An upper bound on the absolute value. A small bound can make a range check unnecessary."""
+    estimate: str = ""
+    """SQL for a fast approximation of a quotient or other inexact numeric. Unlike `sql`, it skips
+    the slow rounding to 15 digits. Its relative error is below 1e-12.
+    """
+    day: Value | None = None
+    """The local date, or local timestamp at midnight, from which this timestamptz was converted.
+
+    It is None for all other values.
+    """
+
+    @property
+    def opaque(self) -> Value:
+        """A copy of the value without optimization hints such as `group_key` and `estimate`.
+
+        Without the hints, an enclosing expression cannot substitute cheaper SQL, so it always
+        contains `sql` unchanged.
+        """
+        if not (self.group_key or self.estimate or self.magnitude < math.inf):
+            return self
+        return replace(self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None)
+
+    @property
+    def uses_columns(self) -> bool:
+        """Whether the value refers to a column, other than as a scalar subquery."""
+        is_fixed = self.is_constant or self.sql.startswith("(SELECT ")
+        return not is_fixed and _COLUMN.search(self.sql) is not None
+
+    def is_worth_repeating(self, max_length: int) -> bool:
+        """Return whether `sql` is cheap and safe to repeat in the generated SQL.
+
+        It must be short, and must not contain a subquery, an aggregate, a window function, `unnest`
+        or `random()`.
+        """
+        return len(self.sql) <= max_length and not _NOT_PER_ROW.search(self.sql)
+
+    def known(self, what: str) -> str | None:
+        """Return the value of a constant in text format, or None for NULL.
+
+        `what` names the value in the error message, as in "a time zone".
+
+        Raises:
+            UnsupportedQuery: If the value is not a constant.
+        """
+        if not self.is_constant:
+            raise not_supported(f"{what} that is not a constant", "use a constant or a parameter")
+        return self.text
+
+    @property
+    def bare(self) -> Value:
+        """The value without its cast, if it is a constant of an integer or numeric type.
+
+        For example, `CAST(7 AS BIGINT)` becomes `7`. Use it only where the exact type does not
+        matter.
+        """
+        is_exact = self.type in types.INTEGERS or self.type == types.NUMERIC
+        return replace(self, sql=_signed(self.text)) if self.text and is_exact else self
+
+
+def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Value:
+    """Return a value of type `kind` whose SQL is `template`, filled in with the operands' SQL.
+
+    The operands replace `{0}`, `{1}` and so on. A template must never contain text from the client.
+
+    Raises:
+        QueryError: If the template would evaluate `random()` twice, or the result is too long.
+    """
+    fragments = [operand.sql for operand in operands]
+    if sum(map(len, fragments)) > _MAX_SQL:
+        raise TextLimit(
+            "An expression is too large to translate. Move its subexpressions into a WITH clause."
+        )
+    for at, operand in enumerate(operands):
+        if "random()" in operand.sql and template.count(f"{{{at}}}") > 1:
+            check_repeatable(operand)
+    if (
+        operands
+        and operands[0].template == template
+        and template in ("({0} + {1})", "({0} || {1})")
+    ):
+        fragments[0] = fragments[0][1:-1]  # the planner limits the depth of parentheses
+    return Value(template.format(*fragments, **pieces), kind, template=template)
+
+
+def check_repeatable(value: Value) -> None:
+    """Raise UnsupportedQuery if evaluating `value` twice could give two different results."""
+    if "random()" in value.sql:
+        raise not_supported(
+            "random() in this expression, because the translated query would draw several "
+            "random values instead of one",
+            "compute the random value in a subquery",
+        )
+
+
+def with_fast_paths(general: Value, operand: Value, paths: Mapping[str, str]) -> Value:
+    """Return `general`, a function of `operand`, with cheaper SQL for common values.
+
+    `paths` maps conditions to SQL templates, in which `{0}` is the operand. If a condition is true,
+    its template must have the same result as `general`. The paths are used only if the operand is a
+    column, because DuckDB would compute any other operand several times.
+    """
+    if not _COLUMN.fullmatch(operand.sql):
+        return general
+    branches = " ".join(f"WHEN {condition} THEN {sql}" for condition, sql in paths.items())
+    return Value(f"CASE {branches.format(operand.sql)} ELSE {general.sql} END", general.type)
+
+
+def listed(values: Iterable[Value]) -> str:
+    return ", ".join(value.sql for value in values)
+
+
+def raising(condition: str, message: str, otherwise: str) -> str:
+    """Return a SQL expression that fails with the error `message` if `condition` is true.
+
+    If the condition is not true, the expression evaluates to `otherwise`, which must be SQL for a
+    number.
+    """
+    return f"CASE WHEN {condition} THEN {failing_cast(message, 'SMALLINT')} ELSE {otherwise} END"
+
+
+def null(kind: PgType) -> Value:
+    kind = types.widened(kind)
+    return Value("NULL" if kind == types.UNKNOWN else f"CAST(NULL AS {kind.engine})", kind, True)
+
+
+def number(text: str) -> Value:
+    """Return a numeric literal with the type that PostgreSQL gives it."""
+    if re.fullmatch(r"-?\d{1,19}", text):
+        for kind in types.INT4, types.INT8:
+            if _fits(int(text), kind):
+                return constant(text, kind)
+    return constant(text, types.NUMERIC)
+
+
+def array(items: Sequence[Value], element: PgType) -> Value:
+    if len(items) > MAX_ITEMS:
+        raise TextLimit(f"An array exceeds the limit of {MAX_ITEMS:,} elements.")
+    if element == types.NUMERIC:
+        element = types.numeric(max((item.type.scale for item in items), default=0))
+    kind = types.array_of(types.widened(element))
+    return Value(
+        f"CAST([{listed(item.bare for item in items)}] AS {kind.engine})", kind, items=tuple(items)
+    )
+
+
+def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
+    """Return a constant of type `kind`, parsing `text` as PostgreSQL would.
+
+    A timestamptz without a UTC offset is interpreted in the time zone `zone`.
+
+    Raises:
+        InvalidQuery: If `text` is invalid for the type, or its format is not supported.
+    """
+    if text is None:
+        return null(kind)
+    kind = types.widened(kind)
+    try:
+        if kind.element:
+            items = islice(read_array(text), MAX_ITEMS + 1)
+            return array([constant(item, kind.element, zone) for item in items], kind.element)
+        if kind.category == "N":
+            return _number(trimmed(text), kind)
+        text = _canonical(text, kind, zone)
+    except (ValueError, ArithmeticError) as error:
+        raise State.INVALID_TEXT_REPRESENTATION.error(
+            f'Invalid input syntax for type {kind}: "{text[:60]}" ({error}).'
+        ) from error
+    sql = quoted_text(text)
+    if kind == types.BOOL:
+        sql = text
+    elif kind == types.BYTEA:
+        sql = f"unhex('{text[2:]}')"
+    elif kind == types.INTERVAL and text.count(" ") == 1:  # the form that the planner can evaluate
+        sql = f"INTERVAL {sql}"
+    elif kind.engine != "VARCHAR":
+        sql = f"CAST({sql} AS {kind.engine})"
+    return Value(sql, kind, True, text)
+
+
+def _canonical(text: str, kind: PgType, zone: str) -> str:
+    match kind.name:
+        case "bool":
+            return str(read_boolean(text)).lower()
+        case "date" | "timestamp" | "timestamptz":
+            return _canonical_datetime(text, kind, zone)
+        case "time":
+            return read_time(text)
+        case "interval":
+            return str(read_interval(text))
+        case "bytea":
+            return f"\\x{read_bytes(text).hex()}"
+        case "uuid":
+            return str(read_uuid(text))
+        case _:
+            return text[:1] if kind == types.CHAR else text
+
+
+def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
+    word = trimmed(text).lower()
+    if word in ("infinity", "-infinity"):
+        return word
+    day, time = read_moment("1970-01-01Z" if word == "epoch" else text)
+    if kind == types.DATE:
+        return str(day.date())
+    moment = day + time
+    if kind == types.TIMESTAMP:
+        return str(moment.replace(tzinfo=None))
+    if moment.tzinfo:
+        return str(moment.astimezone(dt.UTC))
+    # For a local time that is ambiguous or skipped, PostgreSQL chooses the later instant.
+    place = zoneinfo.ZoneInfo(zone)
+    return str(max(moment.replace(tzinfo=place, fold=fold).astimezone(dt.UTC) for fold in (0, 1)))
+
+
+def _number(text: str, kind: PgType) -> Value:
+    if kind == types.NUMERIC:
+        value = read_number(text)
+        return _decimal(value) if value.is_finite() else _number(text, types.INEXACT)
+    if kind.engine in ("FLOAT", "DOUBLE"):
+        text = read_float(text, is_real=kind == types.FLOAT4)
+        is_short = (
+            kind.engine == "DOUBLE" and text != "-0.0" and re.fullmatch(r"-?\d{1,9}\.\d{1,6}", text)
+        )
+        return Value(
+            f"CAST({text if is_short else quoted_text(text)} AS {kind.engine})", kind, True, text
+        )
+    if not re.fullmatch(r"[-+]?[0-9]{1,30}", text) or not _fits(int(text), kind):
+        raise ValueError("expected an integer within the range of the type")
+    text = str(int(text))
+    is_plain = kind == types.INT4 and int(text) != -(2**31)
+    return Value(_signed(text) if is_plain else f"CAST({text} AS {kind.engine})", kind, True, text)
+
+
+def _decimal(value: Decimal) -> Value:
+    text = f"{value:f}"
+    whole, _, places = text.lstrip("-").partition(".")
+    if len(whole + places) > types.MAX_DIGITS:
+        if Decimal(repr(float(value))) != value:
+            raise ValueError(f"expected at most {types.MAX_DIGITS} digits")
+        return _number(text, types.INEXACT)
+    sql = _signed(text) if places else f"CAST({text} AS DECIMAL({len(whole)},0))"
+    return Value(sql, types.numeric(len(places)), True, text)
+
+
+def _signed(digits: str) -> str:
+    return f"({digits})" if digits.startswith("-") else digits
+
+
+def _fits(value: int, kind: PgType) -> bool:
+    half = 1 << (8 * kind.size - 1)
+    return 0 <= value < 2 * half if kind in types.OIDS else -half <= value < half

@@ -1,0 +1,1 @@
+"""Reads SQL text without a parser: tokens, fingerprints, placeholders and redaction."""

@@ -1,0 +1,168 @@
+"""Prints a statement in DuckDB's SQL, by applying edits to the text that it was parsed from.
+
+SQL is never regenerated from the syntax tree, so that DuckDB runs what the user wrote.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Iterable
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.names import quoted
+from accel_dask.sql.tree import FIRST_TOKEN, OPERAND_SPAN, SPAN, Edit, ParsedQuery, TableReference
+
+_MARK: Final = re.compile("\0([0-9]+)\0")
+
+
+class SplicedText:
+    """A statement's SQL text together with the edits to apply to it."""
+
+    def __init__(self, parsed: ParsedQuery, edits: Iterable[Edit]) -> None:
+        self.parsed: Final = parsed
+        self.edits: Final = list(edits)
+
+    def span(self, node: exp.Expr) -> tuple[int, int] | None:
+        """Return the start and end of `node`, or None if the parser did not record them."""
+        tokens = node.meta.get(SPAN)
+        spans = self.parsed.token_spans
+        if tokens is not None and tokens[0] <= tokens[1] < len(spans):
+            return spans[tokens[0]][0], spans[tokens[1]][1]
+        if isinstance(node, exp.Column) and isinstance(node.this, exp.Identifier):
+            first, last = (self.name_span(part) for part in (node.parts[0], node.parts[-1]))
+            if first is not None and last is not None:
+                return first[0], last[1]
+        return None
+
+    def operand_span(self, node: exp.Expr) -> tuple[int, int] | None:
+        """Return the start and end of an operand of a comparison, or None if they are unknown."""
+        first, last = node.meta.get(OPERAND_SPAN, (0, -1))
+        spans = self.parsed.token_spans
+        return (spans[first][0], spans[last][1]) if first <= last < len(spans) else None
+
+    def start_of(self, select: exp.Select) -> int | None:
+        """Return the offset of the `SELECT` or `FROM` that starts `select`, after any WITH."""
+        token = select.meta.get(FIRST_TOKEN)
+        return None if token is None else self.parsed.token_spans[token][0]
+
+    @property
+    def text(self) -> str:
+        return self.parsed.text
+
+    def name_span(self, identifier: exp.Expr) -> tuple[int, int] | None:
+        start = identifier.meta.get("start")
+        if start is None:
+            return None
+        starts = self.parsed.token_starts
+        token = bisect_left(starts, start)
+        is_there = token < len(starts) and starts[token] == start
+        return self.parsed.token_spans[token] if is_there else None
+
+    def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
+        """Return the text from `start` to `end` with the edits in that range applied.
+
+        `more` contains additional edits for this call only. If an edit in `more` replaces some
+        text, any stored edits inside that text are ignored.
+        """
+        more = [edit for edit in more if start <= edit.start and edit.end <= end]
+        within = [
+            edit
+            for edit in self.edits
+            if start <= edit.start
+            and edit.end <= end
+            and not edit.start == edit.end == end
+            and not any((one.start, one.end) == (edit.start, edit.end) for one in more)
+        ]
+        return apply_edits(self.parsed.text[:end], _outermost([*within, *more]), start)
+
+    def all(self) -> str:
+        """Return the whole statement with all edits applied."""
+        return apply_edits(self.parsed.text, _outermost(self.edits))
+
+
+def _outermost(edits: list[Edit]) -> list[Edit]:
+    replaced = [edit for edit in edits if edit.start < edit.end]
+    return [edit for edit in edits if not any(_is_inside(edit, outer) for outer in replaced)]
+
+
+def _is_inside(edit: Edit, outer: Edit) -> bool:
+    if edit.start == edit.end:
+        return outer.start < edit.start < outer.end
+    is_shorter = edit.end - edit.start < outer.end - outer.start
+    return is_shorter and outer.start <= edit.start and edit.end <= outer.end
+
+
+def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
+    """Apply `edits` to `text`, and return the result from offset `at` onward.
+
+    Several insertions at the same offset are applied in the order given.
+    """
+    pieces: list[str] = []
+    for edit in sorted(edits, key=lambda edit: (edit.start, edit.end)):
+        pieces += (text[at : edit.start], edit.replacement)
+        at = max(at, edit.end)
+    return "".join((*pieces, text[at:]))
+
+
+def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
+    """Return the syntax node and the 0-based number of each `?` or `$n` parameter.
+
+    Return an empty list if the tree and the SQL text have different numbers of parameters.
+    """
+    nodes = list(parsed.tree.find_all(exp.Placeholder)) if parsed.marks else []
+    if len(nodes) != len(parsed.marks):
+        return []
+    nodes.sort(key=lambda node: node.meta.get(SPAN, (0,))[0])
+    return [(node, mark.number) for node, mark in zip(nodes, parsed.marks, strict=True)]
+
+
+def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
+    """Return edits that write every parameter as `$1`, `$2`, and so on.
+
+    Unlike `?`, a numbered parameter keeps its meaning if a rewrite drops or repeats some SQL text.
+    """
+    return [
+        Edit(start=mark.start, end=mark.end, replacement=f"${mark.number + 1}")
+        for mark in parsed.marks
+    ]
+
+
+def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
+    """Return edits that replace each parameter with a temporary marker that holds its number.
+
+    `number_parameters` converts the markers back once the final SQL has been assembled.
+    """
+    return [
+        Edit(start=mark.start, end=mark.end, replacement=f"\0{mark.number}\0")
+        for mark in parsed.marks
+    ]
+
+
+def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
+    """Replace the temporary markers from `parameter_edits` with `$1`, `$2` and so on.
+
+    Return (new SQL, indexes). For each new parameter, `indexes` gives its 0-based index in the
+    user's query.
+    """
+    order: dict[str, int] = {}
+
+    def numbered(match: re.Match[str]) -> str:
+        return f"${order.setdefault(match[1], len(order) + 1)}"
+
+    numbered_sql = _MARK.sub(numbered, sql)
+    return numbered_sql, tuple(map(int, order))
+
+
+def restore_parameters(sql: str) -> str:
+    """Replace each temporary marker from `parameter_edits` with the original `$n` parameter."""
+    return _MARK.sub(lambda match: f"${int(match[1]) + 1}", sql)
+
+
+def table_edit(reference: TableReference, relation: str) -> Edit:
+    """Return the edit that replaces a table name with `relation`."""
+    if not reference.has_alias:
+        relation = f"{relation} AS {quoted(reference.table)}"
+    return Edit(start=reference.start, end=reference.end, replacement=relation)

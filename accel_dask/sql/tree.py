@@ -1,0 +1,139 @@
+"""A parsed statement: its syntax tree, its tables and the source spans of its nodes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
+
+from sqlglot import exp
+
+_T = TypeVar("_T")
+
+CATALOG = "accel"
+"""The name of the catalog that clients see. Its schemas are named after the tenants."""
+
+SPAN: Final = "span"
+"""The `meta` key that stores the indexes of a syntax node's first and last token."""
+OPERAND_SPAN: Final = "operand_span"
+"""The `meta` key that stores the first and last token of an operand of a comparison or BETWEEN."""
+FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
+"""The `meta` key that stores the index of a SELECT node's first token.
+
+That token is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableReference:
+    """A table name in the SQL text. The planner replaces the name with the dataset's shards."""
+
+    start: int
+    end: int
+    """`start` and `end` are offsets into `ParsedQuery.text`."""
+    parts: tuple[str, ...]
+    """`table`, `schema.table` or `catalog.schema.table`, without quotes."""
+    has_alias: bool
+    node: exp.Table
+
+    @property
+    def table(self) -> str:
+        return self.parts[-1]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Edit:
+    """A replacement of `ParsedQuery.text[start:end]`. An empty range makes it an insertion."""
+
+    start: int
+    end: int
+    replacement: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParameterMark:
+    """A `?` or `$1` in `ParsedQuery.text`."""
+
+    start: int
+    end: int
+    number: int
+    """The 0-based number of the parameter."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ValuePlace:
+    """A literal in `ParsedQuery.text`. Its value can be changed without parsing the text again."""
+
+    number: int
+    """The index of the literal in `Form.literals`."""
+    start: int
+    end: int
+    node: exp.Literal | exp.In
+    """The literal's node. If a whole IN list is treated as one value, this is the IN node."""
+
+
+class FormFacts:
+    """A cache of analysis results, shared by all statements that differ only in their literals.
+
+    Each planner pass defines its own record type to store here. A record must not depend on the
+    values of the literals.
+    """
+
+    def __init__(self) -> None:
+        self._records: dict[type, Any] = {}
+
+    def of(self, kind: type[_T]) -> _T:
+        """Return the record of type `kind`, creating an empty one on first use."""
+        record: _T | None = self._records.get(kind)
+        if record is None:
+            record = self._records[kind] = kind()
+        return record
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParsedQuery:
+    """A parsed statement that the SQL gate has checked and accepted.
+
+    `text` is the user's SQL text without comments.
+    """
+
+    text: str
+    tables: tuple[TableReference, ...]
+    edits: tuple[Edit, ...]
+    marks: tuple[ParameterMark, ...]
+    """The parameter markers in order of appearance."""
+    tree: exp.Expr
+    """The syntax tree, which passes must not modify."""
+    nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
+    """The nodes of `tree` in breadth-first order, saved to avoid repeated traversals.
+
+    The list is not updated when the elements of an IN list are replaced with new literals.
+    """
+    token_spans: tuple[tuple[int, int], ...]
+    """The start and end offsets of each parser token in `text`."""
+    token_starts: tuple[int, ...]
+    """The offset of each token in the statement as the client sent it."""
+    joins: int = 0
+    set_operations: int = 0
+    series: tuple[exp.Expr, ...] = ()
+    """The calls of `range` and `generate_series`."""
+    form: tuple[str, ...] = ()
+    """The key that identifies the statement's form (its text with placeholders for literals).
+
+    `parse_with_places` sets `form`, `places` and `fixed`.
+    """
+    places: tuple[ValuePlace, ...] = ()
+    fixed: tuple[tuple[int, str], ...] = ()
+    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text).
+
+    The tree can be reused only for statements in which these literals are identical.
+    """
+    facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
+
+    @property
+    def parameters(self) -> int:
+        """The number of parameter values that must be bound."""
+        return max((mark.number + 1 for mark in self.marks), default=0)
+
+    def find_all(self, *kinds: type[_T]) -> list[_T]:
+        """Return the `nodes` that are instances of one of `kinds`."""
+        return [node for node in self.nodes if isinstance(node, kinds)]

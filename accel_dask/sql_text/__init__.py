@@ -1,1 +1,0 @@
-"""Operations on SQL text that work without a parser."""
