@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from scheduling import CLUSTERS, ENGINES, ROOT, group_of, order_of
 
-FILES = sorted(str(file.relative_to(ROOT)) for file in (ROOT / "tests").glob("*/test_*.py"))
+FILES = sorted(str(file.relative_to(ROOT)) for file in (ROOT / "tests").rglob("test_*.py"))
 
 
 def test_whole_clusters_run_one_after_the_other() -> None:

@@ -1,6 +1,6 @@
 """Rewrites SQL to avoid known DuckDB bugs.
 
-Each bug has one module here and one test in `tests/query_planner/test_engine_faults.py`. The test
+Each bug has one module here and one test in `tests/sql/rewrites/test_engine_faults.py`. The test
 checks that DuckDB still has the bug, so it fails once DuckDB is fixed. When that happens, delete
 the workaround's module and require the fixed DuckDB version in `pyproject.toml`.
 """

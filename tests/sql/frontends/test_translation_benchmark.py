@@ -10,7 +10,7 @@ from accel_dask.sql.frontends.mysql import aggregates
 from accel_dask.sql.frontends.mysql.calls import SCALARS
 from accel_dask.sql.frontends.postgres.translate.calls import SIGNATURES
 
-BENCHMARK = runpy.run_path(str(Path(__file__).parents[2] / "benchmarks" / "translation.py"))
+BENCHMARK = runpy.run_path(str(Path(__file__).parents[3] / "benchmarks" / "translation.py"))
 CASES = BENCHMARK["all_cases"]()
 
 

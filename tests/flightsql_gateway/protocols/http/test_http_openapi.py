@@ -18,7 +18,7 @@ from starlette.routing import Route
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.protocols.http import openapi, problems
 
-REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "http.md"
+REFERENCE = Path(__file__).parents[4] / "docs" / "reference" / "http.md"
 
 
 def operations(document: Any) -> dict[str, Any]:
