@@ -305,7 +305,6 @@ class ReuseRow(TenantScoped):
     rollups: int
     scans: int
     saved_cpu_seconds: float
-    rollup_saved_cpu_seconds: float
     cache_entries: int
     cache_bytes: int
     cache_budget_bytes: int

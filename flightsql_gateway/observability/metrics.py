@@ -32,7 +32,6 @@ class _Counters:
     rows: int = 0
     reuse: dict[str, int] = field(default_factory=lambda: {"hit": 0, "rollup": 0, "scan": 0})
     saved_cpu_seconds: float = 0.0
-    rollup_saved_cpu_seconds: float = 0.0
 
 
 class Metrics(Collector):
@@ -72,7 +71,6 @@ class Metrics(Collector):
         if receipt.reuse and receipt.outcome == "OK":
             counters.reuse[receipt.reuse] += count
             counters.saved_cpu_seconds += receipt.saved_cpu_ms / 1000 * count
-            counters.rollup_saved_cpu_seconds += receipt.rollup_saved_cpu_ms / 1000
 
     def collect(self) -> Iterator[Metric]:
         self._flush()
@@ -100,11 +98,6 @@ class Metrics(Collector):
             "CPU time that the results of all cache hits originally took to compute",
             labels=("tenant",),
         )
-        rollup_saved = CounterMetricFamily(
-            "accel_gateway_rollup_saved_cpu_seconds",
-            "Estimated CPU time that queries saved by reading rollups instead of rows",
-            labels=("tenant",),
-        )
         bounds = [*(str(float(bound)) for bound in _BUCKETS), "+Inf"]
         for tenant, counters in self._counters.items():
             for outcome, count in counters.outcomes.copy().items():
@@ -115,5 +108,4 @@ class Metrics(Collector):
             for kind, count in counters.reuse.items():
                 reuse.add_metric((tenant, kind), count)
             saved.add_metric((tenant,), counters.saved_cpu_seconds)
-            rollup_saved.add_metric((tenant,), counters.rollup_saved_cpu_seconds)
-        yield from (queries, seconds, rows, reuse, saved, rollup_saved)
+        yield from (queries, seconds, rows, reuse, saved)

@@ -14,7 +14,6 @@ from accel_dask.model.serving.activity import QuerySample
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.needs import NeedCounter
 from flightsql_gateway.observability.receipts import Receipt
-from flightsql_gateway.observability.savings import RollupSavings
 from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
@@ -47,7 +46,6 @@ class Observations:
     ) -> None:
         self.heat: Final = HeatCounter()
         self.needs: Final = NeedCounter(tenants)
-        self.savings: Final = RollupSavings(tenants)
         self.tracer: Tracer | None = None
         self.log: Callable[[Principal, Receipt, str], None] | None = None
         """A callback that receives each receipt and the complete text of the statement."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
+
+from msgspec import Struct, structs
 
 from accel_dask.model.datasets.fallback import FallbackReason
 from accel_dask.model.ids import TenantId
@@ -18,8 +20,7 @@ MAX_RECEIPTS: Final = 1000
 _MAX_SQL_LENGTH: Final = 2000
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DatasetReceipt:
+class DatasetReceipt(Struct, frozen=True, kw_only=True):
     """The version of a dataset that a query read."""
 
     dataset: str
@@ -43,8 +44,7 @@ class DatasetReceipt:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartReceipt:
+class PartReceipt(Struct, frozen=True, kw_only=True):
     """The measurements of one part of a query that ran on several executors."""
 
     executor: str
@@ -63,8 +63,7 @@ class PartReceipt:
     """The number of executors that were tried for this part before one succeeded."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Receipt:
+class Receipt(Struct, frozen=True, kw_only=True):
     """The record of one query. All times are in milliseconds."""
 
     query_id: str
@@ -156,7 +155,7 @@ class Receipt:
 
     None if no fallback engine was used.
     """
-    limits: dict[str, int] = field(default_factory=dict)
+    limits: dict[str, int] = {}
     """The limits that applied to the query.
 
     These are the tenant's limits, except where the client requested lower values.
@@ -170,12 +169,6 @@ class Receipt:
     """Why the result did not come from the result cache or a rollup."""
     saved_cpu_ms: float = 0.0
     """For a cache hit, the CPU time that computing the result originally took."""
-    rollup_saved_cpu_ms: float = 0.0
-    """An estimate of the CPU time that the query saved by reading a rollup instead of scanning.
-
-    It is 0 if no comparable scan was measured. The short receipt that accompanies a result might
-    not include the estimate, but the full receipt does.
-    """
     repeats: int = 1
     """The number of queries that this receipt represents. Repeated cache hits share a receipt."""
     request: str = ""
@@ -196,7 +189,9 @@ class Receipt:
             public_reason=self.public_reason,
             tables=self.tables,
             datasets=tuple(
-                replace(used, snapshot="", shards=0, total_shards=0, rollup="", cold_shards=0)
+                structs.replace(
+                    used, snapshot="", shards=0, total_shards=0, rollup="", cold_shards=0
+                )
                 for used in self.datasets
                 if used.dataset in self.tables
             ),

@@ -20,7 +20,6 @@ the budget.
 
 _MAX_TENANTS: Final = 32
 _SAVED: Final = "saved_cpu_ms"
-_ROLLUP_SAVED: Final = "rollup_saved_cpu_ms"
 
 _Minute = defaultdict[str, float]
 """One minute's totals: the number of queries for each kind of reuse, and the CPU time saved."""
@@ -52,7 +51,6 @@ class RecentReuse:
                 minutes[now] = defaultdict(float)
             minutes[now][receipt.reuse] += receipt.repeats
             minutes[now][_SAVED] += receipt.saved_cpu_ms * receipt.repeats
-            minutes[now][_ROLLUP_SAVED] += receipt.rollup_saved_cpu_ms
 
     def current(self) -> tuple[TenantReuse, ...]:
         """Return the statistics of the busiest tenants.
@@ -66,9 +64,9 @@ class RecentReuse:
     def _of(self, tenant: TenantId, minutes: dict[int, _Minute]) -> TenantReuse:
         oldest = int(self._clock() // 60) - RECENT_MINUTES
         with self._lock:
-            hits, rollups, scans, saved_ms, rollup_saved_ms = (
+            hits, rollups, scans, saved_ms = (
                 sum(minute[name] for at, minute in minutes.items() if at >= oldest)
-                for name in ("hit", "rollup", "scan", _SAVED, _ROLLUP_SAVED)
+                for name in ("hit", "rollup", "scan", _SAVED)
             )
         entries, size, budget = self._usage(tenant)
         return TenantReuse(
@@ -77,7 +75,6 @@ class RecentReuse:
             rollups=int(rollups),
             scans=int(scans),
             saved_cpu_seconds=round(saved_ms / 1000, 3),
-            rollup_saved_cpu_seconds=round(rollup_saved_ms / 1000, 3),
             cache_entries=entries,
             cache_bytes=size,
             cache_budget_bytes=budget,

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.access.claims import claim_name, claim_sql
 from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
@@ -45,9 +46,9 @@ from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.options import DEFAULTS
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
-from flightsql_gateway.pipeline.requests.turns import Turn, Turns
 from flightsql_gateway.routing.pins import Pins, Wanted, seen_by
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -131,8 +132,10 @@ class _TenantCaches:
 class AuthorizationStage:
     """Decides what each user sees, and rewrites queries accordingly. Thread-safe."""
 
-    def __init__(self, turns: Turns, tenants: TenantStates, budget: CacheBudget) -> None:
-        self._turns = turns
+    def __init__(
+        self, compile_locks: CompileLocks, tenants: TenantStates, budget: CacheBudget
+    ) -> None:
+        self._compile_locks = compile_locks
         self._budget = budget.split(4)
         self._caches = TenantLocal(
             tenants,
@@ -162,12 +165,12 @@ class AuthorizationStage:
         full = self._snapshot(tenant, pinned).schema
         schema, form = self._schema(principal, full), DUCKDB.fingerprint(statement)
         parser = _Parser(statement, form, tenant, table)
-        turn = self._turns.of(tenant, is_cancelled, len(statement), principal.user)
-        known = self._known_form(schema, parser, turn)
+        compile_lock = self._compile_locks.of(tenant, is_cancelled, len(statement), principal.user)
+        known = self._known_form(schema, parser, compile_lock)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if known.is_plain:
             authorization = Authorization(statement=query.sql, tables=known.tables)
-            return replace(query, options=options, authorization=authorization)
+            return structs.replace(query, options=options, authorization=authorization)
         if options.shard is not None:
             raise shards_denied(known.tables)
         if principal.is_restricted:
@@ -178,9 +181,9 @@ class AuthorizationStage:
             options = replace(options, limits=tuple(limits))
         claims = {use: sql for use in known.claims if (sql := claim_sql(use, principal))}
         rewritten = self._rewritten(
-            query, schema, known, known.claims.difference(claims), parser, turn
+            query, schema, known, known.claims.difference(claims), parser, compile_lock
         )
-        return replace(
+        return structs.replace(
             query,
             sql=query.sql.removesuffix(statement) + rewritten.filled(form.literals, claims),
             text=query.text or query.sql,
@@ -215,7 +218,7 @@ class AuthorizationStage:
         statement = explained(authorization.statement) or authorization.statement
         parser = _Parser(statement, DUCKDB.fingerprint(statement), tenant, table)
         empty = [relation.emptied() for relation in authorization.relations]
-        with self._turns.of(tenant, is_cancelled, len(statement), query.principal.user)():
+        with self._compile_locks.of(tenant, is_cancelled, len(statement), query.principal.user)():
             sql = rewrite(parser.parsed(), empty).filled(parser.form.literals, {})
         return Query(
             sql=sql,
@@ -331,11 +334,11 @@ class AuthorizationStage:
             schemas.put((full.serial_number, roles), schema, min(size, self._budget.bytes // 8))
         return schema
 
-    def _known_form(self, schema: Schema, parser: _Parser, turn: Turn) -> _KnownForm:
+    def _known_form(self, schema: Schema, parser: _Parser, compile_lock: CompileLock) -> _KnownForm:
         forms, key = self._caches[schema.tenant].forms, (schema.serial_number, parser.form.key)
         known = forms.get(key)
         if known is None:
-            with turn():
+            with compile_lock():
                 known = _KnownForm.of(parser.parsed(), schema)
             forms.put(key, known, 2 * len(parser.form.text))
         return known
@@ -347,7 +350,7 @@ class AuthorizationStage:
         known: _KnownForm,
         missing_claims: frozenset[str],
         parser: _Parser,
-        turn: Turn,
+        compile_lock: CompileLock,
     ) -> Rewritten:
         form, statements = parser.form, self._caches[schema.tenant].statements
         parameters = _parameters(query, known.parameter_count)
@@ -356,7 +359,7 @@ class AuthorizationStage:
         key = schema.serial_number, form.key, fixed, classes, parameters, missing_claims
         rewritten = statements.get(key)
         if rewritten is None:
-            with turn():
+            with compile_lock():
                 parsed = parser.parsed()
                 rewritten = rewrite(parsed, known.relations, missing_claims, parameters)
             if set(parsed.fixed) <= set(fixed):

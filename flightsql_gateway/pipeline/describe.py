@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from dataclasses import replace
 from functools import partial
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
@@ -54,7 +54,7 @@ class Descriptions:
             return None  # It is a constant statement, which the gateway evaluates itself.
         statement = explained(query.sql)
         if statement is not None:
-            query = replace(query, sql=statement)
+            query = structs.replace(query, sql=statement)
         try:
             return self._planner.plan(query, is_cancelled=is_cancelled)
         except (RoutingError, LimitExceeded, UnsupportedQuery):
@@ -90,7 +90,7 @@ class Descriptions:
             schema = self._schemas[plan.tenant].get(self._schema_key(query, plan, is_cancelled))
             if schema is not None:
                 return plan, schema
-        with self._run(replace(query, describe_only=True), is_cancelled) as result:
+        with self._run(structs.replace(query, describe_only=True), is_cancelled) as result:
             for _ in result.batches():
                 pass
         if is_cacheable:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.tenant import Quota
@@ -43,7 +44,7 @@ def evaluate_locally(
         return None
     statement = explained(query.sql)
     if statement is not None:
-        query = replace(query, sql=statement)
+        query = structs.replace(query, sql=statement)
         plan = planner.plan(query, is_cancelled=is_cancelled)
         lines = explanation(query, plan, results).splitlines()
         plan = replace(plan, not_repeatable="the output of EXPLAIN depends on the caches")

@@ -45,9 +45,9 @@ from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, NamedQueries
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
-from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.result_cache.versions import result_version
@@ -81,7 +81,7 @@ class PipelineParts:
     """The capacity of the caches of one tenant."""
     caches_results: bool
     compile_share: float
-    """The fraction of time that one tenant can spend compiling large statements; see `Turns`."""
+    """The fraction of time that one tenant can spend compiling large statements."""
     warm_seconds: float
     """The time limit for warming a tenant's result cache after the tenant's routes change.
 
@@ -104,15 +104,15 @@ class Pipeline:
         routing, tenants, budget = parts.routing, parts.tenants, parts.cache_budget
         self.routing: Final = routing
         self.tenants: Final = tenants
-        self.turns: Final = Turns(
+        self.compile_locks: Final = CompileLocks(
             tenants, parts.compile_share, others_have_slots=parts.admission.others_have_slots
         )
         self.planner: Final = Planner(
-            routing, parts.observations.heat, self.turns, tenants, budget.split(2)
+            routing, parts.observations.heat, self.compile_locks, tenants, budget.split(2)
         )
-        self.access: Final = AuthorizationStage(self.turns, tenants, budget.split(8))
+        self.access: Final = AuthorizationStage(self.compile_locks, tenants, budget.split(8))
         self.translation: Final = TranslationStage(
-            routing, self.planner, self.access, self.turns, tenants, budget.split(6)
+            routing, self.planner, self.access, self.compile_locks, tenants, budget.split(6)
         )
         self.results: Final = ResultCache(
             routing, parts.observations, tenants, is_enabled=parts.caches_results
@@ -304,7 +304,7 @@ class Pipeline:
             record.finish(error)
             raise
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
-        return RunningQuery(query, table, record, self._parts.monitor, watched, self.turns)
+        return RunningQuery(query, table, record, self._parts.monitor, watched, self.compile_locks)
 
     def _run_authorized(self, running: RunningQuery) -> QueryResult:
         """Return the result from the gateway itself, the cache, an executor or a fallback."""

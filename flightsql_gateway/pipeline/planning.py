@@ -29,9 +29,9 @@ from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.record import QueryRecord
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.limits import lowered
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.pipeline.requests.turns import Turn, Turns
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_wanted, seen_by
@@ -49,13 +49,13 @@ class Planner:
         self,
         routing: RoutingCache,
         heat: HeatCounter,
-        turns: Turns,
+        compile_locks: CompileLocks,
         tenants: TenantStates,
         budget: CacheBudget,
     ) -> None:
         self.routing: Final = routing
         self._heat = heat
-        self._turns = turns
+        self._compile_locks = compile_locks
         self._caches = TenantLocal(tenants, lambda _: PlanCache(budget))
 
     def plan_before_admission(self, running: RunningQuery) -> QueryPlan | None:
@@ -114,7 +114,7 @@ class Planner:
             query,
             context,
             avoid,
-            self._turns.of(tenant, is_cancelled, len(query.sql), query.principal.user),
+            self._compile_locks.of(tenant, is_cancelled, len(query.sql), query.principal.user),
         )
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
@@ -133,7 +133,7 @@ class Planner:
         return plan
 
     def _plan(
-        self, query: Query, context: PlanContext, avoid: frozenset[str], turn: Turn
+        self, query: Query, context: PlanContext, avoid: frozenset[str], compile_lock: CompileLock
     ) -> QueryPlan:
         # A cached plan may read a rollup, so bypass the cache if the query forbids rollups.
         avoids_rollups = not query.options.use_rollups and any(
@@ -141,7 +141,7 @@ class Planner:
         )
         try:
             if avoid or query.options.shard is not None or avoids_rollups:
-                with turn:
+                with compile_lock:
                     narrowed = replace(
                         context,
                         avoid=avoid,
@@ -149,7 +149,7 @@ class Planner:
                         use_rollups=query.options.use_rollups,
                     )
                     return plan_query(query.sql, narrowed)
-            return self._caches[context.tenant].plan(query.sql, context, turn)
+            return self._caches[context.tenant].plan(query.sql, context, compile_lock)
         except ScanLimit as error:
             self._heat.refused(error.reads)
             raise
@@ -171,7 +171,7 @@ class Planner:
             AccelError: If the query cannot be planned.
         """
         context = self._authorized_context(query, table)
-        # Do not take the tenant's compilation turn, because that would block client statements.
+        # Do not take the tenant's compile lock, because that would block client statements.
         if cache is not None:
             return cache.plan(query.sql, context)
         return plan_query(
@@ -198,14 +198,18 @@ class Planner:
             NotResident: If one of its datasets has never been loaded.
         """
         context = self._authorized_context(query)
-        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql), query.principal.user)
-        self._caches[context.tenant].check(query.sql, context, turn)
+        compile_lock = self._compile_locks.of(
+            context.tenant, is_cancelled, len(query.sql), query.principal.user
+        )
+        self._caches[context.tenant].check(query.sql, context, compile_lock)
 
     def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
         """Return the parsed and validated statement of `query`; see `PlanCache.statement`."""
         context = self._context(query)
-        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql), query.principal.user)
-        return self._caches[context.tenant].statement(query.sql, context, turn)
+        compile_lock = self._compile_locks.of(
+            context.tenant, is_cancelled, len(query.sql), query.principal.user
+        )
+        return self._caches[context.tenant].statement(query.sql, context, compile_lock)
 
     def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
         """Return a cache key for `query`.
@@ -213,8 +217,10 @@ class Planner:
         Two queries have the same key if they differ only in the literals of their conditions.
         """
         context = self._context(query)
-        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql), query.principal.user)
-        return self._caches[context.tenant].form_key(query.sql, context, turn)
+        compile_lock = self._compile_locks.of(
+            context.tenant, is_cancelled, len(query.sql), query.principal.user
+        )
+        return self._caches[context.tenant].form_key(query.sql, context, compile_lock)
 
     def shards(self, query: Query, is_cancelled: Callable[[], bool]) -> tuple[Scan, ...]:
         """Return the shards that `query` reads, grouped by dataset.
@@ -224,7 +230,7 @@ class Planner:
         """
         tenant = query.principal.tenant
         table, _ = seen_by(self.routing.current(), tenant, query.options.pins, None)
-        with self._turns.of(tenant, is_cancelled, len(query.sql), query.principal.user):
+        with self._compile_locks.of(tenant, is_cancelled, len(query.sql), query.principal.user):
             return shards_to_read(query.sql, self._authorized_context(query, table))
 
     def lineage(
@@ -236,7 +242,7 @@ class Planner:
         empty for statements that are not planned, such as SHOW.
         """
         try:
-            with self._turns.of(
+            with self._compile_locks.of(
                 query.principal.tenant, is_cancelled, len(query.sql), query.principal.user
             ):
                 return result_lineage(query.sql, self._context(query, table))

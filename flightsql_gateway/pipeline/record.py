@@ -92,7 +92,7 @@ class QueryRecord:
         self._outcome = ""
         """`OK` or an error code, once the query has finished."""
         self._reason = self._public_reason = ""
-        self._total_ms = self._rollup_saved_cpu_ms = 0.0
+        self._total_ms = 0.0
         self._started = time.monotonic() - query.translate_ms / 1000
         self._started_at_ms = int(time.time() * 1000)
         if not query.describe_only:
@@ -156,9 +156,6 @@ class QueryRecord:
             self._observations.heat.ran(plan, executor, measured)
             if measured and self.query.options.use_rollups and self.query.options.shard is None:
                 self._observations.needs.ran(plan, measured.total_cpu_ms)
-            if measured and executor and not executor.is_cold and not self.fallback:
-                savings = self._observations.savings
-                self._rollup_saved_cpu_ms = round(savings.ran(plan, measured.total_cpu_ms), 3)
         receipt, query = self.receipt(), self.query
         self._observations.report(
             receipt, query.options.traceparent, query.text or query.sql, self._started
@@ -229,7 +226,6 @@ class QueryRecord:
             predicted_scan_rows=plan.verdict.scan_rows if plan else None,
             limits=_limits(plan.limits) if plan else {},
             **self._reuse(plan),
-            rollup_saved_cpu_ms=self._rollup_saved_cpu_ms,
             request=query.options.name,
             **_measured(plan, measured),
         )

@@ -16,9 +16,9 @@ from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.local_stream import UnchangedStream
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, ClientLimit
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.streams import ReadAheadStream
@@ -39,9 +39,9 @@ class RunningQuery:
         record: QueryRecord,
         monitor: CancelMonitor,
         is_cancelled: Callable[[], bool],
-        turns: Turns,
+        compile_locks: CompileLocks,
     ) -> None:
-        self._turns = turns
+        self._compile_locks = compile_locks
         self._outer_query = logged_query.get()
         self.query = query
         self.table: Final = table
@@ -142,7 +142,7 @@ class RunningQuery:
             self.scope,
             self.slot,
             self.record,
-            partial(self._turns.pause, self.query.principal.tenant),
+            partial(self._compile_locks.pause, self.query.principal.tenant),
         )
 
     def unchanged(self, plan: QueryPlan) -> QueryResult:

@@ -14,7 +14,7 @@ import re
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -35,6 +35,7 @@ from access_site import (
     token_of,
 )
 from http_world import client_of
+from msgspec import structs
 from postgres_server import PostgresServer
 from query_results import difference, plain_result, to_result
 from random_queries import QueryWriter, SeededChoices, as_loaded, make_world
@@ -721,7 +722,7 @@ def without_policy(is_affected: Callable[[Query], object]) -> Sabotage:
     def leaky(stage: AuthorizationStage, query: Query, *more: Any) -> Query:
         if not is_affected(query):
             return authorize(stage, query, *more)
-        return replace(query, authorization=Authorization(statement=query.sql, tables=()))
+        return structs.replace(query, authorization=Authorization(statement=query.sql, tables=()))
 
     return setting(AuthorizationStage, "authorize", leaky)
 
@@ -733,11 +734,13 @@ def setting(owner: object, name: str, value: object) -> Sabotage:
 def without_durations(receipt: Receipt) -> Receipt:
     """Return an unredacted receipt, without the fields that differ between any two queries."""
     durations = ("plan_ms", "queue_ms", "run_ms", "engine_ms", "executor_queue_ms", "cpu_ms")
-    return replace(receipt, **dict.fromkeys((*durations, "saved_cpu_ms"), 0.0), executor="")
+    return structs.replace(receipt, **dict.fromkeys((*durations, "saved_cpu_ms"), 0.0), executor="")
 
 
 def keyed_by_original_text(query: Query) -> keys.Statement:
-    return keys.statement_of(replace(query, sql=query.text or query.sql, authorization=None))
+    return keys.statement_of(
+        structs.replace(query, sql=query.text or query.sql, authorization=None)
+    )
 
 
 UNFILTERED = setting(AuthorizationStage, "visible", lambda _self, _user, table, *_: table)

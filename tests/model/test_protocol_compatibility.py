@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 import pytest
 from memory_store import MemoryStore
+from msgspec import structs
 from protocol_snapshots import (
     BATCH,
     KEY,
@@ -125,7 +126,7 @@ def test_frames_of_adjacent_versions_are_read(snapshot: Any) -> None:
             assert received.kind.name == kind
             payloads[kind] = received.payload
     ticket = decode(verify(bytes(payloads["TICKET"]), KEY), Ticket)
-    assert replace(ticket, version=PROTOCOL) == TICKET
+    assert structs.replace(ticket, version=PROTOCOL) == TICKET
     assert frames.read_batch(payloads["BATCH"], frames.read_schema(payloads["SCHEMA"])) == BATCH
     assert type(frames.read_error(payloads["ERROR"])) is StaleEpoch
 

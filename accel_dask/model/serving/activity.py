@@ -89,8 +89,6 @@ class TenantReuse:
     scans: int
     saved_cpu_seconds: float
     """The CPU time that cache hits saved. Each hit counts the CPU time of the original query."""
-    rollup_saved_cpu_seconds: float = 0.0
-    """An estimate of the CPU time that queries saved by reading rollups instead of rows."""
     cache_entries: int
     cache_bytes: int
     cache_budget_bytes: int

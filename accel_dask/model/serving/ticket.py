@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+from msgspec import Struct
+
 from accel_dask.errors import (
     InvariantViolated,
     MalformedData,
@@ -101,8 +103,7 @@ class Input:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ticket:
+class Ticket(Struct, frozen=True, kw_only=True):
     """A request to one executor to run a query or a part of a query."""
 
     version: int

@@ -84,7 +84,7 @@ def render_overview(state: Summary) -> str:
     ages = [row.data_seconds for row in state.datasets if row.data_seconds is not None]
     late = sum(row.is_late for row in state.datasets)
     hits, queries = sum(row.hits for row in state.reuse), sum(row.queries for row in state.reuse)
-    saved = sum(row.saved_cpu_seconds + row.rollup_saved_cpu_seconds for row in state.reuse)
+    saved = sum(row.saved_cpu_seconds for row in state.reuse)
     tiles = [
         (_role(state), "this master", not state.leader),
         (f"{serving} / {len(state.datasets)}", "datasets served", False),

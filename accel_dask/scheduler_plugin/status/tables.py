@@ -378,7 +378,6 @@ _REUSE: Final[tuple[Column[ReuseRow], ...]] = (
     Column("rollups", lambda row: percentage(row.rollups, row.queries), NUMBER),
     Column("scans", lambda row: percentage(row.scans, row.queries), NUMBER),
     Column("CPU saved by hits", lambda row: cpu_time(row.saved_cpu_seconds), NUMBER),
-    Column("by rollups (est.)", lambda row: cpu_time(row.rollup_saved_cpu_seconds), NUMBER),
     Column("result cache", _cache_size, NAME),
     _extra("entries", lambda row: f"{row.cache_entries:,}", NUMBER),
 )

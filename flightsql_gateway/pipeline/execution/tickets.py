@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.model.codec import encode
 from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket, sign, tenant_key
@@ -71,7 +72,7 @@ def ticket_of(
         )
         for source in fragment.inputs
     )
-    return sign(encode(replace(ticket, inputs=inputs)), key)
+    return sign(encode(structs.replace(ticket, inputs=inputs)), key)
 
 
 def is_worth_counting(plan: QueryPlan) -> bool:
@@ -93,7 +94,7 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
 
     The part has the same deadline as the whole query.
     """
-    own = replace(
+    own = structs.replace(
         ticket,
         sql=part.sql,
         parameters=select_parameters(context.parameters, part.parameters),

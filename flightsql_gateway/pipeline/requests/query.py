@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import pyarrow as pa
+from msgspec import Struct, structs
 
 from accel_dask.access.relations import Relation
 from accel_dask.model.ids import DatasetId, TenantId
@@ -52,8 +53,7 @@ class Authorization:
     """The datasets that can hold the user's permissions; see `Schema.controlling`."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Query:
+class Query(Struct, frozen=True, kw_only=True):
     """A statement in DuckDB's SQL, with its principal, parameters and options."""
 
     sql: str
@@ -108,4 +108,4 @@ class Query:
         That is safe, because a client reaches the copy's result only through the result cache, and
         only if authorizing the client's own query yields the same SQL.
         """
-        return replace(self, options=DEFAULTS, transaction=None, verify=None, text="")
+        return structs.replace(self, options=DEFAULTS, transaction=None, verify=None, text="")

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 import pyarrow as pa
+from msgspec import Struct
 
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
@@ -15,9 +16,9 @@ from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import CacheBudget
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLock
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
-from flightsql_gateway.pipeline.requests.turns import Turn
 from flightsql_gateway.routing.transactions import Transaction
 
 D_co = TypeVar("D_co", covariant=True)
@@ -43,7 +44,7 @@ class TranslationContext(NamedTuple):
     If not, the function raises the same error as the planner.
     """
     translators: Translators
-    turn: Turn
+    compile_lock: CompileLock
     now: Callable[[], dt.datetime]
     """Returns the current time in UTC, without a time zone."""
 
@@ -77,8 +78,7 @@ class Dialect(Protocol[D_co]):
         """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Request(Generic[D_co]):
+class Request(Struct, Generic[D_co], frozen=True, kw_only=True):
     """One statement as a client sent it."""
 
     principal: Principal

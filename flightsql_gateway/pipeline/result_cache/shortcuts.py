@@ -11,9 +11,10 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-from dataclasses import replace
 from functools import partial
 from typing import Final
+
+from msgspec import structs
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
@@ -95,7 +96,7 @@ class Shortcut:
         with self._lock:
             count, seconds, last_at = self._pending.pop(comment)
         self._observations.heat.read(self._reads, count)
-        return replace(
+        return structs.replace(
             self._receipt,
             query_id=secrets.token_hex(16),
             sql=shortened(comment + self._text),

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Callable, Hashable
-from dataclasses import replace
 from typing import Final
+
+from msgspec import structs
 
 from accel_dask.errors import QueryCancelled, QueryError
 from accel_dask.model.ids import DatasetId, TenantId
@@ -75,7 +76,7 @@ class ClockConstants:
             sql = query.sql.removesuffix(statement) + template.fill(context.now())
         except (ValueError, OverflowError):
             return query  # DuckDB supports more years than Python does.
-        return replace(query, sql=sql, reads_clock=True)
+        return structs.replace(query, sql=sql, reads_clock=True)
 
     def _template(
         self, query: Query, statement: str, is_cancelled: Callable[[], bool]
@@ -95,7 +96,7 @@ class ClockConstants:
         for variant in variants:
             if template := variant.template(form):
                 return template
-        parsed = self._planner.statement(replace(query, sql=statement), is_cancelled)
+        parsed = self._planner.statement(structs.replace(query, sql=statement), is_cancelled)
         template = clock_template(parsed)
         if template and form.literals and (new := clock_form(form, parsed, template)):
             variants = (new, *variants)[:_MAX_VARIANTS]

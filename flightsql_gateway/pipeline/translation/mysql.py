@@ -88,10 +88,12 @@ class MySqlDialect(NamedTuple):
             )
         translator, session = context.translators.mysql, tables.session_context()
         if self.values is None:
-            count, columns = translator.describe(query["query"], session, context.turn)
+            count, columns = translator.describe(query["query"], session, context.compile_lock)
             return Translation("", Description(count, _PLAN if query["explain"] else columns))
         limit = NO_LIMIT if is_show else self.variables.number("sql_select_limit")
-        rows = translator.translate(query["query"], session, self.values, limit, context.turn)
+        rows = translator.translate(
+            query["query"], session, self.values, limit, context.compile_lock
+        )
         if query["explain"]:
             rows = Relation(f"EXPLAIN {rows.sql}", _PLAN)
         description = Description(len(self.values), rows.columns)
@@ -150,7 +152,7 @@ class Tables:
             },
             now=self.now,
             parameters={},
-            check=self._context.turn.check,
+            check=self._context.compile_lock.check,
         )
 
     def route(self, database: str, name: str) -> DatasetRoute:

@@ -41,7 +41,7 @@ class PostgresDialect(NamedTuple):
 
     def translate(self, text: str, context: TranslationContext) -> Translation[tuple[Field, ...]]:
         session = self.session_context(context)
-        result = context.translators.postgres.translate(text, session, context.turn)
+        result = context.translators.postgres.translate(text, session, context.compile_lock)
         varies = "pg_backend_pid" in text.lower()
         if self.explain:
             return Translation(f"EXPLAIN {result.sql}", _PLAN, reads_clock=varies)
@@ -67,7 +67,7 @@ class PostgresDialect(NamedTuple):
             process_id=self.process_id,
             columns_of=partial(_columns_of, context),
             parameters=self.parameters,
-            check=context.turn.check,
+            check=context.compile_lock.check,
         )
 
 

@@ -1,4 +1,4 @@
-"""Turns a request into a query in DuckDB's SQL."""
+"""Converts a request into a query in DuckDB's SQL."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.sql.cache import CacheBudget
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
-from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.translation.clock import ClockConstants, utc_now
 from flightsql_gateway.pipeline.translation.zones import with_zone
 from flightsql_gateway.routing.cache import RoutingCache
@@ -34,7 +34,7 @@ class TranslationStage:
         routing: RoutingCache,
         planner: Planner,
         access: AuthorizationStage,
-        turns: Turns,
+        compile_locks: CompileLocks,
         tenants: TenantStates,
         budget: CacheBudget,
     ) -> None:
@@ -45,7 +45,7 @@ class TranslationStage:
         self._routing = routing
         self._planner = planner
         self._access = access
-        self._turns = turns
+        self._compile_locks = compile_locks
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
         """Translate `request` to DuckDB's SQL.
@@ -116,7 +116,7 @@ class TranslationStage:
             query = self._access.authorize(query, self._routing.current(), is_cancelled)
             self._planner.check(query, is_cancelled)
 
-        turn = self._turns.of(tenant, is_cancelled, length, principal.user)
+        compile_lock = self._compile_locks.of(tenant, is_cancelled, length, principal.user)
         return TranslationContext(
-            principal, routing, check_dataset, self._translators[tenant], turn, self.now
+            principal, routing, check_dataset, self._translators[tenant], compile_lock, self.now
         )

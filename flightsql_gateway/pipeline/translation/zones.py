@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
@@ -42,10 +42,10 @@ def with_zone(
             )
         return query
     statement = explained(query.sql) or query.sql
-    parsed = planner.statement(replace(query, sql=statement), is_cancelled)
+    parsed = planner.statement(structs.replace(query, sql=statement), is_cancelled)
     names = sorted({table.table for table in parsed.tables})
     columns = _columns(names, context)
-    with context.turn:
+    with context.compile_lock:
         sql = query.sql.removesuffix(statement) + in_zone(parsed, zone, columns, parameters)
 
     def verify(_: QueryPlan) -> None:
@@ -54,7 +54,7 @@ def with_zone(
         ]:
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")
 
-    return replace(query, sql=sql, verify=verify)
+    return structs.replace(query, sql=sql, verify=verify)
 
 
 def _columns(names: list[str], context: TranslationContext) -> list[Column]:

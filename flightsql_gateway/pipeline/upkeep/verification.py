@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import AccelError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
@@ -224,7 +225,7 @@ class Verifier:
         expected = expectation_of(parsed, columns, found.column_names)
         if expected is None:
             return None
-        query = replace(query, sql=expected.sql, options=_FROM_ROWS)
+        query = structs.replace(query, sql=expected.sql, options=_FROM_ROWS)
         plan = self._plan(query, table, _FROM_ROWS)
         if any(used.cold_shards for used in plan.datasets):  # Reading the source can cost money.
             return None
@@ -238,7 +239,7 @@ class Verifier:
         return None if difference(again, reference, expected) else how
 
     def _plan(self, query: Query, table: RoutingTable, options: Options) -> QueryPlan:
-        return self._queries.planner.plan_aside(replace(query, options=options), table)
+        return self._queries.planner.plan_aside(structs.replace(query, options=options), table)
 
     def _rows(self, query: Query, plan: QueryPlan, table: RoutingTable) -> pa.Table:
         with (

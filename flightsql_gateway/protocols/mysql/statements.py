@@ -239,7 +239,7 @@ class Statements:
     def _set(self, statement: str) -> None:
         context = self._session.translation_context(self._process.is_cancelled, statement)
         session = Tables(self._dialect(), context).session_context()
-        with context.turn:
+        with context.compile_lock:
             tree = parse(statement)
             if not isinstance(tree, exp.Set):
                 raise InvalidQuery(f"Syntax error near {statement[:60]!r}.")

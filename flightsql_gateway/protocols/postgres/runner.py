@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.access.roles import NO_DEFINITIONS
@@ -113,7 +114,7 @@ class Runner:
         """
         statements, pins = split_as_of(sql)
         context = self.session.translation_context(self._backend.is_cancelled, sql)
-        found = context.translators.postgres.split(statements, context.turn)
+        found = context.translators.postgres.split(statements, context.compile_lock)
         return found or (None,), f"\n{sql[len(statements) :]}" if pins else ""
 
     def record_error(self, sql: str, error: AccelError) -> None:
@@ -272,7 +273,7 @@ class Runner:
         if timeout := timeout_ms(settings):
             options = replace(options, limits=(("deadline_ms", timeout),))
         if options is not query.options:
-            query = replace(query, options=options)
+            query = structs.replace(query, options=options)
         if query.constants is None:
             self.transaction.before_reading()
         with self.session.run(query, self._backend.is_cancelled) as result:
@@ -284,7 +285,7 @@ class Runner:
         call, column = query.call, query.column
         dialect = PostgresDialect(self.transaction.settings, parameters, self._backend.process_id)
         context = self.session.translation_context(self._backend.is_cancelled)
-        with context.turn:
+        with context.compile_lock:
             arguments = constant_arguments(call, dialect.session_context(context))
 
         def result() -> Batches:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
+
+from msgspec import structs
 
 from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.pipeline import Pipeline
@@ -66,5 +67,5 @@ class Session:
     def run(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryResult:
         """Run a translated query in the transaction that is open now. See `Pipeline.run`."""
         if query.transaction is not self.transaction:
-            query = replace(query, transaction=self.transaction)
+            query = structs.replace(query, transaction=self.transaction)
         return self.pipeline.run(query, is_cancelled)

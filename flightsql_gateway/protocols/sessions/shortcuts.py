@@ -34,7 +34,7 @@ class Shortcuts:
         """Create the lookup for one session. A request's SQL text starts at byte `text_offset`."""
         self._text_offset = text_offset
         self._results = session.pipeline.results
-        self._turns = session.pipeline.turns
+        self._compile_locks = session.pipeline.compile_locks
         self._rates = session.pipeline.user_rates
         self._session = session
         self._principal = session.principal
@@ -66,7 +66,7 @@ class Shortcuts:
             self._streak = 0
             return None
         self._streak += 1
-        self._turns.mark_active(self._principal.tenant)
+        self._compile_locks.mark_active(self._principal.tenant)
         shortcut.record_hit(time.monotonic() - started, comment)
         return shortcut.response
 

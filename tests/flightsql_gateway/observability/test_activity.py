@@ -11,6 +11,7 @@ import pytest
 from gateway_world import World
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 from waiting import wait_until
 
 from accel_dask.client.drivers import dbapi
@@ -81,7 +82,9 @@ def test_cluster_failures_are_reported_by_dataset_until_resolved() -> None:
 
     def after(outcome: str, sql: str, shards: int = 2) -> list[tuple[str, str, int]]:
         used = DatasetReceipt(dataset="orders", epoch=1, snapshot="", shards=shards, total_shards=2)
-        recent.add(replace(receipt("acme", 1, outcome, sql), datasets=(used,), executor="w/1"))
+        recent.add(
+            structs.replace(receipt("acme", 1, outcome, sql), datasets=(used,), executor="w/1")
+        )
         return [(one.dataset, one.code, one.count) for one in recent.activity(()).dataset_failures]
 
     for of_user in ("INVALID_QUERY", "ROW_LIMIT", "RESOURCE_EXHAUSTED", "QUERY_CANCELLED"):
@@ -157,17 +160,17 @@ def test_metastore_receives_queries_without_literals(world: World) -> None:
 def test_reuse_is_summed_over_gateways_and_expires() -> None:
     now, entries = 0, {"acme": 2, "quiet": 0}
     recent = RecentReuse(lambda tenant: (entries[tenant], 100, 1000), clock=lambda: now)
-    recent.add(replace(receipt("quiet", 1), reuse="scan"))
-    recent.add(replace(receipt("acme", 1), reuse="hit", repeats=8, saved_cpu_ms=250.0))
-    recent.add(replace(receipt("acme", 1, "ROW_LIMIT"), reuse="scan"))
+    recent.add(structs.replace(receipt("quiet", 1), reuse="scan"))
+    recent.add(structs.replace(receipt("acme", 1), reuse="hit", repeats=8, saved_cpu_ms=250.0))
+    recent.add(structs.replace(receipt("acme", 1, "ROW_LIMIT"), reuse="scan"))
     recent.add(receipt("acme", 1))  # It read no dataset.
     now = 200
-    recent.add(replace(receipt("acme", 1), reuse="rollup", rollup_saved_cpu_ms=1500.0))
+    recent.add(structs.replace(receipt("acme", 1), reuse="rollup"))
     record = decode(encode(replace(RECORD, reuse=recent.current())), Gateway)
     acme, quiet = reuse_rows([record, record])
     assert acme == ReuseRow(
         tenant="acme", hits=16, rollups=2, scans=0, saved_cpu_seconds=4.0, cache_entries=4,
-        cache_bytes=200, cache_budget_bytes=2000, rollup_saved_cpu_seconds=3.0,
+        cache_bytes=200, cache_budget_bytes=2000,
     )  # fmt: skip
     assert (quiet.tenant, quiet.scans) == ("quiet", 2)
     now = 360

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import threading
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway
@@ -94,8 +94,10 @@ def test_large_backlog_is_flushed_immediately() -> None:
 
 
 def test_grouped_receipt_counts_like_its_queries() -> None:
-    hit = replace(receipt(1), reuse="hit", route="hot", total_ms=0.25, rows=3, saved_cpu_ms=500.0)
-    scan = replace(receipt(2), reuse="scan", route="hot", total_ms=250.0, rows=1)
+    hit = structs.replace(
+        receipt(1), reuse="hit", route="hot", total_ms=0.25, rows=3, saved_cpu_ms=500.0
+    )
+    scan = structs.replace(receipt(2), reuse="scan", route="hot", total_ms=250.0, rows=1)
 
     def observed(receipts: list[Receipt]) -> tuple[dict[Any, float], Gateway]:
         metrics, statistics = Metrics(), LoadStatistics()
@@ -107,7 +109,7 @@ def test_grouped_receipt_counts_like_its_queries() -> None:
         values = {(one.name, *one.labels.values()): one.value for one in samples}
         return values, statistics.shown_in(record)
 
-    grouped, record = observed([scan, replace(hit, repeats=49)])
+    grouped, record = observed([scan, structs.replace(hit, repeats=49)])
     single, expected = observed([scan, *[hit] * 49])
     assert grouped == pytest.approx(single)
     assert grouped["accel_gateway_reuse_queries_total", "acme", "hit"] == 49

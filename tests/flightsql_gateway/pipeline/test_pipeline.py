@@ -25,8 +25,8 @@ from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.settings import initial_settings
 from accel_dask.sql.frontends.postgres.translate.context import Parameters
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLock
 from flightsql_gateway.pipeline.requests.request import Request
-from flightsql_gateway.pipeline.requests.turns import Turn
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.pipeline.translation.mysql import MySqlDialect
 from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
@@ -137,7 +137,7 @@ def test_new_literals_and_comments_are_not_compiled_again(
     with connect(world) as connection:
         for number in range(4):
             fetch(connection, lookup(number))
-        monkeypatch.setattr(Turn, "__enter__", lambda _: pytest.fail("compiled again"))
+        monkeypatch.setattr(CompileLock, "__enter__", lambda _: pytest.fail("compiled again"))
         assert fetch(connection, lookup(5)) == [(5,)]
 
 
@@ -151,7 +151,7 @@ def test_one_tenant_cannot_evict_the_plans_of_another(
         fetch(calm, sql)
         for number in range(20):
             fetch(busy, f"SELECT v AS v{number} FROM t")
-        monkeypatch.setattr(Turn, "__enter__", lambda _: pytest.fail("compiled again"))
+        monkeypatch.setattr(CompileLock, "__enter__", lambda _: pytest.fail("compiled again"))
         assert fetch(calm, sql) == [(6,)]
 
 

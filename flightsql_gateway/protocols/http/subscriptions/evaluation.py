@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
+from msgspec import structs
 
 from accel_dask.errors import (
     ByteLimit,
@@ -148,7 +149,7 @@ class Evaluation:
         options = replace(self.options, known_versions=frozenset([known] if known else []))
         with pipeline.recording_errors(self.principal, "duckdb", statement.sql):
             request = request_of(statement, self.principal, options)
-            request = replace(request, transaction=self.transaction)
+            request = structs.replace(request, transaction=self.transaction)
             query, _ = pipeline.translate(request, self.is_cancelled)
             if query.options.pins:
                 raise UnsupportedQuery(

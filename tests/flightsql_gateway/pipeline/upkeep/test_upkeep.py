@@ -10,10 +10,10 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Any
 
-import msgspec
 import pyarrow as pa
 import pytest
 from gateway_world import FakeExecutor, World
+from msgspec import structs
 from waiting import wait_until
 
 from accel_dask import admin
@@ -29,7 +29,6 @@ from accel_dask.model.datasets.rollup import rollup_key, rollup_table
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId, WorkerId
 from accel_dask.model.principal import Principal
 from accel_dask.model.serving.executor import Attachment
-from accel_dask.model.serving.measured import Measured
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.rollups import EpochRollups, RollupFile, StoredRollup, rollups_path
 from accel_dask.model.serving.ticket import Ticket, shard_database, shard_relation
@@ -285,7 +284,7 @@ def test_bug_in_a_background_query_is_not_an_ordinary_failure(
 ) -> None:
     site.make_popular(TOTAL)
     (entry,) = site.pipeline.results.popular(ACME, 10)
-    entry.query, before = replace(entry.query, authorization=None), VIOLATIONS.count
+    entry.query, before = structs.replace(entry.query, authorization=None), VIOLATIONS.count
     assert site.pipeline.verifier.verify_result(entry) == "bug"
     site.load(2, "t")
     site.switch(2, "t")
@@ -498,29 +497,6 @@ def serve_with_rollup(site: Site) -> tuple[FakeExecutor, str]:
     put_record(world.store, EpochRollups(tenant=ACME, dataset="v", epoch=epoch, rollups=(stored,)))
     world.wait_applied()
     return executor, name
-
-
-def test_cpu_time_that_rollups_save_is_estimated_from_scans(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    serve_with_rollup(site)
-
-    def saved_ms(sql: str, cpu_ms: float, *, use_rollups: bool = True) -> float:
-        measured = Measured(queue_ms=0, gather_ms=0, engine_ms=0, cpu_ms=cpu_ms, rows=1, bytes=8)
-        text = msgspec.json.encode(measured)
-        monkeypatch.setattr("gateway_world.FakeResult.measured_text", lambda _: text)
-        before = site.metric("rollup_saved_cpu_seconds") or 0.0
-        site.run(sql, options=Options(use_cache=False, use_rollups=use_rollups))
-        return round(((site.metric("rollup_saved_cpu_seconds") or 0.0) - before) * 1000, 3)
-
-    total, count = "SELECT sum(x) FROM v WHERE k < {}", "SELECT count(*) FROM v"
-    assert saved_ms("SELECT x FROM v", 900) == 0
-    assert saved_ms(count, 1) == 0, "no comparable scan has been measured"
-    for cpu_ms in (30, 33, 900):
-        assert saved_ms(total.format(cpu_ms), cpu_ms, use_rollups=False) == 0
-    assert (saved_ms(total.format(7), 3), saved_ms(count, 1)) == (30, 32)
-    saved_ms(count, 6, use_rollups=False)
-    assert (saved_ms(count, 1), saved_ms(count, 9)) == (5, 0)
 
 
 @as_viewers("administrator", "full grant", "policy", "view")

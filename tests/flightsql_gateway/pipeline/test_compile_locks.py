@@ -26,10 +26,10 @@ from accel_dask.errors import AccelError, ConfigError, DeadlineExceeded, QueryCa
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
-from flightsql_gateway.pipeline.requests import interpreter, turns
+from flightsql_gateway.pipeline.requests import compile_locks, interpreter
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request
-from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
@@ -41,7 +41,7 @@ CONNECT: dict[WireProtocol, Callable[[World], Any]] = {
 
 @pytest.fixture(autouse=True)
 def _check_at_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "_POLL_SECONDS", 0)
+    monkeypatch.setattr(compile_locks, "_POLL_SECONDS", 0)
 
 
 @pytest.fixture(params=CONNECT)
@@ -54,47 +54,47 @@ def cursor(request: pytest.FixtureRequest) -> Iterator[Any]:
 
 
 def test_only_same_tenant_waits_and_can_cancel() -> None:
-    gateway = Turns()
+    gateway = CompileLocks()
 
-    def take_turn(tenant: TenantId) -> None:
+    def take_lock(tenant: TenantId) -> None:
         with gateway.of(tenant, lambda: True):
             pass
 
     with gateway.of(ACME, lambda: False), ThreadPoolExecutor(1) as other_connection:
-        other_connection.submit(take_turn, OTHER).result()
+        other_connection.submit(take_lock, OTHER).result()
         with pytest.raises(QueryCancelled):
-            other_connection.submit(take_turn, ACME).result()
+            other_connection.submit(take_lock, ACME).result()
 
 
-def test_only_one_statement_of_each_user_competes_for_the_turn(
+def test_only_one_statement_of_each_user_competes_for_the_lock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(turns, "_POLL_SECONDS", 0.005)
-    gateway, waiting, competing = Turns(), set[int](), set[int]()
+    monkeypatch.setattr(compile_locks, "_POLL_SECONDS", 0.005)
+    gateway, waiting, competing = CompileLocks(), set[int](), set[int]()
     try_acquire = gateway.try_acquire
 
     def compete(tenant: TenantId, *, is_large: bool) -> object:
         competing.add(threading.get_ident())
         return try_acquire(tenant, is_large=is_large)
 
-    def take_turn(user: str) -> None:
+    def take_lock(user: str) -> None:
         with gateway.of(ACME, lambda: bool(waiting.add(threading.get_ident())), user=user):
             pass
 
     with ThreadPoolExecutor(6) as pool, gateway.of(ACME, lambda: False, user="flood"):
         monkeypatch.setattr(gateway, "try_acquire", compete)
-        statements = [pool.submit(take_turn, user) for user in ["flood"] * 5 + ["ann"]]
+        statements = [pool.submit(take_lock, user) for user in ["flood"] * 5 + ["ann"]]
         wait_until(lambda: len(waiting) == len(statements))
         assert len(competing) == 2
-        take_turn("flood")  # A nested turn does not wait.
+        take_lock("flood")  # A nested acquisition does not wait.
     assert not any(one.exception() for one in statements)
 
 
-def test_cancel_stops_translation_and_releases_turn() -> None:
-    turn = Turns().of(ACME, lambda: True)
-    with turn, pytest.raises(QueryCancelled):
-        turn.check()
-    with turn:
+def test_cancel_stops_translation_and_releases_lock() -> None:
+    compile_lock = CompileLocks().of(ACME, lambda: True)
+    with compile_lock, pytest.raises(QueryCancelled):
+        compile_lock.check()
+    with compile_lock:
         pass
 
 
@@ -102,7 +102,7 @@ def test_translation_over_time_limit_fails_without_closing_connection(
     cursor: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(turns, "MAX_CPU_SECONDS", -1)
+        patch.setattr(compile_locks, "MAX_CPU_SECONDS", -1)
         with pytest.raises((psycopg.Error, pymysql.Error), match="-1 s"):
             cursor.execute("SELECT 1")
     cursor.execute("SELECT 1")
@@ -111,7 +111,7 @@ def test_translation_over_time_limit_fails_without_closing_connection(
 
 def test_large_statements_wait_for_their_share_only_while_other_tenants_are_active() -> None:
     now = 100.0
-    gateway = Turns(share=0.05, clock=lambda: now)
+    gateway = CompileLocks(share=0.05, clock=lambda: now)
 
     def must_wait(length: int) -> bool:
         try:
@@ -122,22 +122,22 @@ def test_large_statements_wait_for_their_share_only_while_other_tenants_are_acti
 
     gateway.charge(ACME, 60)
     gateway.of(OTHER, lambda: False)
-    assert not must_wait(turns.LARGE_STATEMENT), "time used while alone is free"
-    gateway.charge(ACME, turns.FREE_SECONDS + turns.BURST_SECONDS + 1)
-    assert must_wait(turns.LARGE_STATEMENT)
-    assert not must_wait(turns.LARGE_STATEMENT - 1)
-    now += 2 * turns.ACTIVE_SECONDS
-    assert not must_wait(turns.LARGE_STATEMENT)
+    assert not must_wait(compile_locks.LARGE_STATEMENT), "time used while alone is free"
+    gateway.charge(ACME, compile_locks.FREE_SECONDS + compile_locks.BURST_SECONDS + 1)
+    assert must_wait(compile_locks.LARGE_STATEMENT)
+    assert not must_wait(compile_locks.LARGE_STATEMENT - 1)
+    now += 2 * compile_locks.ACTIVE_SECONDS
+    assert not must_wait(compile_locks.LARGE_STATEMENT)
     gateway.of(OTHER, lambda: False)
-    assert must_wait(turns.LARGE_STATEMENT)
+    assert must_wait(compile_locks.LARGE_STATEMENT)
     now += 1 / 0.05
     gateway.of(OTHER, lambda: False)
-    assert not must_wait(turns.LARGE_STATEMENT)
+    assert not must_wait(compile_locks.LARGE_STATEMENT)
 
 
 def test_interpreter_settings_are_restored_after_the_last_large_statement() -> None:
-    gateway, before = Turns(), sys.getswitchinterval()
-    with gateway.of(ACME, lambda: False, turns.LARGE_STATEMENT):
+    gateway, before = CompileLocks(), sys.getswitchinterval()
+    with gateway.of(ACME, lambda: False, compile_locks.LARGE_STATEMENT):
         with pytest.raises(ValueError, match="failed"), gateway.of(OTHER, lambda: False, 10**5):
             raise ValueError("failed")
         assert sys.getswitchinterval() < before
@@ -175,11 +175,11 @@ def test_limits_of_zero_are_rejected(name: str) -> None:
 
 @pytest.mark.parametrize("stage", ["plan", "explain", "replan", "fallback"])
 @pytest.mark.parametrize("error", [DeadlineExceeded, QueryCancelled])
-def test_every_wait_for_a_turn_ends_with_the_query(
+def test_every_wait_for_the_lock_ends_with_the_query(
     stage: str, error: type[AccelError], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "MAX_WAIT_SECONDS", 10)
-    monkeypatch.setattr(turns, "_POLL_SECONDS", 0.005)
+    monkeypatch.setattr(compile_locks, "MAX_WAIT_SECONDS", 10)
+    monkeypatch.setattr(compile_locks, "_POLL_SECONDS", 0.005)
     with shared_gateway() as world, ThreadPoolExecutor(1) as other_connection:
         pipeline = world.app.pipeline
         if stage == "replan":  # As if no executor had been available before admission.
@@ -195,14 +195,14 @@ def test_every_wait_for_a_turn_ends_with_the_query(
             options=Options(limits=(("deadline_ms", 50),) * (error is DeadlineExceeded)),
         )
         is_waiting = threading.Event()
-        try_acquire = pipeline.turns.try_acquire
+        try_acquire = pipeline.compile_locks.try_acquire
 
         def report_waiting(tenant: TenantId, *, is_large: bool) -> object:
             is_waiting.set()
             return try_acquire(tenant, is_large=is_large)
 
-        with pipeline.turns.of(ACME, lambda: False):
-            monkeypatch.setattr(pipeline.turns, "try_acquire", report_waiting)
+        with pipeline.compile_locks.of(ACME, lambda: False):
+            monkeypatch.setattr(pipeline.compile_locks, "try_acquire", report_waiting)
             is_cancelled = is_waiting.is_set if error is QueryCancelled else lambda: False
             with pytest.raises(error):
                 other_connection.submit(pipeline.run, request, is_cancelled).result()
@@ -211,15 +211,19 @@ def test_every_wait_for_a_turn_ends_with_the_query(
 
 def test_bulk_work_pauses_only_for_recent_queries_of_other_tenants() -> None:
     now, have_slots = 100.0, True
-    gateway = Turns(clock=lambda: now, others_have_slots=lambda _: have_slots)
+    gateway = CompileLocks(clock=lambda: now, others_have_slots=lambda _: have_slots)
     gateway.of(ACME, lambda: False)
     assert gateway.pause(ACME) == 0
     gateway.of(OTHER, lambda: False)
-    now += turns.SHORT_QUERY_SECONDS / 2
-    assert turns.SHORT_QUERY_SECONDS <= gateway.pause(ACME) < 2 * turns.SHORT_QUERY_SECONDS
+    now += compile_locks.SHORT_QUERY_SECONDS / 2
+    assert (
+        compile_locks.SHORT_QUERY_SECONDS
+        <= gateway.pause(ACME)
+        < 2 * compile_locks.SHORT_QUERY_SECONDS
+    )
     have_slots = False
     assert gateway.pause(ACME) == 0, "the other tenant's query has finished"
-    now, have_slots = now + turns.SHORT_QUERY_SECONDS, True
+    now, have_slots = now + compile_locks.SHORT_QUERY_SECONDS, True
     assert gateway.pause(ACME) == 0, "the other tenant's query is a long one"
 
 

@@ -2,10 +2,9 @@
 
 Compilation means parsing, translation and planning. It holds the GIL.
 
-A *turn* is a tenant's permission to compile one statement. Each tenant has one turn at a time. A
-tenant therefore cannot get more CPU time by opening more connections. Cached statements need no
-turn. Each user's statements first line up among themselves, so that a user does not wait for all
-the statements of another user.
+Each tenant has one compile lock, so it compiles one statement at a time and cannot get more CPU
+time by opening more connections. Cached statements need no lock. Each user's statements first queue
+among themselves, so that a user does not wait for all the statements of another user.
 
 Compiling a large statement takes hundreds of milliseconds. Meanwhile, other tenants' queries wait
 for the GIL and for the garbage collector. While other tenants are active, a tenant may therefore
@@ -56,7 +55,7 @@ _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
 
 _this_thread: Final = threading.local()
-"""Its attribute `turns` is the number of turns that the current thread has entered."""
+"""Its attribute `depth` is the number of compile locks that the current thread holds."""
 
 
 @dataclass(slots=True)
@@ -68,8 +67,8 @@ class _Account:
     """The monotonic time at which the tenant's CPU use will be back within its share."""
 
 
-class Turns:
-    """The turns of all tenants in one gateway. Thread-safe."""
+class CompileLocks:
+    """The compile locks of all tenants in one gateway. Thread-safe."""
 
     def __init__(
         self,
@@ -78,7 +77,7 @@ class Turns:
         clock: Callable[[], float] = time.monotonic,
         others_have_slots: Callable[[TenantId], bool] = lambda _: False,
     ) -> None:
-        """Create the turns of one gateway.
+        """Create the compile locks of one gateway.
 
         `share` is a number between 0 and 1. Each tenant can spend this fraction of the time on
         large statements. `others_have_slots` reports whether any tenant except the given one is
@@ -86,8 +85,8 @@ class Turns:
         """
         self._others_have_slots = others_have_slots
         self._accounts = TenantLocal(tenants, lambda _: _Account())
-        self._lines = weakref.WeakValueDictionary[Hashable, threading.Lock]()
-        self._lines_lock = threading.Lock()
+        self._user_locks = weakref.WeakValueDictionary[Hashable, threading.Lock]()
+        self._guard = threading.Lock()
         self._share = share
         self._clock = clock
         self._latest = self._previous = (TenantId(""), -ACTIVE_SECONDS)
@@ -99,21 +98,21 @@ class Turns:
         is_cancelled: Callable[[], bool],
         length: int = 0,
         user: str = NO_USER,
-    ) -> Turn:
-        """Return a turn in which `user` of `tenant` can compile one statement.
+    ) -> CompileLock:
+        """Return the lock under which `user` of `tenant` can compile one statement.
 
         `length` is the statement's length in characters.
         """
         self.mark_active(tenant)
-        return Turn(self, tenant, user, is_cancelled, length >= LARGE_STATEMENT)
+        return CompileLock(self, tenant, user, is_cancelled, length >= LARGE_STATEMENT)
 
-    def line_of(self, tenant: TenantId, user: str, *, is_large: bool) -> threading.Lock:
-        """Return the lock that a user's statement holds while it waits for the tenant's turn.
+    def user_lock(self, tenant: TenantId, user: str, *, is_large: bool) -> threading.Lock:
+        """Return the lock that a user's statement holds while it waits for the tenant's lock.
 
         Large statements have their own lock, because they can be throttled.
         """
-        with self._lines_lock:
-            return self._lines.setdefault((tenant, user, is_large), threading.Lock())
+        with self._guard:
+            return self._user_locks.setdefault((tenant, user, is_large), threading.Lock())
 
     def mark_active(self, tenant: TenantId) -> None:
         """Record that `tenant` has sent a statement. This pauses the bulk work of other tenants."""
@@ -134,7 +133,7 @@ class Turns:
         return account.lock
 
     def charge(self, tenant: TenantId, cpu_seconds: float) -> None:
-        """Count a finished turn against the tenant's share. The caller must hold the lock."""
+        """Count a compilation against the tenant's share. The caller must hold the lock."""
         if cpu_seconds > FREE_SECONDS and self.others_are_active(tenant):
             account = self._accounts[tenant]
             cost = (cpu_seconds - FREE_SECONDS) / self._share
@@ -162,87 +161,87 @@ class Turns:
         return any(other != tenant and at > since for other, at in (self._latest, self._previous))
 
 
-class Turn:
+class CompileLock:
     """A reentrant context manager that grants permission to compile a statement.
 
-    Entering the context waits for the tenant's turn. It raises QueryCancelled if the client
+    Entering the context waits for the tenant's lock. It raises QueryCancelled if the client
     cancels, or ResourceExhausted after `MAX_WAIT_SECONDS`.
     """
 
     def __init__(
         self,
-        turns: Turns,
+        locks: CompileLocks,
         tenant: TenantId,
         user: str,
         is_cancelled: Callable[[], bool],
         is_large: bool,
     ) -> None:
-        self._turns = turns
+        self._locks = locks
         self._tenant = tenant
         self._user = user
         self._is_cancelled = is_cancelled
         self._is_large = is_large
         self._held: list[threading.RLock] = []
         self._tuning = ExitStack() if is_large else None
-        """Restores the interpreter's settings after the turn. None if the statement is small."""
+        """Restores the interpreter's settings on release. None if the statement is small."""
         self._cpu_at_start = 0.0
         self._next_check = float("inf")
 
-    def __call__(self) -> Turn:
-        """Return `self`, so that a `Turn` can be used in place of a function that returns one."""
+    def __call__(self) -> CompileLock:
+        """Return `self`, so that the lock can be used in place of a function that returns one."""
         return self
 
     def __enter__(self) -> None:
         deadline = time.monotonic() + MAX_WAIT_SECONDS
         is_large = self._is_large and not self._held
-        # A nested turn must not line up behind a statement that is waiting for the outer turn.
-        entered = getattr(_this_thread, "turns", 0)
-        line = (
+        # A nested acquisition must not queue behind a statement that waits for the outer one.
+        entered = getattr(_this_thread, "depth", 0)
+        user_lock = (
             threading.Lock()
             if entered
-            else self._turns.line_of(self._tenant, self._user, is_large=is_large)
+            else self._locks.user_lock(self._tenant, self._user, is_large=is_large)
         )
-        while not line.acquire(timeout=_POLL_SECONDS):
+        while not user_lock.acquire(timeout=_POLL_SECONDS):
             self._check_wait(deadline)
         try:
-            while (lock := self._turns.try_acquire(self._tenant, is_large=is_large)) is None:
+            while (lock := self._locks.try_acquire(self._tenant, is_large=is_large)) is None:
                 self._check_wait(deadline)
         finally:
-            line.release()
+            user_lock.release()
         if not self._held:
             self._cpu_at_start = time.thread_time()
             self._next_check = time.monotonic() + _POLL_SECONDS
             if self._tuning is not None:
                 self._tune(self._tuning)
         self._held.append(lock)
-        _this_thread.turns = entered + 1
+        _this_thread.depth = entered + 1
 
     def _check_wait(self, deadline: float) -> None:
         self._check_client()
         if time.monotonic() > deadline:
             raise ResourceExhausted(
                 f"New statements of tenant {self._tenant} are parsed one at a time, and this "
-                f"one has waited {MAX_WAIT_SECONDS:g} s for its turn. Send fewer large "
+                f"one has waited {MAX_WAIT_SECONDS:g} s for the others. Send fewer large "
                 "statements or raise gateway.compile_cpu_percent, and retry after 1000 ms."
             )
 
     def __exit__(self, *_: object) -> None:
         lock = self._held.pop()
-        _this_thread.turns -= 1
+        _this_thread.depth -= 1
         if not self._held:
             if self._tuning is not None:
                 self._tuning.close()
-            self._turns.charge(self._tenant, time.thread_time() - self._cpu_at_start)
+            self._locks.charge(self._tenant, time.thread_time() - self._cpu_at_start)
             self._next_check = float("inf")
         lock.release()
 
     def _tune(self, tuning: ExitStack) -> None:
-        pause = partial(self._turns.pause, self._tenant)
+        pause = partial(self._locks.pause, self._tenant)
         pause()  # `begin` and `end` collect garbage, which cannot be paused once it has started.
         LONG_COMPILATIONS.begin()
         tuning.callback(LONG_COMPILATIONS.end)
         tuning.callback(pause)
-        if self._turns.others_are_active(self._tenant):
+        if self._locks.others_are_active(self._tenant):
             tuning.enter_context(pausing(pause))
 
     def check(self) -> None:
@@ -250,7 +249,7 @@ class Turn:
 
         Raises:
             QueryCancelled: If the client has canceled the statement or disconnected.
-            TextLimit: If the turn has used `MAX_CPU_SECONDS`.
+            TextLimit: If the compilation has used `MAX_CPU_SECONDS`.
         """
         if time.monotonic() < self._next_check:
             return
