@@ -21,8 +21,8 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.frontends.duckdb.functions import KEYWORDS_BEFORE_PARENTHESIS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.frontends.duckdb.keywords import KEYWORDS_BEFORE_PARENTHESIS
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit, TableReference
 

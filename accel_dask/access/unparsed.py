@@ -15,8 +15,8 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.frontends.duckdb.functions import CLOCK_WORDS
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS, RESERVED
+from accel_dask.sql.functions.table import CLOCK_WORDS
 from accel_dask.sql.tree import ParsedQuery
 
 _NAME: Final = re.compile(r'[^\W\d][\w$]*|".*"', re.DOTALL)

@@ -27,9 +27,9 @@ from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import bare, has_only, opaque_part
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
-from accel_dask.sql.frontends.duckdb.functions import RANDOM_FUNCTIONS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery
 

@@ -21,15 +21,13 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.bind.columns import may_read
-from accel_dask.sql.frontends.duckdb.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE, SIZED
+from accel_dask.sql.functions.table import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.tree import ParsedQuery
 
 _TIMES_OF_DAY: Final = frozenset([exp.DType.TIME, exp.DType.TIMETZ])
 _WORD: Final = re.compile(r"\w+")
-_SUSPECTS: Final = frozenset(
-    {*FUNCTIONS, *SIZED} - {*REPEATABLE} | {*CLOCK_WORDS, "make_time", "timezone"}
-)
+_SUSPECTS: Final = frozenset({*FUNCTIONS} - {*REPEATABLE} | {*CLOCK_WORDS, "make_time", "timezone"})
 """The words that can make a statement's result differ from one run to the next.
 
 A statement that contains none of these words need not be tokenized for a closer check.
@@ -88,7 +86,7 @@ def _call_reason(words: list[str]) -> str:
     for index, word in enumerate(words):
         if word in CLOCK_WORDS:
             return f"it uses {word}"
-        is_call = words[index + 1 : index + 2] == ["("] and (word in FUNCTIONS or word in SIZED)
+        is_call = words[index + 1 : index + 2] == ["("] and word in FUNCTIONS
         is_difference = is_call and word == "age" and _has_two_arguments(words[index + 1 :])
         if is_call and word not in REPEATABLE and not is_difference:
             return f"it calls {word}()"

@@ -29,7 +29,8 @@ from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.sql.frontends.duckdb import clauses, sized_calls, statement
-from accel_dask.sql.frontends.duckdb.functions import GROUPS as FUNCTION_GROUPS
+from accel_dask.sql.functions.records import Group
+from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth
 from accel_dask.worker_plugin.monitoring import host_registry

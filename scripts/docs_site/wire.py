@@ -164,11 +164,18 @@ def sql_types() -> str:
     return ", ".join(f"`{name}`" for name in sorted(code.statement.TYPE_NAMES.split())) + "."
 
 
+def _function_groups() -> Iterator[tuple[str, list[str]]]:
+    """Yield the title and function names of each group. `sql.md` describes the sized functions."""
+    rows = [(name, row) for name, row in code.FUNCTIONS.items() if not row.is_sized]
+    for group in code.Group:
+        yield group.value, [name for name, row in rows if row.group is group]
+
+
 def sql_functions() -> str:
     """Return the names of the supported functions, by group."""
     return "\n\n".join(
         f"### {group}\n\n{', '.join(f'`{name}`' for name in sorted(names))}"
-        for group, names in code.FUNCTION_GROUPS.items()
+        for group, names in _function_groups()
     )
 
 
@@ -186,7 +193,7 @@ def described_sql_functions() -> str:
         text = sentence(paragraph(description)) if description else same
         known.setdefault(name, (f"{name}({', '.join(parameters or ())})", text))
     parts = []
-    for group, names in code.FUNCTION_GROUPS.items():
+    for group, names in _function_groups():
         listed = [known.get(name, (name, "")) for name in sorted(names)]
         plain = [f"`{call}`" for call, text in listed if not text]
         parts += [f"### {group}", entries((f"`{call}`", text) for call, text in listed if text)]

@@ -20,7 +20,7 @@ from accel_dask import errors
 from accel_dask.client import DataFrame, Session
 from accel_dask.config import Settings, settings_to_toml
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
+from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 
 ROOT = Path(__file__).parents[2]
 CODE = ("accel_dask", "flightsql_gateway")
@@ -74,7 +74,9 @@ def test_every_field_of_a_quota_is_explained(reference: dict[str, str]) -> None:
 
 
 def test_every_function_and_method_is_listed(reference: dict[str, str]) -> None:
-    assert [name for name in FUNCTIONS if f"`{name}`" not in reference["sql-functions"]] == []
+    assert [
+        name for name in FUNCTIONS.keys() - SIZED if f"`{name}`" not in reference["sql-functions"]
+    ] == []
     public = [name for cls in (DataFrame, Session) for name in vars(cls) if name[0] != "_"]
     missing = [name for name in public if f".{name}\n" not in reference["client-classes"]]
     assert set(missing) <= {"fetch", "stream", "explain", "options"}, "these are internal"

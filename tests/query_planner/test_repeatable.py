@@ -11,7 +11,7 @@ from cut_site import Site, cut_site
 
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query
-from accel_dask.sql.frontends.duckdb.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE
+from accel_dask.sql.functions.table import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 
 EVENTS = """
 SELECT i AS k, i % 90 AS age, i % 2 = 0 AS today,
@@ -78,7 +78,7 @@ def test_duckdb_marks_no_listed_function_as_volatile() -> None:
     ).fetchall()
     # CONSISTENT_WITHIN_QUERY is no evidence: it marks every function that uses the time zone.
     volatile = {name for name, stability, _ in rows if stability == "VOLATILE"}
-    volatile = (volatile | FUNCTIONS - REPEATABLE | CLOCK_WORDS) - {"error"}
+    volatile = (volatile | FUNCTIONS.keys() - REPEATABLE | CLOCK_WORDS) - {"error"}
     volatile |= {name for name, _, body in rows if volatile & set(re.findall(r"\w+", body or ""))}
     # The planner replaces these with the tenant's names.
     assert REPEATABLE & volatile <= {"current_catalog", "current_database", "current_schema"}

@@ -12,7 +12,7 @@ from prompt_toolkit.document import Document
 
 from accel_dask.cli.terminal import visible
 from accel_dask.model.names import folded, quoted
-from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
+from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.tokens import tokens
 
 Tables = Mapping[str, Sequence[str]]

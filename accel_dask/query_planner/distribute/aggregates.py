@@ -17,7 +17,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import own_nodes
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.frontends.duckdb.functions import AGGREGATES
+from accel_dask.sql.functions.table import AGGREGATES
 
 _SAME_LIST: Final = "any_value bit_and bit_or bit_xor bool_and bool_or max min product sum"
 _SAME: Final = frozenset(_SAME_LIST.split())

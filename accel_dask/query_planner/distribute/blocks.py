@@ -37,10 +37,10 @@ from accel_dask.query_planner.distribute.aggregates import (
 from accel_dask.sql.bind.nodes import bare, count_of, is_joined_list, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Key, Names, SelectScope
-from accel_dask.sql.frontends.duckdb.functions import AGGREGATES, UNREPEATABLE
 from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.frontends.duckdb.statement import position_of
+from accel_dask.sql.functions.table import AGGREGATES, UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 
 _CLAUSE_LIST: Final = """

@@ -14,7 +14,7 @@ from accel_dask.query_planner.distribute.aggregates import call_name, is_aggrega
 from accel_dask.query_planner.plan import QueryDraft
 from accel_dask.sql.bind.nodes import count_of, has_only, own_select
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
-from accel_dask.sql.frontends.duckdb.functions import AGGREGATES
+from accel_dask.sql.functions.table import AGGREGATES
 from accel_dask.sql.printers.duckdb import SplicedText
 
 _TAIL: Final = ("with_", "limit", "offset")

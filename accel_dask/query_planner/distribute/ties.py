@@ -25,7 +25,7 @@ from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Output
-from accel_dask.sql.frontends.duckdb.functions import UNREPEATABLE
+from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 

@@ -34,9 +34,9 @@ from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_children, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.frontends.duckdb.functions import AGGREGATES
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.frontends.duckdb.names import derived_name
+from accel_dask.sql.functions.table import AGGREGATES
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 

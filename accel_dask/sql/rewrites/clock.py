@@ -24,9 +24,9 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import has_only
-from accel_dask.sql.frontends.duckdb.functions import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.places import is_value
+from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
 from accel_dask.sql.printers.templates import SqlTemplate, marker

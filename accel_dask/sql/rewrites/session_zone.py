@@ -22,8 +22,8 @@ from sqlglot import exp
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted_text
-from accel_dask.sql.frontends.duckdb.functions import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
+from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders
 from accel_dask.sql.tree import Edit, ParsedQuery

@@ -19,12 +19,12 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import bare, count_of, has_only
-from accel_dask.sql.frontends.duckdb.functions import AGGREGATES, GROUPS
+from accel_dask.sql.functions.table import names_where
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import ParsedQuery
 
-_OVER_ROWS: Final = AGGREGATES.union(GROUPS["Windows"])
+_OVER_ROWS: Final = names_where(lambda row: row.is_aggregate or row.is_window)
 """The functions that combine several rows."""
 _OPEN_WORDS: Final = frozenset(["asof", "collate", "positional", "rowid", "summarize"])
 _EXACT_CALLS: Final = (

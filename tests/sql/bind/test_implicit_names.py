@@ -21,7 +21,7 @@ from planner_spread_world import SpreadWorld, cooled, world_of
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.executor.engine.errors import translate
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
+from accel_dask.sql.functions.table import FUNCTIONS
 
 QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_IMPLICIT_NAMES", "200"))
 SEED: Final = os.environ.get("ACCEL_RANDOM_SEED", "1")

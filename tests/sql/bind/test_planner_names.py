@@ -8,8 +8,8 @@ from contextlib import suppress
 import duckdb
 import pytest
 
-from accel_dask.sql.frontends.duckdb.functions import AGGREGATES, FUNCTIONS
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS, RESERVED, derived_name
+from accel_dask.sql.functions.table import AGGREGATES, FUNCTIONS
 
 # One query per line.
 EXPRESSIONS = """
@@ -184,4 +184,4 @@ def test_allowed_aggregates_are_recognized() -> None:
     found = duckdb.sql(
         "SELECT DISTINCT function_name FROM duckdb_functions() WHERE function_type = 'aggregate'"
     ).fetchall()
-    assert {name for (name,) in found} & FUNCTIONS <= AGGREGATES
+    assert {name for (name,) in found} & FUNCTIONS.keys() <= AGGREGATES

@@ -17,12 +17,12 @@ from sqlglot.tokenizer_core import TokenType
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
-from accel_dask.sql.frontends.duckdb.functions import SIZED
 from accel_dask.sql.frontends.duckdb.lookahead import (
     ENDS_OF_EXPRESSION,
     ENDS_OF_OPERAND,
     LookaheadParser,
 )
+from accel_dask.sql.functions.table import SIZED
 from accel_dask.sql.tree import FIRST_TOKEN, OPERAND_SPAN, SPAN
 
 IS_PLUS: Final = "is_plus"

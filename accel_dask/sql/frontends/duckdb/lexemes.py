@@ -17,17 +17,16 @@ from sqlglot.tokenizer_core import Token, TokenType
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.names import folded
-from accel_dask.sql.frontends.duckdb.functions import (
-    FUNCTIONS,
+from accel_dask.sql.frontends.duckdb.keywords import (
     KEYWORDS_BEFORE_PARENTHESIS,
     KEYWORDS_BEFORE_TEXT,
-    SIZED,
     SYSTEM_NAMES,
     SYSTEM_PREFIXES,
     TYPES_WITH_ARGUMENTS,
 )
 from accel_dask.sql.frontends.duckdb.plain_tokens import plain_tokens
 from accel_dask.sql.frontends.duckdb.words import mark_names
+from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 from accel_dask.sql.lexer.tokens import unterminated_span
 
 MAX_TEXT_BYTES: Final = 64 * 1024
@@ -268,7 +267,7 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
 
 
 def _check_call(lexeme: Lexeme, name: str, before: str) -> None:
-    if name in FUNCTIONS:
+    if name in FUNCTIONS and name not in SIZED:
         return
     if lexeme.kind is LexemeKind.WORD and before != ".":
         if name in KEYWORDS_BEFORE_PARENTHESIS or name in TYPES_WITH_ARGUMENTS:

@@ -13,7 +13,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import quoted
-from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS, SIZED
+from accel_dask.sql.functions.table import FUNCTIONS
 
 _KEYWORD_LIST: Final = """
 abort absolute access action add admin after aggregate all also alter always analyse analyze and
@@ -409,7 +409,7 @@ class _Reader:
         return f"{called} FILTER (WHERE {condition})"
 
     def _called(self, name: str) -> str:
-        if (name not in FUNCTIONS and name not in SIZED) or name in _CALLED_OTHERWISE:
+        if name not in FUNCTIONS or name in _CALLED_OTHERWISE:
             raise _Unnamed
         self._expect("(")
         if name == "count" and self._next() in {"*", ")"}:

@@ -14,7 +14,6 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded, quoted_text
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
-from accel_dask.sql.frontends.duckdb.functions import SIZED
 from accel_dask.sql.frontends.duckdb.grammar import LACKS_FROM
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.lexemes import (
@@ -26,6 +25,7 @@ from accel_dask.sql.frontends.duckdb.lexemes import (
 )
 from accel_dask.sql.frontends.duckdb.sized_calls import called, is_generated, is_series
 from accel_dask.sql.frontends.duckdb.statement import check_tree, nodes_of, parse_statement
+from accel_dask.sql.functions.table import SIZED
 from accel_dask.sql.tree import CATALOG, Edit, ParameterMark, ParsedQuery, TableReference
 
 _NAMED: Final = (exp.Table, exp.TableAlias, exp.Anonymous)

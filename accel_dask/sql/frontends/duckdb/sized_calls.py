@@ -13,8 +13,9 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
-from accel_dask.sql.frontends.duckdb.functions import SERIES, SIZED
+from accel_dask.sql.functions.table import SIZED
 
+SERIES: Final = frozenset(["generate_series", "range"])
 MAX_WIDTH: Final = 1000
 """The maximum width that `lpad`, `rpad`, `format` or `printf` can request, in characters.
 

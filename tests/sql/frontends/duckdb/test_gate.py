@@ -16,7 +16,6 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.sql.frontends.duckdb.functions import FUNCTIONS
 from accel_dask.sql.frontends.duckdb.lexemes import (
     MAX_NESTING,
     MAX_SUBSCRIPT_RUN,
@@ -28,6 +27,7 @@ from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LAMBDA_SIZE
 from accel_dask.sql.frontends.duckdb.statement import (
     MAX_IN_LIST,
 )
+from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 from accel_dask.sql.tree import ParsedQuery
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
@@ -341,7 +341,7 @@ def test_allowlist_has_no_unbounded_function() -> None:
     bar bitstring bitstring_agg query query_table read_csv getvariable current_setting
     current_query sleep_ms list_reduce reduce filter apply glob
     """
-    assert not FUNCTIONS & set(dangerous.split())
+    assert not (FUNCTIONS.keys() - SIZED) & set(dangerous.split())
 
 
 def test_allowed_functions_exist_in_duckdb() -> None:
@@ -356,4 +356,4 @@ def test_allowed_functions_exist_in_duckdb() -> None:
     array cast coalesce date extract grouping grouping_id ifnull percentile_cont percentile_disc
     try try_cast current_timestamp rank_dense
     """
-    assert FUNCTIONS - known - set(grammar.split()) == set()
+    assert FUNCTIONS.keys() - known - set(grammar.split()) == set()

@@ -27,14 +27,13 @@ from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.sql.frontends.duckdb.functions import (
-    FUNCTIONS,
+from accel_dask.sql.frontends.duckdb.keywords import (
     KEYWORDS_BEFORE_PARENTHESIS,
-    SERIES,
-    SIZED,
     TYPES_WITH_ARGUMENTS,
 )
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.sized_calls import SERIES
+from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 
 ACME, EPOCH = TenantId("acme"), EpochNumber(1)
 SHARDS = {"flights": ["a" * 32, "b" * 32], "airlines": ["c" * 32]}
@@ -49,6 +48,7 @@ to_millennia to_milliseconds to_minutes to_months to_quarters to_seconds to_week
 WORDS_BEFORE_PARENTHESIS = TYPES_WITH_ARGUMENTS | KEYWORDS_BEFORE_PARENTHESIS
 """Names that are not DuckDB functions, as a test below verifies."""
 SYNTAX = frozenset(SYNTAX_NAMES.split()) | WORDS_BEFORE_PARENTHESIS
+_UNCHECKED = FUNCTIONS.keys() - SIZED
 SHORT_LISTS = SERIES | {"list_value"}
 OPERATORS = re.compile(r"[^a-z]+|~~~?\*?|!~~\*?|is distinct from|is not distinct from|xor")
 
@@ -130,7 +130,7 @@ def _check_node(node: dict[str, Any], ctes: frozenset[str], found: list[str]) ->
             found.append(f"{kind} {name}")
     if "function_name" in node:
         name = node["function_name"].lower()
-        if name not in FUNCTIONS | SYNTAX | SIZED | {"error"} and not OPERATORS.fullmatch(name):
+        if name not in FUNCTIONS.keys() | SYNTAX | {"error"} and not OPERATORS.fullmatch(name):
             found.append(f"function {name}")
         _check_arguments(name, [one["expression"] for one in node.get("arguments", ())], found)
 
@@ -274,7 +274,7 @@ def test_oracle_detects_violations(sql: str) -> None:
 
 def test_no_keyword_names_a_forbidden_function() -> None:
     functions = ENGINE.execute("SELECT DISTINCT lower(function_name) FROM duckdb_functions()")
-    assert {name for (name,) in functions.fetchall()} & WORDS_BEFORE_PARENTHESIS <= FUNCTIONS
+    assert {name for (name,) in functions.fetchall()} & WORDS_BEFORE_PARENTHESIS <= _UNCHECKED
 
 
 def test_syntax_tree_keeps_every_column_that_is_passed_to_a_function() -> None:

@@ -1,0 +1,39 @@
+"""Looks up the rows of the function table. The gate rejects a function that has no row."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import Final
+
+from accel_dask.sql.functions.aggregates import AGGREGATE_ROWS
+from accel_dask.sql.functions.records import Function, Volatility
+from accel_dask.sql.functions.scalars import SCALAR_ROWS
+
+FUNCTIONS: Final[Mapping[str, Function]] = MappingProxyType(
+    {name: row for row in (*AGGREGATE_ROWS, *SCALAR_ROWS) for name in (row.name, *row.aliases)}
+)
+"""The row of each function, by its lowercase name and by each of its aliases."""
+
+
+def names_where(test: Callable[[Function], object]) -> frozenset[str]:
+    """Return the names and aliases of the functions whose rows pass `test`."""
+    return frozenset(name for name, row in FUNCTIONS.items() if test(row))
+
+
+SIZED: Final = names_where(lambda row: row.is_sized)
+AGGREGATES: Final = names_where(lambda row: row.is_aggregate)
+REPEATABLE: Final = names_where(lambda row: row.volatility is Volatility.IMMUTABLE)
+CLOCK_FUNCTIONS: Final = names_where(lambda row: row.volatility is Volatility.CLOCK)
+RANDOM_FUNCTIONS: Final = names_where(
+    lambda row: row.volatility is Volatility.VOLATILE and not row.is_aggregate
+)
+CLOCK_WORDS: Final = frozenset(
+    ["current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"]
+)
+"""The date and time functions that are written without parentheses, such as `current_date`.
+
+If a column has the same name as the keyword, the column takes precedence.
+"""
+UNREPEATABLE: Final = CLOCK_WORDS | CLOCK_FUNCTIONS | RANDOM_FUNCTIONS
+"""The functions whose results can differ between executors or between calls."""
