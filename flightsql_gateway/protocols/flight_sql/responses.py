@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 from pyarrow import flight
 
 from accel_dask.errors import AccelError
@@ -78,7 +78,7 @@ def _send_receipt(result: QueryResult, context: flight.ServerCallContext) -> Non
     if summary is not None:
         # Trailers must be small and contain only ASCII.
         if len(summary.parts) > _TRAILER_PARTS:
-            summary = replace(summary, parts=())
+            summary = structs.replace(summary, parts=())
         text = encode(summary).decode()
         text = text if text.isascii() else json.dumps(json.loads(text))
         context.add_trailer(_RECEIPT_TRAILER, text)
