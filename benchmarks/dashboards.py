@@ -82,7 +82,7 @@ class Measurement:
 
 
 def note(text: str) -> None:
-    print(f"{'':9}{text}", flush=True)
+    print(f"{'':10}{text}", flush=True)
 
 
 def p99(values: Sequence[float]) -> float:
@@ -113,9 +113,11 @@ def is_right(sql: str, response: bytes, expected: list[Any]) -> bool:
     return True
 
 
-def pgbench(uri: str, script: Path, seconds: float) -> tuple[float, int]:
+def pgbench(
+    uri: str, script: Path, seconds: float, mode: str = "simple", clients: int = CLIENTS
+) -> tuple[float, int]:
     """Return the queries per second of pgbench, and the number of its clients that failed."""
-    argv = ["pgbench", "-n", f"-c{CLIENTS}", f"-T{math.ceil(seconds)}", f"-f{script}"]
+    argv = ["pgbench", "-n", f"-M{mode}", f"-c{clients}", f"-T{math.ceil(seconds)}", f"-f{script}"]
     done = subprocess.run(
         [*argv, f"{uri}?sslmode=disable"], capture_output=True, text=True, check=False
     )
@@ -471,16 +473,21 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
+def report(part: str, measurements: Iterator[Measurement]) -> int:
+    """Print the measurements of a part, and return the number of missed targets."""
+    started, missed = time.monotonic(), 0
+    for measurement in measurements:
+        missed += measurement.is_missed
+        print(f"{part:10}{measurement}", flush=True)
+    note(f"({part} took {time.monotonic() - started:.0f} s)")
+    return missed
+
+
 def main() -> int:
-    options, missed = parse_options(), 0
+    options = parse_options()
     with tempfile.TemporaryDirectory(prefix="accel-benchmark-") as directory:
         options.data = options.data or Path(directory)
-        for part in options.parts:
-            started = time.monotonic()
-            for measurement in PARTS[part](options):
-                missed += measurement.is_missed
-                print(f"{part:9}{measurement}", flush=True)
-            note(f"({part} took {time.monotonic() - started:.0f} s)")
+        missed = sum(report(part, PARTS[part](options)) for part in options.parts)
     return 1 if missed else 0
 
 

@@ -1,0 +1,116 @@
+"""Present the generated sales under two schemas, so that no result depends on one spelling."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import duckdb
+
+from dashboard_load.data import TABLES, Source, open_source
+
+_CUSTOMERS: Final = """
+    SELECT i AS customer_id, 'customer ' || md5(i::VARCHAR)[:8 + i % 9] AS customer,
+        (i % 50)::INT AS store_id, (i * 1.25)::DECIMAL(12, 2) AS balance
+    FROM range(10000) AS numbers(i)"""
+
+
+@dataclass(frozen=True)
+class Schema:
+    """The differences from the sales schema, in which all statements are written."""
+
+    names: Mapping[str, str] = field(default_factory=dict)
+    types: Mapping[str, str] = field(default_factory=dict)
+    spellings: Mapping[str, str] = field(default_factory=dict)
+    """Regular expressions and their replacements."""
+
+    def rename(self, sql: str) -> str:
+        """Replace the names of tables and columns, except in string literals."""
+        return re.sub(r"'[^']*'|\w+", lambda word: self.names.get(word[0], word[0]), sql)
+
+    def spell(self, sql: str) -> str:
+        for pattern, replacement in self.spellings.items():
+            sql = re.sub(pattern, replacement, sql)
+        return self.rename(sql)
+
+    def convert(self, rows: duckdb.DuckDBPyRelation) -> duckdb.DuckDBPyRelation:
+        columns = [
+            f"CAST({name} AS {self.types.get(name, kind)}) AS {self.rename(name)}"
+            for name, kind in zip(rows.columns, rows.types, strict=True)
+        ]
+        return rows.project(", ".join(columns))
+
+
+SCHEMAS: Final = {
+    "sales": Schema(),
+    "trips": Schema(
+        names={
+            "sales": "trips", "stores": "depots", "products": "vehicles", "customers": "riders",
+            "ts": "picked_up_at", "sold_on": "service_date", "order_id": "trip_no",
+            "customer_id": "rider_no", "customer": "rider_name", "balance": "credit",
+            "store_id": "depot_no", "store": "depot_name", "region": "district",
+            "product_id": "vehicle_no", "product": "plate", "category": "make",
+            "channel": "booked_by", "status": "outcome", "country": "market",
+            "quantity": "seats", "price": "fare", "discount": "rebate", "total": "m0",
+        },
+        types={
+            "ts": "TIMESTAMP", "customer_id": "BIGINT", "store_id": "SMALLINT",
+            "quantity": "SMALLINT", "price": "DECIMAL(14, 3)", "balance": "DOUBLE",
+        },
+        spellings={
+            r"count\(\*\)": "COUNT(1)",
+            r"price \* \(1 - discount\)": "(1 - discount) * price",
+            r"CAST\((date_trunc\([^()]*\)) AS DATE\)": r"\1::date",
+            r"(\w+) IN \(('\w+')\)": r"(\1 = \2)",
+            r" JOIN ": " INNER JOIN ",
+            r" (FROM|WHERE|GROUP BY|ORDER BY) ": r"\n\1\n  ",
+        },
+    ),
+}  # fmt: skip
+
+
+class Tables:
+    """The tables of one schema, as Parquet files and in a DuckDB file."""
+
+    def __init__(self, source: Source, schema: Schema, plain: duckdb.DuckDBPyConnection) -> None:
+        self.schema = schema
+        self.plain = plain
+        self.directory = source.directory / "converted"
+        self.rows = source.rows
+        self._source = source
+        self._write("customers", "0.parquet", plain.sql(_CUSTOMERS))
+        self._convert_new_files()
+
+    def append(self) -> None:
+        """Add 1% more rows to the fact table."""
+        self._source.change()
+        self._convert_new_files()
+
+    def _convert_new_files(self) -> None:
+        for table in TABLES:
+            columns = "*, ts::DATE AS sold_on" if table == "sales" else "*"
+            for file in sorted((self._source.directory / table).iterdir()):
+                self._write(table, file.name, self.plain.sql(f"SELECT {columns} FROM '{file}'"))
+                file.unlink()
+        self.plain.execute("CHECKPOINT")
+
+    def _write(self, table: str, name: str, rows: duckdb.DuckDBPyRelation) -> None:
+        table = self.schema.rename(table)
+        (self.directory / table).mkdir(parents=True, exist_ok=True)
+        self.schema.convert(rows).write_parquet(file := str(self.directory / table / name))
+        self.plain.execute(f"CREATE TABLE IF NOT EXISTS {table} AS FROM '{file}' LIMIT 0")
+        self.plain.execute(f"INSERT INTO {table} FROM '{file}'")
+
+
+@contextmanager
+def open_tables(cache: Path, rows: int, schema: Schema) -> Iterator[Tables]:
+    with (
+        open_source(cache, rows) as source,
+        duckdb.connect(source.directory / "converted.duckdb") as plain,
+    ):
+        plain.execute("SET GLOBAL TimeZone = 'UTC'; SET enable_progress_bar = false")
+        yield Tables(source, schema, plain)
