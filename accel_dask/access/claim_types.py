@@ -15,8 +15,8 @@ from sqlglot import exp
 from accel_dask.access.claims import value_test
 from accel_dask.access.result_types import result_types
 from accel_dask.errors import InvalidQuery
-from accel_dask.model.type_names import without_enums
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.types import without_enums
 
 _TEXT: Final = "VARCHAR"
 _COMPARISONS: Final = (

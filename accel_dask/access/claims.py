@@ -16,12 +16,11 @@ from typing import Final
 
 from accel_dask.model.names import quoted_text
 from accel_dask.model.principal import Claims, Principal
-from accel_dask.model.type_names import INTEGERS, enum_labels
+from accel_dask.sql.types import INTEGERS, Kind, Type
 
 _SUBJECT: Final = "sub"
 _TEXT: Final = re.compile(r"[^\0\ud800-\udfff]*")
 _NUMBER: Final = re.compile(r"(?!-[0.]*$)-?(0|[1-9][0-9]{0,38})(?:\.([0-9]{1,38}))?")
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+), ?(\d+)\)")
 _DATE: Final = r"[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _CLOCK: Final = r"(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]"
 _OFFSET: Final = r"(?:Z|[+-](?:0[0-9]|1[0-5])(?::[0-5][0-9])?)?"
@@ -68,10 +67,7 @@ def _clock(digits: int) -> str:
     return rf"{_CLOCK}(?:\.[0-9]{{1,{digits}}})?"
 
 
-_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "INTEGER": 32, "BIGINT": 64, "HUGEINT": 128}
 _TESTS: Final[dict[str, Callable[[str], bool]]] = {
-    **{k: partial(_is_integer, range(-(2 ** (n - 1)), 2 ** (n - 1))) for k, n in _BITS.items()},
-    **{f"U{kind}": partial(_is_integer, range(2**bits)) for kind, bits in _BITS.items()},
     "FLOAT": partial(_is_float, 6, 24),
     "DOUBLE": partial(_is_float, 15, 53),
     "BOOLEAN": partial(_matches, "true|false"),
@@ -92,11 +88,12 @@ def value_test(kind: str) -> Callable[[str], bool] | None:
 
     Return None if claims cannot have this type.
     """
-    if decimal := _DECIMAL.fullmatch(kind):
-        return partial(_is_decimal, int(decimal[1]), int(decimal[2]))
-    if labels := enum_labels(kind):
-        return labels.__contains__
-    return _TESTS.get(kind)
+    found = Type.of(kind)
+    if found.kind is Kind.INTEGER:
+        return partial(_is_integer, found.integers)
+    if found.kind is Kind.DECIMAL:
+        return partial(_is_decimal, found.precision, found.scale)
+    return found.labels.__contains__ if found.labels else _TESTS.get(kind)
 
 
 def claim_use(name: str, types: Iterable[str], *, is_list: bool) -> str:

@@ -15,7 +15,6 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.model.type_names import without_enums
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.frontends.duckdb.lexemes import LexemeKind, tokenize
@@ -23,6 +22,7 @@ from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import EnumCasts, enum_casts
 from accel_dask.sql.tree import Edit, ParsedQuery, TableReference
+from accel_dask.sql.types import without_enums
 
 Lookup = Callable[[TableReference], Relation]
 """A function that finds the relation for a table name, without applying any grants.

@@ -14,12 +14,12 @@ from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.model.type_names import without_enums
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.types import without_enums
 
 ALIAS: Final = holes.hole(holes.ALIAS)
 _NO_ROUTES: Final = RoutingTable(0, {}, {}, {}, b"")

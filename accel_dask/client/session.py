@@ -55,8 +55,8 @@ from accel_dask.errors import (
     UnsupportedOperation,
 )
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, is_jwt
-from accel_dask.model.type_names import abbreviated, enum_labels, enum_type
 from accel_dask.sql.lexer.tokens import without_terminator
+from accel_dask.sql.types import Type, enum_of
 from accel_dask.wire.flight_client import trusted_certificates
 
 _URL: Final = "ACCEL_URL"
@@ -695,7 +695,7 @@ def _fields(schema: pa.Schema) -> tuple[Field, ...]:
     for field in schema:
         metadata = field.metadata or {}
         nulls = metadata.get(b"accel:nulls", b"")
-        labels = enum_labels(metadata.get(b"ARROW:FLIGHT:SQL:TYPE_NAME", b"").decode())
+        labels = Type.of(metadata.get(b"ARROW:FLIGHT:SQL:TYPE_NAME", b"").decode()).labels
         fields.append(
             Field(
                 field.name,
@@ -762,7 +762,7 @@ def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
 
 def _type_name(field: Field) -> str:
     if field.dtype.categories:
-        return abbreviated(enum_type(map(str, field.dtype.categories)))
+        return enum_of(map(str, field.dtype.categories)).abbreviated
     zone = f" in {field.dtype.zone}" if field.dtype.kind is dtypes.Kind.TIMESTAMPTZ else ""
     return f"{field.dtype.sql}{zone}{' (nullable)' if field.dtype.has_na else ''}"
 

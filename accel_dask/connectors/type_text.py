@@ -6,13 +6,13 @@ from functools import lru_cache
 
 import duckdb
 
-from accel_dask.model.type_names import parts_of
+from accel_dask.sql.types import Type
 
 
 @lru_cache(maxsize=4096)
 def printed_type(kind: str) -> str:
     """Return the type `kind` as DuckDB prints it. Field names are quoted only where necessary."""
-    if not parts_of(kind):
+    if not Type.of(kind).parts:
         return kind
     with duckdb.connect(config={"threads": 1}) as engine:
         printed = engine.execute(f"SELECT typeof(CAST(NULL AS {kind}))").fetchone()

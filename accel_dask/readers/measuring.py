@@ -10,7 +10,7 @@ import duckdb
 
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.names import quoted
-from accel_dask.model.type_names import parts_of
+from accel_dask.sql.types import Type
 
 
 class Measured(NamedTuple):
@@ -42,7 +42,7 @@ def measure(
     """
     wanted = ["count(*)", *extra]
     for column, value in values.items():
-        has_order = column.type != "BLOB" and not parts_of(column.type)
+        has_order = column.type != "BLOB" and not Type.of(column.type).parts
         wanted.append(f"count({value})")
         wanted += [
             f"CAST({extreme}({value}) AS VARCHAR)" if has_order else "NULL"

@@ -40,8 +40,8 @@ from accel_dask.model.datasets.parquet_types import (
 )
 from accel_dask.model.datasets.snapshot import Column, DataFile, Matching
 from accel_dask.model.names import folded, quoted, quoted_text
-from accel_dask.model.type_names import FLOATS
 from accel_dask.object_stores.options import is_remote
+from accel_dask.sql.types import FLOATS
 
 _LOCAL_SCHEME = re.compile(r"^file:(//(localhost)?)?(?=/)")
 

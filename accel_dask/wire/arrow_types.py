@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 import pyarrow as pa
 
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.type_names import FLOATS, fields_of, split_arguments
+from accel_dask.sql.types import FLOATS, Kind, Type
 
 _PLAIN: Final[dict[str, pa.DataType]] = {
     "BOOLEAN": pa.bool_(),
@@ -40,38 +39,24 @@ _PLAIN: Final[dict[str, pa.DataType]] = {
     "INTERVAL": pa.month_day_nano_interval(),
     '"NULL"': pa.null(),
 }
-_ALIASES: Final = {
-    "INT": "INTEGER",
-    "LONG": "BIGINT",
-    "REAL": "FLOAT",
-    "STRING": "VARCHAR",
-    "TEXT": "VARCHAR",
-    "TIMESTAMPTZ": "TIMESTAMP WITH TIME ZONE",
-    "TIMETZ": "TIME WITH TIME ZONE",
-}
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)", re.IGNORECASE)
-_ARRAY: Final = re.compile(r"(.*)\[(\d*)\]", re.DOTALL)
 
 
 def arrow_type(name: str) -> pa.DataType:
     """Return the Arrow type for the DuckDB type `name`. Unknown types map to string."""
-    name = name.strip()
-    upper = name.upper()
-    plain = _PLAIN.get(_ALIASES.get(upper, upper))
-    if plain is not None:
-        return plain
-    if match := _DECIMAL.fullmatch(name):
-        return pa.decimal128(int(match[1]), int(match[2]))
-    if match := _ARRAY.fullmatch(name):
-        size = int(match[2]) if match[2] else -1
-        field = pa.field("l" if size < 0 else "", arrow_type(match[1]))
-        return pa.list_(field, size)
-    if fields := fields_of(name):
-        return pa.struct([pa.field(field, arrow_type(kind)) for field, kind in fields])
-    if upper.startswith("MAP(") and name.endswith(")"):
-        key, value = split_arguments(name[4:-1])
-        return pa.map_(arrow_type(key), arrow_type(value))
-    return pa.string()
+    kind = Type.of(name)
+    parts = [(field, arrow_type(part.name)) for field, part in kind.parts]
+    match kind.kind:
+        case Kind.DECIMAL:
+            return pa.decimal128(kind.precision, kind.scale)
+        case Kind.LIST:
+            size = int(kind.name[:-1].rpartition("[")[2] or -1)
+            return pa.list_(pa.field("l" if size < 0 else "", parts[0][1]), size)
+        case Kind.STRUCT:
+            return pa.struct(parts)
+        case Kind.MAP:
+            return pa.map_(parts[0][1], parts[1][1])
+        case _:
+            return _PLAIN.get(kind.name.upper(), pa.string())
 
 
 def result_arrow_type(name: str) -> pa.DataType:

@@ -35,7 +35,6 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.model.type_names import without_enums
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
 from accel_dask.sql.cache import BoundedCache, CacheBudget
 from accel_dask.sql.frontends.duckdb.parse import parse
@@ -43,6 +42,7 @@ from accel_dask.sql.frontends.duckdb.places import parse_with_places
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.rewrites.enum_order import enum_casts
 from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained

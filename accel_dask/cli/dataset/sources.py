@@ -21,7 +21,7 @@ from accel_dask.model.datasets.rollup import resolve_rollups
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, quoted
-from accel_dask.model.type_names import abbreviated
+from accel_dask.sql.types import Type
 
 if TYPE_CHECKING:
     from accel_dask.connectors.describe import SourceDescription
@@ -139,7 +139,7 @@ def show_source(description: SourceDescription) -> None:
 
 def type_of(column: Column) -> str:
     """Format the column's type, including the source's time zone if it has one."""
-    return f"{column.type} ({column.zone})" if column.zone else abbreviated(column.type)
+    return f"{column.type} ({column.zone})" if column.zone else Type.of(column.type).abbreviated
 
 
 def _check_columns(dataset: Dataset, description: SourceDescription) -> None:

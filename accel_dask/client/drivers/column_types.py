@@ -8,7 +8,7 @@ import pyarrow as pa
 from sqlalchemy import types
 from sqlalchemy.sql.compiler import GenericTypeCompiler
 
-from accel_dask.model.type_names import enum_labels
+from accel_dask.sql.types import Type
 
 _TYPE_NAME: Final = b"ARROW:FLIGHT:SQL:TYPE_NAME"
 
@@ -77,7 +77,7 @@ def type_of(field: pa.Field) -> types.TypeEngine[Any]:
     name, kind = field.metadata[_TYPE_NAME].decode(), field.type
     if name in _PLAIN:
         return _PLAIN[name]()
-    if enum_labels(name):
+    if Type.of(name).labels:
         return types.VARCHAR()
     if pa.types.is_timestamp(kind):
         return types.TIMESTAMP(timezone=kind.tz is not None)

@@ -29,7 +29,7 @@ from accel_dask.connectors.database.tables import (
 from accel_dask.connectors.database.versions import VERSIONED, partition_versions
 from accel_dask.connectors.olap.mysql import MySqlEngine
 from accel_dask.errors import SourceUnavailable
-from accel_dask.model.type_names import enum_refusal, enum_type
+from accel_dask.sql.types import enum_of, enum_refusal
 
 _BATCH_ROWS: Final = 10_000
 _WRITE_TIMEOUT_SQL: Final = "SET SESSION net_write_timeout = 600"
@@ -187,7 +187,7 @@ def _with_order(
         labels = _labels(cursor, base, column, kind, is_empty=is_empty)
         if labels and (why := enum_refusal(labels)):
             return replace(column, refusal=f"{why}; select CAST({column.sql} AS CHAR) in a --query")
-        served = enum_type(labels) if labels else ""
+        served = enum_of(labels).name if labels else ""
         return replace(column, served_type=served, notice=_ENUM_NOTICE)
 
     return tuple(map(ordered, fields, columns, collations))

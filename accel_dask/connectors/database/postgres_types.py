@@ -8,7 +8,7 @@ from typing import Final
 import pyarrow as pa
 
 from accel_dask.connectors.database.tables import ReadColumn, decimal_type, identifier
-from accel_dask.model.type_names import enum_refusal, enum_type
+from accel_dask.sql.types import enum_of, enum_refusal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ def _read_values(column: PostgresColumn, name: str, array: str) -> ReadColumn:
     if column.category == "e":
         if why := enum_refusal(column.labels):
             return refused(f"{why}; to compare it as a string, select {name}::text in a --query")
-        served = enum_type(column.labels)
+        served = enum_of(column.labels).name
         return ReadColumn(column.name, pa.string(), f"{name}::text{array}", served_type=served)
     if column.category == "b" and column.type in _CAST:
         cast, kind = _CAST[column.type]

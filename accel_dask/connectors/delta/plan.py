@@ -44,7 +44,7 @@ from accel_dask.model.datasets.snapshot import (
     SourceSnapshot,
 )
 from accel_dask.model.datasets.spark_schema import spark_annotations
-from accel_dask.model.type_names import nested_type, parts_of
+from accel_dask.sql.types import Kind, Type, nested_name
 
 _TYPES: Final = MappingProxyType(
     {
@@ -62,7 +62,6 @@ _TYPES: Final = MappingProxyType(
         "binary": "BLOB",
     }
 )
-_DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
 """The version of Delta Lake's reader protocol that always includes column mapping.
@@ -246,8 +245,7 @@ def _engine_type(field: Field) -> str | None:
     if not isinstance(field.type, PrimitiveType):
         return None
     kind: str = field.type.type
-    decimal = _DECIMAL.fullmatch(kind)
-    return f"DECIMAL({decimal[1]},{decimal[2]})" if decimal else _TYPES.get(kind)
+    return Type.of(kind).name if Type.of(kind).kind is Kind.DECIMAL else _TYPES.get(kind)
 
 
 def _column(field: Field, mode: str) -> Column:
@@ -255,8 +253,8 @@ def _column(field: Field, mode: str) -> Column:
     parts = tuple(_column(part, mode) for part in _parts(field.type))
     kind, by_id = _engine_type(field), mode == "id"
     if kind is None:
-        like = {"array": "[]", "map": "MAP("}.get(field.type.type, "STRUCT(")
-        kind = nested_type(like, [(part.name, part.type) for part in parts])
+        like = {"array": Kind.LIST, "map": Kind.MAP}.get(field.type.type, Kind.STRUCT)
+        kind = nested_name(like, [(part.name, part.type) for part in parts])
     return Column(
         name=field.name,
         type=kind,
@@ -348,7 +346,7 @@ def _strings(values: pa.ChunkedArray) -> list[str | None]:
 def _stats(actions: pa.Table, selected: _SelectedColumn) -> Sequence[ColumnStats]:
     """Return one column's statistics for each data file, exactly as the log records them."""
     name, kind, nothing = selected.column.name, selected.column.type, [None] * actions.num_rows
-    if parts_of(kind):  # statistics exist only for its children
+    if Type.of(kind).parts:  # statistics exist only for its children
         return [ColumnStats(name=name)] * actions.num_rows
     nulls = _part(actions, "null_count", selected.in_files)
     lower, upper = (_part(actions, bound, selected.in_files) for bound in ("min", "max"))

@@ -17,11 +17,10 @@ from typing import Final
 
 from accel_dask.model.datasets.bounds import above_prefix
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
-from accel_dask.model.type_names import FLOATS
+from accel_dask.sql.types import FLOATS, Kind, Type
 
 _Bounds = tuple[str | None, str | None]
 
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+),")
 _EXACT_DIGITS: Final = 15
 """The highest decimal precision for which the log's bounds are exact.
 
@@ -57,8 +56,8 @@ def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bo
             only if it is zero or equals the row count.
     """
     bounds = logged.lower, logged.upper
-    decimal = _DECIMAL.match(column.type)
-    if decimal and int(decimal[1]) > _EXACT_DIGITS:
+    kind = Type.of(column.type)
+    if kind.kind is Kind.DECIMAL and kind.precision > _EXACT_DIGITS:
         bounds = None, None
     elif column.type in _WIDENINGS:
         bounds = _WIDENINGS[column.type](*bounds)

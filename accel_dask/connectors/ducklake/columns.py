@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
@@ -12,7 +11,7 @@ from accel_dask.connectors.projection import NAMELESS
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
-from accel_dask.model.type_names import FLOATS, nested_type, part_names_refusal
+from accel_dask.sql.types import FLOATS, Kind, Type, nested_name, part_names_refusal
 
 _TYPES: Final = MappingProxyType(
     {
@@ -45,8 +44,7 @@ _TYPES: Final = MappingProxyType(
 
 128-bit integers are not supported, because DuckDB rounds them to DOUBLE in Parquet files.
 """
-_NESTED: Final = MappingProxyType({"list": "[]", "map": "MAP(", "struct": "STRUCT("})
-_DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
+_NESTED: Final = MappingProxyType({"list": Kind.LIST, "map": Kind.MAP, "struct": Kind.STRUCT})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,15 +78,15 @@ def _refusal(field: Field) -> str:
 
 
 def _scalar_type(field: Field) -> str | None:
-    decimal = _DECIMAL.fullmatch(field.type)
-    return f"DECIMAL({decimal[1]},{decimal[2]})" if decimal else _TYPES.get(field.type)
+    kind = Type.of(field.type)
+    return kind.name if kind.kind is Kind.DECIMAL else _TYPES.get(field.type)
 
 
 def column_of(field: Field) -> Column:
     """Convert a supported field to a column."""
     parts = tuple(map(column_of, field.parts))
     kind = _scalar_type(field) or printed_type(
-        nested_type(_NESTED[field.type], [(part.name, part.type) for part in parts])
+        nested_name(_NESTED[field.type], [(part.name, part.type) for part in parts])
     )
     return Column(
         name=field.name,

@@ -18,7 +18,7 @@ from accel_dask.connectors.files.source import DatabaseFileSource
 from accel_dask.errors import SourceUnavailable
 from accel_dask.model.datasets.text_values import known_type
 from accel_dask.model.names import quoted
-from accel_dask.model.type_names import FLOATS, INTEGERS, parts_of
+from accel_dask.sql.types import FLOATS, INTEGERS, Kind, Type
 
 _BATCH_ROWS: Final = 65_536
 _TABLES: Final = """
@@ -117,9 +117,12 @@ def _tables(database: duckdb.DuckDBPyConnection) -> dict[str, tuple[str, str]]:
 
 
 def _is_exact(kind: str) -> bool:
-    if parts := parts_of(kind):
-        return all(_is_exact(part) for _, part in parts)
-    return kind in _EXACT or (kind.startswith("DECIMAL(") and kind.endswith(")"))
+    return all(
+        part.name in _EXACT
+        or part.kind is Kind.DECIMAL
+        or (part.parts and part.name.endswith(("[]", ")")))
+        for part in Type.of(kind).walk()
+    )
 
 
 def _column(database: duckdb.DuckDBPyConnection, name: str, kind: str) -> ReadColumn:

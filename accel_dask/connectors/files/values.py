@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.text_values import pattern_of
 from accel_dask.model.names import quoted_text
-from accel_dask.model.type_names import FLOATS, enum_labels
+from accel_dask.sql.types import FLOATS, Type
 
 _INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 _SHOWN_CHARACTERS: Final = 60
@@ -170,7 +170,7 @@ class Converter:
         forms = (*_SCALARS, Form.NESTED) if is_declared else INFERRED_TYPES[kind]
         fits = _has_form(values, forms)
         pattern = None if self._formats.get(kind) else _pattern(kind, is_declared=is_declared)
-        if labels := enum_labels(kind):
+        if labels := Type.of(kind).labels:
             fits = pc.and_(fits, pc.is_in(values.strings, pa.array(labels)))
         elif pattern:
             matches = pc.match_substring_regex(values.strings, f"^(?:{pattern})$")

@@ -17,7 +17,7 @@ from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.parquet_types import common_type
 from accel_dask.model.datasets.snapshot import EqualityDelete
-from accel_dask.model.type_names import FLOATS
+from accel_dask.sql.types import FLOATS
 
 _LAST = "\U0010ffff"
 

@@ -35,7 +35,7 @@ from pyiceberg.types import (
 
 from accel_dask.connectors.projection import NAMELESS
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.type_names import nested_type, part_names_refusal
+from accel_dask.sql.types import Kind, nested_name, part_names_refusal
 
 _TYPES: dict[type[IcebergType], str] = {
     BooleanType: "BOOLEAN",
@@ -94,8 +94,8 @@ def engine_column(field: NestedField) -> Column:
     parts = tuple(map(engine_column, nested_parts(field.field_type)))
     kind = engine_type(field.field_type)
     if kind is None:
-        like = {ListType: "[]", MapType: "MAP("}.get(type(field.field_type), "STRUCT(")
-        kind = nested_type(like, [(part.name, part.type) for part in parts])
+        like = {ListType: Kind.LIST, MapType: Kind.MAP}.get(type(field.field_type), Kind.STRUCT)
+        kind = nested_name(like, [(part.name, part.type) for part in parts])
     return Column(
         name=field.name,
         type=kind,

@@ -16,7 +16,7 @@ from typing import IO, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from accel_dask.model.type_names import enum_refusal, enum_type
+from accel_dask.sql.types import enum_of, enum_refusal
 
 Categories = tuple[str, ...]
 """The categories of an ordered categorical column, in ascending order.
@@ -90,7 +90,7 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
         )
     if why := enum_refusal(labels):
         return ("VARCHAR", "") if is_alphabetical else ("", why)
-    return enum_type(labels), ""
+    return enum_of(labels).name, ""
 
 
 def order_remedy(name: str, kind: str) -> str:

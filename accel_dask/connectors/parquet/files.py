@@ -32,7 +32,7 @@ from accel_dask.model.datasets.parquet_columns import (
 )
 from accel_dask.model.datasets.parquet_types import dataset_type
 from accel_dask.model.datasets.snapshot import ColumnStats
-from accel_dask.model.type_names import FLOATS
+from accel_dask.sql.types import FLOATS
 
 _FEW_FILES: Final = 32
 """The maximum number of footers to read with the shared DuckDB instance.

@@ -27,7 +27,7 @@ from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.datasets.spark_schema import Annotation
 from accel_dask.model.datasets.text_values import TEXT_TYPES, known_type
 from accel_dask.model.names import folded
-from accel_dask.model.type_names import FLOATS, fields_of, nested_type, parts_of
+from accel_dask.sql.types import FLOATS, Type, declarations, nested_name
 
 _INSTANT = "TIMESTAMP WITH TIME ZONE"
 _INSTANTS = ("TIMESTAMP", _INSTANT)
@@ -92,7 +92,7 @@ def declared_schema(where: str, option: str) -> Mapping[str, str]:
         ConfigError: If the syntax is invalid or a type cannot be declared.
     """
     types: dict[str, str] = {}
-    for name, text in fields_of(f"STRUCT({option})") if option.strip() else ():
+    for name, text in declarations(option) if option.strip() else ():
         kind = known_type(text)
         if not name or kind is None:
             raise ConfigError(
@@ -171,8 +171,8 @@ def _concrete_type(kind: str) -> str:
     """
     if kind == NULL_TYPE:
         return _ALL_NULL_TYPE
-    parts = [(name, _concrete_type(part)) for name, part in parts_of(kind)]
-    return nested_type(kind, parts) if parts else kind
+    parts = [(name, _concrete_type(part.name)) for name, part in Type.of(kind).parts]
+    return nested_name(Type.of(kind).kind, parts) if parts else kind
 
 
 def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[str, Annotation]:

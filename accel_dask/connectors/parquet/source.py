@@ -70,7 +70,7 @@ from accel_dask.model.datasets.snapshot import (
 )
 from accel_dask.model.datasets.text_values import value_text
 from accel_dask.model.names import did_you_mean, folded
-from accel_dask.model.type_names import FLOATS
+from accel_dask.sql.types import FLOATS
 
 _ATTEMPTS: Final = 5
 """The maximum number of attempts to read all footers.

@@ -31,11 +31,11 @@ from accel_dask.model.datasets.measurements import (
 )
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.names import quoted
-from accel_dask.model.type_names import FLOATS
 from accel_dask.readers.deletion_vectors import ReadPart
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.readers.source_files import file_list, readings_of
 from accel_dask.readers.source_rows import SourceRows, open_rows
+from accel_dask.sql.types import FLOATS
 
 log = logging.getLogger(__name__)
 

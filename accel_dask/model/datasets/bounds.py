@@ -10,7 +10,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Final
 
 from accel_dask.model.datasets.snapshot import ColumnStats
-from accel_dask.model.type_names import FLOATS, INTEGERS
+from accel_dask.sql.types import FLOATS, Kind, Type
 
 BoundKey = int | float | Decimal | str
 
@@ -46,12 +46,12 @@ def bound_key(column_type: str, text: str) -> BoundKey | None:
 
 
 def _number(column_type: str, text: str) -> BoundKey | None:
-    if column_type in INTEGERS | {"HUGEINT", "UHUGEINT"}:
+    if Type.of(column_type).kind is Kind.INTEGER:
         return int(text)
     if column_type in FLOATS:
         number = float(text)
         return None if math.isnan(number) else number
-    if column_type.startswith("DECIMAL"):
+    if Type.of(column_type).kind is Kind.DECIMAL:
         return Decimal(text)
     pattern = _ISO.get(column_type)
     if pattern is None or not pattern.fullmatch(text):

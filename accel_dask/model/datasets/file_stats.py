@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from accel_dask.model.datasets.calendars import without_julian_bounds
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile
-from accel_dask.model.type_names import FLOATS
+from accel_dask.sql.types import FLOATS
 
 
 def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:

@@ -17,23 +17,10 @@ from accel_dask.model.datasets.parquet_columns import MAX_DECIMAL_DIGITS, NULL_T
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.text_values import pattern_of
 from accel_dask.model.names import folded, quoted_text
-from accel_dask.model.type_names import (
-    FLOATS,
-    enum_labels,
-    nested_type,
-    part_names_refusal,
-    parts_of,
-)
+from accel_dask.sql.types import FLOATS, INTEGERS, Kind, Type, nested_name, part_names_refusal
 
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)")
 _SIGNED: Final = ("TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT")
 _UNSIGNED: Final = ("UTINYINT", "USMALLINT", "UINTEGER", "UBIGINT")
-_DIGITS: Final = MappingProxyType(
-    {
-        "TINYINT": 3, "SMALLINT": 5, "INTEGER": 10, "BIGINT": 19,
-        "UTINYINT": 3, "USMALLINT": 5, "UINTEGER": 10, "UBIGINT": 20,
-    }
-)  # fmt: skip
 _NARROW: Final = frozenset({"TINYINT", "SMALLINT", "UTINYINT", "USMALLINT"})
 _INSTANTS: Final = ("TIMESTAMP", "TIMESTAMP WITH TIME ZONE")
 _SAME: Final = frozenset(
@@ -97,10 +84,9 @@ def dataset_type(column: FileColumn) -> str | None:
         is_supported = len(parts) == len(kinds) and not part_names_refusal(
             part.name for part in column.parts
         )
-        return nested_type(column.type, parts) if is_supported else None
-    decimal = _DECIMAL.fullmatch(column.type)
-    if decimal:
-        return column.type if int(decimal[1]) <= MAX_DECIMAL_DIGITS else None
+        return nested_name(Type.of(column.type).kind, parts) if is_supported else None
+    if Type.of(column.type).kind is Kind.DECIMAL:
+        return column.type if Type.of(column.type).precision <= MAX_DECIMAL_DIGITS else None
     return column.type if column.type in _SAME else _NAMED.get(column.type)
 
 
@@ -115,7 +101,7 @@ def refusal(column: FileColumn) -> str:
     for part in column.parts:
         if _part_type(part) is None:
             return f"has a field {part.name!r}, which {refusal(part)}"
-    if _DECIMAL.fullmatch(column.type):
+    if Type.of(column.type).kind is Kind.DECIMAL:
         return (
             f"has the type {column.type}, which exceeds the limit of 38 digits; write it as "
             "DECIMAL(38, ...)"
@@ -133,17 +119,17 @@ def common_type(first: str, second: str) -> str | None:
         return first
     if first == NULL_TYPE:
         return second
-    if parts_of(first):
+    if Type.of(first).parts:
         return _common_nested(first, second)
     for narrow, other in ((first, second), (second, first)):
         is_time = narrow in {"TIMESTAMP", "TIMESTAMP_NS"} and other in {"DATE", "TIMESTAMP"}
         if is_time or (narrow, other) == ("VARCHAR", "JSON"):
             return narrow
-        if narrow == "DOUBLE" and (other == "FLOAT" or other in _DIGITS):
+        if narrow == "DOUBLE" and (other == "FLOAT" or other in INTEGERS):
             return narrow
-        if narrow == "FLOAT" and other in _DIGITS:
+        if narrow == "FLOAT" and other in INTEGERS:
             return narrow if other in _NARROW else "DOUBLE"
-    if first in _DIGITS and second in _DIGITS:
+    if first in INTEGERS and second in INTEGERS:
         for kind in (*_SIGNED[:4], *_UNSIGNED):
             if _widens(first, kind) and _widens(second, kind):
                 return kind
@@ -155,20 +141,16 @@ def _common_nested(first: str, second: str) -> str | None:
 
     Two structs are combined into a struct that has the fields of both.
     """
-    if _shape(first) != _shape(second):
+    if Type.of(first).kind is not Type.of(second).kind:
         return None
-    parts = {folded(name): (name, kind) for name, kind in parts_of(first)}
-    for name, kind in parts_of(second):
-        known, existing = parts.get(folded(name), (name, kind))
-        common = common_type(existing, kind)
+    parts = {folded(name): (name, kind.name) for name, kind in Type.of(first).parts}
+    for name, kind in Type.of(second).parts:
+        known, existing = parts.get(folded(name), (name, kind.name))
+        common = common_type(existing, kind.name)
         if common is None:
             return None
         parts[folded(name)] = known, common
-    return nested_type(first, tuple(parts.values()))
-
-
-def _shape(kind: str) -> str:
-    return "[]" if kind.endswith("[]") else kind.partition("(")[0]
+    return nested_name(Type.of(first).kind, tuple(parts.values()))
 
 
 def _widens(kind: str, target: str) -> bool:
@@ -193,10 +175,9 @@ def _digits(kind: str) -> tuple[int, int] | None:
 
     Return None if it is not an integer or decimal type.
     """
-    decimal = _DECIMAL.fullmatch(kind)
-    if decimal:
-        return int(decimal[1]) - int(decimal[2]), int(decimal[2])
-    return (_DIGITS[kind], 0) if kind in _DIGITS else None
+    found = Type.of(kind)
+    is_sized = found.kind is Kind.DECIMAL or kind in INTEGERS
+    return (found.precision - found.scale, found.scale) if is_sized else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,7 +253,7 @@ def conversion(
     """
     if file_column.type == NULL_TYPE:
         return Conversion(target)
-    if file_column.parts or parts_of(target):
+    if file_column.parts or Type.of(target).parts:
         return _convert_nested(file_column, target, parts, find)
     found = _convert_scalar(file_column, target)
     if found is None or file_column.calendar is None:
@@ -318,11 +299,11 @@ def _declared(kind: str, target: str) -> Conversion | None:
         found = _checked(kind, "decode({0})", "TRY(decode({0})) IS NOT NULL")
         return replace(found, refuses="bytes that are not valid UTF-8")
     if target == "VARCHAR":
-        return Conversion(kind, "{0}::VARCHAR") if kind in _DIGITS else None
-    if kind in _DIGITS and _digits(target):
+        return Conversion(kind, "{0}::VARCHAR") if kind in INTEGERS else None
+    if kind in INTEGERS and _digits(target):
         found = _checked(kind, f"{{0}}::{target}", f"TRY_CAST({{0}} AS {target}) IS NOT NULL")
         return replace(found, refuses=f"numbers that do not fit in {target}")
-    if kind == "VARCHAR" and enum_labels(target):
+    if kind == "VARCHAR" and Type.of(target).labels:
         found = _checked(kind, f"{{0}}::{target}", f"TRY_CAST({{0}} AS {target}) IS NOT NULL")
         return replace(
             found, refuses="strings that are not labels of its ENUM; see the 'schema' option"
@@ -344,11 +325,13 @@ def _convert_nested(
 
     The value is rebuilt if any of its children must be converted, added or dropped.
     """
-    existing, shape = file_column.parts, _shape(target)
-    if _shape(file_column.type) != shape or len({folded(p.name) for p in existing}) < len(existing):
+    existing, shape = file_column.parts, Type.of(target).kind
+    if Type.of(file_column.type).kind != shape or len({folded(p.name) for p in existing}) < len(
+        existing
+    ):
         return None
-    parts = parts or [Column(name=name, type=kind) for name, kind in parts_of(target)]
-    found = [find(existing, part) for part in parts] if shape == "STRUCT" else existing
+    parts = parts or [Column(name=name, type=kind.name) for name, kind in Type.of(target).parts]
+    found = [find(existing, part) for part in parts] if shape is Kind.STRUCT else existing
     is_identical = [part.name for part in parts] == [part.name for part in existing]
     is_int96, read, values = False, [], []
     for part, stored in zip(parts, found, strict=True):
@@ -361,31 +344,31 @@ def _convert_nested(
         if inner is None:
             return None
         value = inner.expression
-        if part.type in FLOATS and (shape, part.name) != ("MAP", "key"):
+        if part.type in FLOATS and (shape, part.name) != (Kind.MAP, "key"):
             value = f"CASE WHEN isnan({value}) THEN NULL ELSE {value} END"
         is_identical &= value == "{0}"
         is_int96 |= inner.is_int96
         read.append((stored.name, inner.read_as))
-        if shape != "[]":
+        if shape is not Kind.LIST:
             value = value.replace("{0}", f"struct_extract({{0}}, {quoted_text(stored.name)})")
         values.append(value)
-    read_as = nested_type(target, read) if read else file_column.type
+    read_as = nested_name(shape, read) if read else file_column.type
     return Conversion(
         read_as, "{0}" if is_identical else _rebuild_sql(shape, parts, values), is_int96
     )
 
 
-def _rebuild_sql(shape: str, parts: Sequence[Column], values: Sequence[str]) -> str:
+def _rebuild_sql(shape: Kind, parts: Sequence[Column], values: Sequence[str]) -> str:
     """Return SQL that assembles the expressions in `values` into a struct, list or map.
 
     In these expressions and in the result, `{0}` stands for the original value.
     """
     element = f"x{sum(value.count('lambda') for value in values)}"  # unique per nesting level
-    if shape == "[]":
+    if shape is Kind.LIST:
         return f"list_transform({{0}}, lambda {element}: {values[0].replace('{0}', element)})"
     fields = ", ".join(f"{quoted_text(p.name)}: {v}" for p, v in zip(parts, values, strict=True))
     struct = f"{{{fields}}}"
-    if shape == "MAP":
+    if shape is Kind.MAP:
         entry = struct.replace("{0}", element)
         struct = f"map_from_entries(list_transform(map_entries({{0}}), lambda {element}: {entry}))"
     return f"CASE WHEN {{0}} IS NULL THEN NULL ELSE {struct} END"
@@ -424,18 +407,18 @@ def _from_int96(target: str) -> Conversion | None:
 
 def _casts(kind: str, target: str) -> bool:
     if target in _SIGNED or target in _UNSIGNED:
-        return kind in _DIGITS and _widens(kind, target)
+        return kind in INTEGERS and _widens(kind, target)
     if target in _INSTANTS:
         return kind in _INSTANTS or (kind, target) == ("DATE", "TIMESTAMP")  # all are UTC
     if target == "TIMESTAMP_NS":
         return kind in {"DATE", "TIMESTAMP"}  # fails outside the years 1677 to 2262
     if target == "FLOAT":
         return kind in _NARROW
-    return target == "DOUBLE" and kind in _DIGITS.keys() - {"BIGINT", "UBIGINT"} | {"FLOAT"}
+    return target == "DOUBLE" and kind in INTEGERS - {"BIGINT", "UBIGINT"} | {"FLOAT"}
 
 
 def _widens_decimal(kind: str, target: str) -> bool:
-    if not _DECIMAL.fullmatch(target):
+    if Type.of(target).kind is not Kind.DECIMAL:
         return False
     before, after = _digits(kind), _digits(target)
     return (

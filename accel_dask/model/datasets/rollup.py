@@ -38,7 +38,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.model.type_names import FLOATS
+from accel_dask.sql.types import FLOATS
 
 MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset.

@@ -14,10 +14,8 @@ from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
-from accel_dask.model.type_names import INTEGERS, enum_labels, enum_refusal, enum_type
+from accel_dask.sql.types import INTEGERS, MAX_DIGITS, Kind, Type, enum_refusal
 
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)")
-_BITS: Final = MappingProxyType({"TINYINT": 8, "SMALLINT": 16, "INTEGER": 32, "BIGINT": 64})
 _DAY: Final = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _TIME: Final = "[0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]{1,6}0*)?)?"
 _ZONE: Final = "(Z|[+-][0-9]{2}(:?[0-9]{2})?)"
@@ -39,17 +37,6 @@ _PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
 """The string format of each type, as a regular expression that works in both Python and DuckDB."""
 TEXT_TYPES: Final = ("VARCHAR", *_PATTERNS, "DECIMAL(p,s)", "ENUM('a', 'b')")
 """The types that a string can be converted to."""
-_ALIASES: Final[Mapping[str, str]] = MappingProxyType(
-    {
-        **dict.fromkeys(["TEXT", "STRING"], "VARCHAR"),
-        **dict.fromkeys(["TIMESTAMPTZ"], "TIMESTAMP WITH TIME ZONE"),
-        **dict.fromkeys(["INT", "INT4"], "INTEGER"),
-        **dict.fromkeys(["LONG", "INT8"], "BIGINT"),
-        "DATETIME": "TIMESTAMP",
-        "BOOL": "BOOLEAN",
-        "REAL": "FLOAT",
-    }
-)
 
 
 def known_type(text: str) -> str | None:
@@ -57,15 +44,12 @@ def known_type(text: str) -> str | None:
 
     Return None if the type is not one of `TEXT_TYPES`.
     """
-    if labels := enum_labels(text.strip()):
-        return None if enum_refusal(labels) else enum_type(labels)
-    kind = " ".join(text.upper().split())
-    decimal = re.fullmatch(r"(?:DECIMAL|NUMERIC) ?\( ?(\d\d?) ?, ?(\d\d?) ?\)", kind)
-    if decimal:
-        digits, scale = int(decimal[1]), int(decimal[2])
-        return f"DECIMAL({digits},{scale})" if scale <= digits <= 38 and digits else None
-    kind = _ALIASES.get(kind, kind)
-    return kind if kind in TEXT_TYPES else None
+    kind = Type.of(text)
+    if kind.labels:
+        return None if enum_refusal(kind.labels) else kind.name
+    if kind.kind is Kind.DECIMAL:
+        return kind.name if max(kind.scale, 1) <= kind.precision <= MAX_DIGITS else None
+    return kind.name if kind.name.upper() in TEXT_TYPES else None
 
 
 def pattern_of(kind: str) -> str | None:
@@ -73,9 +57,8 @@ def pattern_of(kind: str) -> str | None:
 
     The expression checks only the format, so it also matches values that are out of range.
     """
-    decimal = _DECIMAL.fullmatch(kind)
-    if decimal:
-        return f"[+-]?[0-9]+([.][0-9]{{0,{decimal[2]}}}0*)?"
+    if Type.of(kind).kind is Kind.DECIMAL:
+        return f"[+-]?[0-9]+([.][0-9]{{0,{Type.of(kind).scale}}}0*)?"
     return _PATTERNS.get(kind)
 
 
@@ -83,30 +66,27 @@ def value_text(kind: str, text: str) -> str | None:
     """Return `text` in a form that DuckDB can cast to `kind`, or None if it is invalid."""
     if kind == "VARCHAR":
         return text
-    if labels := enum_labels(kind):
+    if labels := Type.of(kind).labels:
         return text if text in labels else None
     pattern = pattern_of(kind)
     if pattern is None or not re.fullmatch(pattern, text):
         return None
     try:
-        return _decimal(kind, text) if _DECIMAL.fullmatch(kind) else _CANONICAL[kind](text)
+        return _CANONICAL[kind](text) if kind in _CANONICAL else _decimal(Type.of(kind), text)
     except (ValueError, OverflowError):
         return None
 
 
 def _integer(kind: str, text: str) -> str:
-    number, bits = int(text[:40]), _BITS[kind.removeprefix("U")]
-    minimum, limit = (0, 2**bits) if kind.startswith("U") else (-(2 ** (bits - 1)), 2 ** (bits - 1))
-    if len(text) > 40 or not minimum <= number < limit:
+    number = int(text[:40])
+    if len(text) > 40 or number not in Type.of(kind).integers:
         raise OverflowError
     return str(number)
 
 
-def _decimal(kind: str, text: str) -> str:
-    match = _DECIMAL.fullmatch(kind)
-    assert match is not None
+def _decimal(kind: Type, text: str) -> str:
     number = Decimal(text)
-    if number.adjusted() >= int(match[1]) - int(match[2]) and number:
+    if number.adjusted() >= kind.precision - kind.scale and number:
         raise OverflowError
     return format(number, "f")
 

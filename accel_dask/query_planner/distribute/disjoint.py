@@ -10,9 +10,9 @@ from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.model.type_names import FLOATS
 from accel_dask.query_planner.prune.predicates import HIGHEST, Bounds
 from accel_dask.query_planner.prune.shards import BOUNDS
+from accel_dask.sql.types import FLOATS
 
 _MAX_SHARDS: Final = 4096
 

@@ -12,11 +12,11 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import ColumnStats, field_name
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.type_names import field_type
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bound, Bounds
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.sql.cache import BoundedCache, CacheBudget
 from accel_dask.sql.constants import Value, calendar_day, instant, microseconds_of
+from accel_dask.sql.types import Type
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
 """A function that parses a minimum or maximum from shard statistics.
@@ -116,7 +116,7 @@ class NullRow(NamedTuple):
 def _column_bounds(route: DatasetRoute, column: int, path: Sequence[str]) -> Bounds:
     """Return the bounds of a column, or of the struct field at the given path."""
     name = field_name(route.columns[column].name, path)
-    column_type = field_type(route.columns[column].type, path)
+    column_type = Type.of(route.columns[column].type).at(path).name
     parse = _INSTANTS.get(kind_of(column_type)[0]) or partial(_plain, column_type)
     lowers: list[Bound] = []
     uppers: list[Bound] = []

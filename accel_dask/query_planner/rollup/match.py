@@ -27,7 +27,6 @@ from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExp
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.model.type_names import FLOATS
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate, is_grouping
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, total_count
 from accel_dask.query_planner.rollup.periods import TimeUses
@@ -39,6 +38,7 @@ from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.functions.table import AGGREGATES
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
+from accel_dask.sql.types import FLOATS
 
 _CLAUSES: Final = frozenset(
     [

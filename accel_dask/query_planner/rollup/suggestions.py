@@ -23,7 +23,6 @@ from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_needs import Need, content_of
-from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
@@ -36,6 +35,7 @@ from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.rewrites.enum_order import keep_enum_order
 from accel_dask.sql.rewrites.session import replace_session_values
+from accel_dask.sql.types import Type
 
 
 class FoundNeed(NamedTuple):
@@ -116,7 +116,7 @@ class _AnyRollup(Fact):
         return measure.column
 
     def is_dimension(self, column: Expression) -> bool:
-        return column.type in {"BOOLEAN", "DATE", "VARCHAR"} or bool(enum_labels(column.type))
+        return column.type in {"BOOLEAN", "DATE", "VARCHAR"} or bool(Type.of(column.type).labels)
 
 
 def _is_period(node: Expression) -> bool:

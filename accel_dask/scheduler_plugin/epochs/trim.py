@@ -17,8 +17,8 @@ from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import LoadTask, ValueRange
 from accel_dask.model.datasets.snapshot import Column, DataFile
-from accel_dask.model.type_names import FLOATS
 from accel_dask.scheduler_plugin.epochs.sharding import with_files
+from accel_dask.sql.types import FLOATS
 
 _MAX_RANGES: Final = 64
 _MIN_LIVE_SHARE: Final = 0.75

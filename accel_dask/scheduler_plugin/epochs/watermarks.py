@@ -17,8 +17,8 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.measurements import LONG_STRINGS, Watermark, greatest
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.type_names import FLOATS, parts_of
 from accel_dask.scheduler_plugin.round import executors_of, inspection_results, is_loaded
+from accel_dask.sql.types import FLOATS, Type
 
 
 def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None:
@@ -34,7 +34,7 @@ def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None
     column, placement = _column(epoch, name), view.placement(epoch.dataset_id, epoch.number)
     if column is None or placement is None:
         return None
-    if column.type == "BLOB" or parts_of(column.type):
+    if column.type == "BLOB" or Type.of(column.type).parts:
         return Watermark(column=name, problem=f"it has the type {column.type}; use another column")
     values: list[str | None] = []
     if placement.cold_shards:

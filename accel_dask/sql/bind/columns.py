@@ -12,12 +12,12 @@ from typing import Final
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.model.type_names import VALUE_BYTES, fields_of
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.places import value_spans
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.types import Kind, Type
 
 _NAMES: Final = re.compile(r"""'[^']*'|"((?:[^"]|"")*)"|([^\W\d][\w$]*)""")
 """Matches a quoted or plain name.
@@ -150,10 +150,7 @@ def may_read(draft: QueryDraft, context: PlanContext, test: Callable[[str], bool
 
 def least_width(kind: str) -> int:
     """Return the fewest bytes that one value of the type `kind` can occupy in Arrow buffers."""
-    if kind.startswith("DECIMAL"):
-        return 16
-    if fields := fields_of(kind):
-        return sum(least_width(field) for _, field in fields)
-    if kind in {"VARCHAR", "BLOB", "JSON"} or "(" in kind or "[" in kind:
-        return _TEXT_WIDTH
-    return VALUE_BYTES.get(kind, 8)
+    found = Type.of(kind)
+    if found.fields:
+        return sum(least_width(field.name) for _, field in found.fields)
+    return 16 if found.kind is Kind.DECIMAL else found.bits // 8 or _TEXT_WIDTH

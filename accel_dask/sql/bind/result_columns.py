@@ -9,7 +9,6 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.model.type_names import fields_of
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.bind.sources import (
     UNKNOWN_OUTPUT,
@@ -24,6 +23,7 @@ from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.frontends.duckdb.names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import called, is_series
 from accel_dask.sql.frontends.duckdb.statement import position_of
+from accel_dask.sql.types import Type
 
 Types = Callable[[str], list[str]]
 
@@ -190,7 +190,7 @@ def _qualified_star(item: exp.Column, joined: Joined) -> Output:
         is_own = item.args.get("db") is None or joined.is_own(item, sources[0])
         return _of_source(sources[0], joined) if is_own and len(sources) == 1 else UNKNOWN_OUTPUT
     key = joined.unqualified(name)
-    fields = fields_of(type_of(key)) if key is not None else []
+    fields = Type.of(type_of(key)).fields if key is not None else ()
     return output_of(OutputColumn.named(field) for field, _ in fields) if fields else UNKNOWN_OUTPUT
 
 

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.model.type_names import INTEGERS, field_type
 from accel_dask.sql.tree import CATALOG
+from accel_dask.sql.types import INTEGERS, Kind, Type
 
 _PLAIN_NAME: Final = re.compile(r"[a-z_][a-z0-9_]*", re.ASCII)
 
@@ -44,8 +44,8 @@ def kind_of(column_type: str) -> tuple[str, int]:
     """
     if column_type in INTEGERS:
         return "integer", 0
-    if column_type.startswith("DECIMAL(") and column_type.endswith(")"):
-        return "decimal", int(column_type.removesuffix(")").rpartition(",")[2])
+    if Type.of(column_type).kind is Kind.DECIMAL:
+        return "decimal", Type.of(column_type).scale
     return _KINDS.get(column_type, OPAQUE), 0
 
 
@@ -369,7 +369,7 @@ class Joined:
         if owners and path[0] in owners[0].columns:
             key, path = (owners[0], path[0]), path[1:]
         # A name that is not a field may be a column of a table in an enclosing query.
-        kind = field_type(type_of(key), path) if key is not None and path else ""
+        kind = Type.of(type_of(key)).at(path).name if key is not None and path else ""
         return Field(key, tuple(path), kind) if key is not None and kind else None
 
     @staticmethod

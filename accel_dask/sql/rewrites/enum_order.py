@@ -21,7 +21,6 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.model.type_names import abbreviated, enum_labels, enum_type, parts_of
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.sql.bind.nodes import bare, column_at
@@ -33,6 +32,7 @@ from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks, placeholders
 from accel_dask.sql.tree import SPAN, Edit
+from accel_dask.sql.types import Type, enum_of
 
 _OTHER: Final = ""
 """The type marker for a value that certainly contains no ENUM."""
@@ -223,8 +223,8 @@ class _Casts:
         enums = sorted(kinds - {_OTHER, _UNKNOWN})
         if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
-                f"A value of type {abbreviated(enums[0])} cannot be compared with a value of "
-                "another type by using <, > or BETWEEN. Cast the other value to the same ENUM "
+                f"A value of type {Type.of(enums[0]).abbreviated} cannot be compared with a value "
+                "of another type by using <, > or BETWEEN. Cast the other value to the same ENUM "
                 "type, or cast both to VARCHAR."
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
@@ -233,15 +233,15 @@ class _Casts:
         if not enums:
             self._check_unknown(strings)
             return _UNKNOWN
-        labels = enum_labels(enums[0])
+        labels = Type.of(enums[0]).labels
         for node in strings:
             if not node.is_string or node.name in labels:
                 continue
             if not is_ordered:
                 return _OTHER
             raise InvalidQuery(
-                f"{node.name[:60]!r} is not a label of {abbreviated(enums[0])}. Use one of the "
-                "labels, or cast the ENUM to VARCHAR to compare it as a string."
+                f"{node.name[:60]!r} is not a label of {Type.of(enums[0]).abbreviated}. Use one "
+                "of the labels, or cast the ENUM to VARCHAR to compare it as a string."
             )
         self._casts.update({id(node): (node, enums[0]) for node in strings})
         return _UNKNOWN if _UNKNOWN in kinds else enums[0]
@@ -304,13 +304,13 @@ class _Casts:
         nests = isinstance(node, _NESTING) or bool(_NESTING_NAMES.fullmatch(name))
         nests = nests or isinstance(node, exp.PropertyEQ) or type(node).__name__.startswith("Array")
         kinds = {self._type(operand) for operand in node.iter_expressions()} - {_OTHER}
-        return _UNKNOWN if any(nests or not enum_labels(kind) for kind in kinds) else _OTHER
+        return _UNKNOWN if any(nests or not Type.of(kind).labels for kind in kinds) else _OTHER
 
     @cached_property
     def _has_lists(self) -> bool:
         """Whether the statement may contain a list of ENUM values."""
         lists = self._parsed.tree.find_all(exp.ArrayAgg, exp.Array)
-        return any(_labels_in(c.type) and parts_of(c.type) for c in self._columns) or any(
+        return any(_labels_in(c.type) and Type.of(c.type).parts for c in self._columns) or any(
             self._type(node) for node in lists
         )
 
@@ -417,7 +417,7 @@ def _is_untyped(node: exp.Expr) -> bool:
 
 def _declared(kind: exp.Expr) -> str:
     if kind.this is exp.DType.ENUM:
-        return enum_type(label.name for label in kind.expressions)
+        return enum_of(label.name for label in kind.expressions).name
     if kind.this is exp.DType.ARRAY and kind.expressions:
         return _list_of(_declared(kind.expressions[0]))
     return _OTHER
@@ -439,5 +439,5 @@ def _list_of(kind: str) -> str:
 
 
 def _labels_in(kind: str) -> tuple[str, ...]:
-    nested = (label for _, part in parts_of(kind) for label in _labels_in(part))
-    return enum_labels(kind) or tuple(nested)
+    nested = (label for _, part in Type.of(kind).parts for label in _labels_in(part.name))
+    return Type.of(kind).labels or tuple(nested)

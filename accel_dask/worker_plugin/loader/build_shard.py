@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import logging
 import math
-import re
 import shutil
 import threading
 from collections.abc import Callable, Iterator
@@ -37,7 +36,6 @@ from accel_dask.model.datasets.measurements import (
 from accel_dask.model.datasets.parquet_types import CONVERSION_ERROR_MARKER
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.model.type_names import VALUE_BYTES, parts_of
 from accel_dask.readers.source_files import (
     PathOf,
     check_unchanged,
@@ -45,6 +43,7 @@ from accel_dask.readers.source_files import (
     filtered,
 )
 from accel_dask.readers.source_rows import open_rows
+from accel_dask.sql.types import BLOB, JSON, VARCHAR, Type
 from accel_dask.worker_plugin.loader.derive import check_merged, delete_ranges, rows_of_parts
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 from accel_dask.worker_plugin.loader.source_statistics import check_each_file
@@ -177,25 +176,16 @@ def _slices_within(task: LoadTask, memory_bytes: int) -> int:
     if not task.sort_by:
         return 1
     rows = sum(file.record_count for file in task.files)
-    row_bytes = sum(_value_bytes(column.type) for column in task.columns)
+    row_bytes = sum(_value_bytes(Type.of(column.type)) for column in task.columns)
     wanted = math.ceil(_SORT_OVERHEAD * rows * row_bytes / (memory_bytes * 2 / 3))
     return min(max(1, wanted), _MAX_SLICES)
 
 
-def _value_bytes(column_type: str) -> int:
-    parts = parts_of(column_type)
-    if parts:
-        values = 1 if column_type.startswith("STRUCT(") else _LIST_VALUES
-        return values * sum(_value_bytes(part) for _, part in parts)
-    decimal = re.fullmatch(r"DECIMAL\((\d+),\d+\)", column_type)
-    if decimal:
-        width = int(decimal[1])
-        return 4 if width <= 9 else 8 if width <= 18 else 16
-    return (
-        _STRING_BYTES
-        if column_type in {"VARCHAR", "JSON", "BLOB"}
-        else VALUE_BYTES.get(column_type, 8)
-    )
+def _value_bytes(kind: Type) -> int:
+    if kind.parts:
+        values = 1 if kind.fields else _LIST_VALUES
+        return values * sum(_value_bytes(part) for _, part in kind.parts)
+    return _STRING_BYTES if kind in {VARCHAR, JSON, BLOB} else kind.bits // 8 or 8
 
 
 def unlink_database(file: Path) -> None:

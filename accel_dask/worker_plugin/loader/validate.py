@@ -18,8 +18,8 @@ from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
-from accel_dask.model.type_names import fields_of, parts_of
 from accel_dask.readers.measuring import column_values, measure
+from accel_dask.sql.types import Type
 
 _MAX_FIELDS: Final = 32
 """Statistics are computed for at most this many struct fields. The least deeply nested fields are
@@ -87,7 +87,9 @@ def _distinct_values(
     DuckDB maintains these estimates while rows are inserted, so no scan is needed.
     """
     estimates = ", ".join(
-        "0" if parts_of(c.type) else f"TRY_CAST(stats({quoted(c.name)}).approx_unique AS BIGINT)"
+        "0"
+        if Type.of(c.type).parts
+        else f"TRY_CAST(stats({quoted(c.name)}).approx_unique AS BIGINT)"
         for c in columns
     )
     found = connection.execute(f"SELECT {estimates} FROM main.data LIMIT 1").fetchall()  # noqa: S608
@@ -105,12 +107,12 @@ def fields_in(columns: Sequence[Column]) -> dict[Column, str]:
     for column, value in found:  # The list grows during this breadth-first traversal.
         found += [
             (
-                Column(name=field_name(column.name, [folded(name)]), type=kind),
+                Column(name=field_name(column.name, [folded(name)]), type=kind.name),
                 f"struct_extract({value}, {quoted_text(name)})",
             )
-            for name, kind in fields_of(column.type)
+            for name, kind in Type.of(column.type).fields
         ]
-    plain = [field for field in found[len(columns) :] if not parts_of(field[0].type)]
+    plain = [field for field in found[len(columns) :] if not Type.of(field[0].type).parts]
     return dict(plain[:_MAX_FIELDS])
 
 

@@ -10,8 +10,8 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted, quoted_text
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.model.type_names import FLOATS
 from accel_dask.sql.tree import CATALOG
+from accel_dask.sql.types import FLOATS
 
 
 def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:

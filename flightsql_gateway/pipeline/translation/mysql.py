@@ -16,7 +16,6 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.system_tables import SCHEMA, system_table
-from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.information_schema import (
@@ -32,6 +31,7 @@ from accel_dask.sql.frontends.mysql.show import NAME, as_select
 from accel_dask.sql.frontends.mysql.translator import Description
 from accel_dask.sql.frontends.mysql.values import TEXT, Constant
 from accel_dask.sql.frontends.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
+from accel_dask.sql.types import Type
 from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
@@ -216,7 +216,7 @@ def _outputs(columns: tuple[Column, ...]) -> tuple[Output, ...]:
 
 
 def _output(column: Column) -> Output:
-    enum = column.type if enum_labels(column.type) and not column.is_ordered else ""
+    enum = column.type if Type.of(column.type).labels and not column.is_ordered else ""
     return Output(column.name, quoted(column.name), sql_type(column.type), enum)
 
 

@@ -26,7 +26,7 @@ from typing import Final
 from accel_dask.model.datasets.measures.syntax import LITERALS, Expression, UnsupportedExpression
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
-from accel_dask.model.type_names import FLOATS, INTEGERS, abbreviated, enum_labels
+from accel_dask.sql.types import FLOATS, INTEGERS, Type
 
 MAX_DIGITS: Final = 38
 _INT64_DIGITS: Final = 18
@@ -132,7 +132,7 @@ def exact_size(kind: str) -> tuple[int, int] | None:
 
 def is_scalar(kind: str) -> bool:
     """Return whether a rollup can store and compare values of the type `kind`."""
-    return kind in _SCALARS or bool(exact_size(kind) or enum_labels(kind))
+    return kind in _SCALARS or bool(exact_size(kind) or Type.of(kind).labels)
 
 
 def _literal(node: Expression) -> Expression:
@@ -309,7 +309,7 @@ def _by_signature(node: Expression) -> tuple[str, list[str]]:
 
 
 def _unsupported(name: str, operands: Sequence[Expression]) -> UnsupportedExpression:
-    kinds = ", ".join(abbreviated(operand.type) for operand in operands)
+    kinds = ", ".join(Type.of(operand.type).abbreviated for operand in operands)
     return UnsupportedExpression(f"{name} of ({kinds}) is not supported")
 
 

@@ -26,7 +26,7 @@ from accel_dask.model.datasets.measures.syntax import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.model.type_names import FLOATS, enum_labels
+from accel_dask.sql.types import FLOATS, Type
 
 MEAN: Final = "mean_of_variance"
 """The internal name of the mean that a rollup stores with each variance.
@@ -212,7 +212,7 @@ def _refusal(function: str, argument: Expression) -> str:
         # A cast changes the hash, even if it does not change the value.
         if argument.operator != "COLUMN":
             return "only the values of a plain column can be counted approximately"
-        is_hashed = is_scalar(kind) and kind not in FLOATS and not enum_labels(kind)
+        is_hashed = is_scalar(kind) and kind not in FLOATS and not Type.of(kind).labels
         return "" if is_hashed else f"{SKETCH} is not supported for that type"
     if function in _OF_BOOLEANS:
         return "" if kind == "BOOLEAN" else "it is not a condition"

@@ -17,7 +17,6 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.type_names import FLOATS
 from accel_dask.sql.frontends.mysql.column_types import mysql_type
 from accel_dask.sql.frontends.mysql.scope import Output, Relation
 from accel_dask.sql.frontends.mysql.strings import COLLATION
@@ -31,6 +30,7 @@ from accel_dask.sql.frontends.mysql.values import (
     datetime,
     literal,
 )
+from accel_dask.sql.types import FLOATS
 from accel_dask.wire.arrow_types import result_arrow_type
 
 Row = Mapping[str, Constant]

@@ -5,7 +5,6 @@ In MySQL, integers have 64 bits, `/` returns a decimal, and division by zero ret
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from dataclasses import replace
 from decimal import Decimal
@@ -13,6 +12,7 @@ from fractions import Fraction
 from functools import partial
 from typing import Final
 
+from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.mysql.coercions import as_double, as_number, rounded_to
 from accel_dask.sql.frontends.mysql.parse import refused
@@ -237,8 +237,8 @@ def _unscaled(number: Value) -> str:
 
 
 def _precision(number: Value) -> int:
-    found = re.match(r"DECIMAL\((\d+)", number.type.engine)
-    return int(found[1]) if found else MAX_DIGITS
+    found = duckdb_types.Type.of(number.type.engine)
+    return found.precision if found.kind is duckdb_types.Kind.DECIMAL else MAX_DIGITS
 
 
 def _whole_digits(number: Value) -> int:

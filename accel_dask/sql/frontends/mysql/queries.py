@@ -13,7 +13,7 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
-from accel_dask.model.type_names import enum_labels
+from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.frontends.mysql import clauses, collations
 from accel_dask.sql.frontends.mysql.calls import compare
 from accel_dask.sql.frontends.mysql.coercions import MOMENT, as_number, as_shown, as_text, unified
@@ -458,7 +458,7 @@ class QueryTranslator:
     def _string_column(self, value: Value, column: Output) -> Value:
         if column.collation is not None:
             return replace(value, enum=column.enum, collation=column.collation)
-        labels = enum_labels(column.type.engine)
+        labels = duckdb_types.Type.of(column.type.engine).labels
         return replace(
             value,
             enum=column.enum,

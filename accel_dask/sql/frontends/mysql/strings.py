@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.frontends.mysql import collations
 from accel_dask.sql.frontends.mysql.coercions import (
     as_bytes,
@@ -228,8 +229,9 @@ def _format(value: Value, digits: Value) -> Value:
         return Value(f"(format('{{:,}}', {number}) || {zeros})", TEXT, has_one_spelling=True)
     exact = number.cast(decimal(places))
     # DuckDB formats a decimal as a double, which is exact up to 15 digits.
-    size = re.fullmatch(r"DECIMAL\((\d+),(\d+)\)", number.type.engine)
-    if size and int(size[1]) - int(size[2]) + places < 15 and int(size[2]) <= places:
+    size = duckdb_types.Type.of(number.type.engine)
+    is_decimal = size.kind is duckdb_types.Kind.DECIMAL
+    if is_decimal and size.precision - size.scale + places < 15 and size.scale <= places:
         sql = f"format('{{:,.{places}f}}', CAST({number} AS DOUBLE))"
         return Value(sql, TEXT, has_one_spelling=True)
     sign = f"CASE WHEN {exact} < 0 THEN '-' ELSE '' END"

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
+from accel_dask.sql.types import Kind, Type
 
 MAX_DIGITS: Final = 38
 
@@ -161,13 +161,13 @@ def of_engine(name: str) -> PgType:
     """
     if name in _BY_ENGINE:
         return _BY_ENGINE[name]
-    if found := re.fullmatch(r"DECIMAL\((\d+), ?(\d+)\)", name):
-        return numeric(int(found[2]), int(found[1]))
+    if (found := Type.of(name)).kind is Kind.DECIMAL:
+        return numeric(found.scale, found.precision)
     if name.endswith("[]"):
         element = of_engine(name[:-2])
         if element != JSON and not element.element:
             return array_of(element)
-    is_nested = name.startswith(("STRUCT", "MAP")) or name.endswith("]")
+    is_nested = bool(found.parts)
     return replace(_NEAREST.get(name, JSON if is_nested else TEXT), engine=name)
 
 

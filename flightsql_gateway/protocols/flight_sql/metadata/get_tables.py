@@ -12,9 +12,9 @@ import pyarrow as pa
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.type_names import FLOATS, enum_labels
 from accel_dask.sql.bind.lineage import Lineage
 from accel_dask.sql.tree import CATALOG
+from accel_dask.sql.types import FLOATS, Type
 from accel_dask.wire.arrow_types import schema_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
@@ -132,7 +132,7 @@ def _type_metadata(column: Column) -> dict[str, str]:
     return {
         **({ZONE: column.zone} if column.zone else {}),
         **({NA: "1"} if column.has_na else {}),
-        **({TYPE_NAME: column.type} if enum_labels(column.type) else {}),
+        **({TYPE_NAME: column.type} if Type.of(column.type).labels else {}),
     }
 
 

@@ -10,7 +10,7 @@ from typing import Final
 import pyarrow as pa
 
 from accel_dask.model.names import folded, quoted
-from accel_dask.model.type_names import FLOATS, INTEGERS
+from accel_dask.sql.types import FLOATS, INTEGERS
 from accel_dask.wire.arrow_types import arrow_type
 
 _NAMES: Final = {

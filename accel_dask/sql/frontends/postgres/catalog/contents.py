@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted, quoted_text
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.type_names import FLOATS
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.relations import KEYWORDS, RELATIONS
 from accel_dask.sql.frontends.postgres.settings import REPORTED, Settings, all_settings
 from accel_dask.sql.frontends.postgres.syntax.tokens import RESERVED
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.tree import CATALOG
+from accel_dask.sql.types import FLOATS
 
 Row = Mapping[str, object]
 
