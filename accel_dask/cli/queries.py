@@ -28,6 +28,7 @@ from accel_dask.model.access.providers import JWT_USER, is_jwt
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.tenant import User
+from accel_dask.sql.lexer.rules import QUOTED_NAME
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -42,8 +43,8 @@ It is very long, so in practice the tenant's query deadline always expires first
 
 _SHOW_TABLES: Final = re.compile(r"\s*show\s+(?:all\s+)?tables\s*;?\s*", re.IGNORECASE)
 _DESCRIBE: Final = re.compile(
-    r"""\s*(?:describe|desc|show\s+columns\s+(?:from|in))\s+
-    (?:(?:table\s+)?(?P<table>(?:\w+|"(?:[^"]|"")+"))|(?P<query>(?:select|with|from)\b.*?))\s*;?\s*""",
+    rf"""\s*(?:describe|desc|show\s+columns\s+(?:from|in))\s+
+    (?:(?:table\s+)?(?P<table>(?:\w+|{QUOTED_NAME}))|(?P<query>(?:select|with|from)\b.*?))\s*;?\s*""",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
@@ -15,6 +14,7 @@ from rich.text import Text
 
 from accel_dask.cli.terminal import console
 from accel_dask.errors import LimitExceeded, UnsupportedOperation
+from accel_dask.sql.lexer.tokens import code_tokens
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -25,10 +25,6 @@ _Row = tuple[str | Text, ...]
 
 _MAX_CHARACTERS: Final = 500
 """Longer values are truncated when printed."""
-_TOKEN: Final = re.compile(
-    r"""--[^\n]*|/\*.*?\*/|'(?:[^']|'')*'|"(?:[^"]|"")*"|\w+|\S""", re.DOTALL
-)
-"""Matches one token of a statement: a comment, string, name or symbol."""
 _HOUR_MICROSECONDS: Final = 3600 * 10**6
 _BOUNDED_BY: Final = frozenset(["limit", "fetch", "offset", "sample"])
 
@@ -40,17 +36,15 @@ def first_rows(sql: str, count: int) -> str | None:
     """
     depth = end = 0
     is_over = reads = False
-    for found in _TOKEN.finditer(sql):
-        lexeme = found[0].lower()
-        if lexeme.startswith(("--", "/*")):
-            continue
+    for token in code_tokens(sql):
+        lexeme = token.text.lower()
         reads |= lexeme == "from"
         is_over |= lexeme == ";"
         if is_over and lexeme != ";":
             return None
         if not is_over:
             depth += (lexeme in "([{") - (lexeme in ")]}")
-            end = found.end()
+            end = token.end
         if not depth and lexeme in _BOUNDED_BY:
             return None
     return f"{sql[:end]}\nLIMIT {count}" if reads else None

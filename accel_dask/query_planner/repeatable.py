@@ -74,7 +74,9 @@ def why_not_repeatable(parsed: ParsedQuery, reads: Callable[[Callable[[str], boo
 def _words(sql: str) -> list[str]:
     """Return the lowercase tokens of `sql`. Names are unquoted, and literals become ''."""
     return [
-        "" if kind == "value" else folded(text.strip('"') if text[1:-1].isidentifier() else text)
+        ""
+        if kind in ("string", "number")
+        else folded(text.strip('"') if text[1:-1].isidentifier() else text)
         for kind, text in tokens(sql)
         if kind != "space"
     ]

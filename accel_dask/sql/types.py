@@ -14,6 +14,7 @@ from functools import lru_cache, reduce
 from typing import Final
 
 from accel_dask.model.names import folded, quoted, quoted_text
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 
 MAX_DIGITS: Final = 38
 """The maximum precision of a DECIMAL."""
@@ -24,7 +25,7 @@ INTEGERS: Final = frozenset(
 )
 """The names of the integer types of up to 64 bits."""
 _DECIMAL: Final = re.compile(r"(?:DECIMAL|NUMERIC) ?\( ?(\d{1,9}) ?, ?(\d{1,9}) ?\)")
-_LABEL: Final = re.compile(r"'((?:[^']|'')*)'")
+_LABEL: Final = re.compile(STRING)
 _ENUM: Final = re.compile(
     rf"ENUM ?\(\s*{_LABEL.pattern}(\s*,\s*{_LABEL.pattern})*\s*\)", re.IGNORECASE
 )
@@ -93,7 +94,7 @@ class Type:
         if match := _DECIMAL.fullmatch(words):
             return decimal(int(match[1]), int(match[2]))
         if _ENUM.fullmatch(text):
-            return enum_of(label.replace("''", "'") for label in _LABEL.findall(text))
+            return enum_of(map(unquoted, _LABEL.findall(text)))
         if text.endswith("]"):
             return Type(text, Kind.LIST, parts=(("element", Type.of(text.rpartition("[")[0])),))
         if words.startswith("STRUCT(") and text.endswith(")"):
@@ -382,8 +383,8 @@ def _split(text: str) -> list[str]:
 def _named(text: str) -> tuple[str, str]:
     text = text.strip()
     if text.startswith('"'):
-        match = re.match(r'"((?:[^"]|"")*)"\s+(.*)', text, re.DOTALL)
+        match = re.match(rf"({QUOTED_NAME})\s+(.*)", text, re.DOTALL)
         if match:
-            return match[1].replace('""', '"'), match[2]
+            return unquoted(match[1]), match[2]
     name, _, kind = text.partition(" ")
     return name, kind

@@ -14,15 +14,15 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.lexer.tokens import skip_comments
 from flightsql_gateway.pipeline.constant_statements import constants, local_plan
 from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 
-_SPACE: Final = r"(?>\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*+"
-"""Matches spaces and comments. It avoids backtracking, which could take exponential time."""
-_EXPLAIN: Final = re.compile(rf"{_SPACE}EXPLAIN\b{_SPACE}(ANALYZE\b)?", re.IGNORECASE | re.DOTALL)
+_EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
+_ANALYZE: Final = re.compile(r"ANALYZE\b", re.IGNORECASE)
 
 
 def evaluate_locally(
@@ -84,12 +84,13 @@ def explained(sql: str) -> str | None:
     Raises:
         UnsupportedQuery: If `sql` is EXPLAIN ANALYZE.
     """
-    match = _EXPLAIN.match(sql)
+    match = _EXPLAIN.match(sql, skip_comments(sql))
     if match is None:
         return None
-    if match[1]:
+    start = skip_comments(sql, match.end())
+    if _ANALYZE.match(sql, start):
         raise UnsupportedQuery(
             "EXPLAIN ANALYZE is not supported. Run the query, then fetch its receipt (the record "
             "of how it ran) with the accel.receipts action."
         )
-    return sql[match.end() :]
+    return sql[start:]

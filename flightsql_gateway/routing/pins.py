@@ -12,7 +12,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.lexer.tokens import code_tokens
 from flightsql_gateway.routing.transactions import Transaction
 
 Pins = tuple[tuple[str, int], ...]
@@ -39,12 +39,8 @@ def split_as_of(sql: str) -> tuple[str, Pins]:
     """
     if "@" not in sql or len(sql) > _MAX_SQL_LENGTH or not _HAS_PIN.search(sql):  # the common case
         return sql, ()
-    words, starts, at = [], [], 0
-    for kind, text in tokens(sql):
-        if kind != "space":
-            words.append(folded(text))
-            starts.append(at)
-        at += len(text)
+    found = list(code_tokens(sql))
+    words = [folded(token.text) for token in found]
     for index in range(1, len(words)):
         if words[index : index + 2] == ["as", "of"] and "@" in words[index + 3 : index + 6]:
             clause = _CLAUSE.fullmatch(" ".join(words[index:]))
@@ -55,7 +51,7 @@ def split_as_of(sql: str) -> tuple[str, Pins]:
                     "10 AS OF orders@12, lines@7"
                 )
             pairs = (pin.split(" @ ") for pin in clause[1].split(" , "))
-            return sql[: starts[index]], tuple((name, int(number)) for name, number in pairs)
+            return sql[: found[index].start], tuple((name, int(number)) for name, number in pairs)
     return sql, ()
 
 

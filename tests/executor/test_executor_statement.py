@@ -66,10 +66,10 @@ def test_statements_that_differ_in_digits_are_parsed_once() -> None:
         "WITH c1 AS (SELECT 1), c2 AS (SELECT 2) SELECT * FROM parsed_once, c1, c2 WHERE x = {n}",
     ):
         check_select(text.format(n=10))
-        before = statement._check_form.cache_info()
+        before = statement._check_normalized.cache_info()
         for n in range(11, 31):
             check_select(text.format(n=n))
-        after = statement._check_form.cache_info()
+        after = statement._check_normalized.cache_info()
         assert after.misses == before.misses
         assert after.hits > before.hits
 
@@ -77,11 +77,14 @@ def test_statements_that_differ_in_digits_are_parsed_once() -> None:
 def test_statements_that_differ_in_strings_are_parsed_once() -> None:
     text = "SELECT 1 FROM strings_once WHERE name = '{}'"
     check_select(text.format("a"))
-    before = statement._check_form.cache_info().misses, statement._check_cached.cache_info().misses
+    before = (
+        statement._check_normalized.cache_info().misses,
+        statement._check_cached.cache_info().misses,
+    )
     for value in ("", "Müller", "it''s", "what?", "a -- b", 'a"b', "query(1)"):
         check_select(text.format(value))
     assert (
-        statement._check_form.cache_info().misses,
+        statement._check_normalized.cache_info().misses,
         statement._check_cached.cache_info().misses,
     ) == before
 
@@ -96,3 +99,17 @@ def test_statements_that_differ_in_strings_are_parsed_once() -> None:
 def test_apostrophe_outside_a_string_does_not_hide_a_function(sql: str) -> None:
     with pytest.raises(UnsupportedQuery, match="pragma_version"):
         check_select(sql)
+
+
+@pytest.mark.parametrize("first", ["C:\\", "$$", "$a$", "e", "e''", '"'])
+@pytest.mark.parametrize("second", ["--", "/*", "read_csv(", "duckdb_tables", "setseed"])
+def test_contents_of_strings_and_names_are_not_code(first: str, second: str) -> None:
+    sql = f"""SELECT k AS "$b$ -- e'" FROM t WHERE k LIKE'{first}' AND k <> '{second}'"""
+    assert check_select(sql) == statement.Select(0, changes_connection=False)
+
+
+@pytest.mark.parametrize("string", ["e'\\''", "E'a\\''", "$$'$$", "$é$'$é$", "$€$'$€$"])
+@pytest.mark.parametrize("rest", ["FROM pragma_version()", "/* a */"])
+def test_special_string_hides_nothing(string: str, rest: str) -> None:
+    with pytest.raises(UnsupportedQuery):
+        check_select(f"SELECT {string} {rest} WHERE {string} <> ''")

@@ -13,7 +13,7 @@ from prompt_toolkit.document import Document
 from accel_dask.cli.terminal import visible
 from accel_dask.model.names import folded, quoted
 from accel_dask.sql.functions.table import FUNCTIONS
-from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.lexer.tokens import code_tokens, tokens
 
 Tables = Mapping[str, Sequence[str]]
 """The column names of each table."""
@@ -43,7 +43,7 @@ class SqlCompleter(Completer):
     ) -> Iterator[Completion]:
         before = document.text_before_cursor
         kind, last = [("space", " "), *tokens(before)][-1]
-        if kind == "value" or (kind == "space" and not last.isspace()):
+        if kind in ("string", "number") or (kind == "space" and not last.isspace()):
             return
         word = last if _WORD.fullmatch(last) else ""
         prefix = folded(word.lstrip('"'))
@@ -81,11 +81,7 @@ class SqlCompleter(Completer):
 
 def _words(sql: str) -> list[str]:
     """Return the tokens of `sql` in lower case and without quotes."""
-    return [
-        folded(text[1:-1].replace('""', '"') if kind == "quoted" else text)
-        for kind, text in tokens(sql)
-        if kind != "space"
-    ]
+    return [folded(token.name or token.text) for token in code_tokens(sql)]
 
 
 def _is_plain(name: str) -> bool:

@@ -18,7 +18,7 @@ from accel_dask.client.drivers.parameters import bind
 from accel_dask.client.drivers.results import Row, description_of, rows_of
 from accel_dask.client.transport import FlightTransport, reuse_headers
 from accel_dask.errors import AccelError, LimitExceeded, QueryError, ReadOnly, UnsupportedQuery
-from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.lexer.tokens import code_tokens
 from accel_dask.wire.flight_client import trusted_certificates
 
 apilevel: Final = "2.0"
@@ -192,7 +192,7 @@ class Connection:
             table = pa.Table.from_batches(result.batches(), result.schema)
         # Also track transactions that the user starts with an explicit BEGIN. Otherwise `rollback`
         # would not end them, and a pool could reuse a connection that still reads old epochs.
-        first = next((text.lower() for kind, text in tokens(sql) if kind != "space"), "")
+        first = next((token.text.lower() for token in code_tokens(sql)), "")
         if first in {"begin", "start"}:
             self._in_transaction = True
         elif first in {"commit", "end", "rollback", "abort"}:

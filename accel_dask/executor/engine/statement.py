@@ -36,9 +36,10 @@ name does not start a literal. Group 1 captures the name.
 """
 _NUMBER: Final = re.compile(r"""("[^"]*")|(?<![\w.#])[0-9]+(?![\w.])""")
 _CHANGES_CONNECTION: Final = re.compile(r"setseed|_profiling", re.IGNORECASE)
-_QUOTED: Final = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*\"""")
+_NAME: Final = re.compile(r'"[^"]*"')
 _COMMENT: Final = re.compile(r"--|/\*")
-_HIDES_QUOTES: Final = re.compile(r"\$\w*\$|\\'")
+_SPECIAL_STRING: Final = re.compile(r"\$(?![0-9])[\w\x80-\U0010ffff]*\$|(?<![A-Za-z]{3})[eE]'")
+"""Matches the start of a dollar-quoted string or an escape string, but not `DATE'2026-01-01'`."""
 _WRITES: Final = frozenset(
     {"INSERT", "UPDATE", "DELETE", "CREATE", "CREATE_FUNC", "ALTER", "DROP", "COPY", "MERGE_INTO",
      "EXPORT", "COPY_DATABASE"}
@@ -85,12 +86,13 @@ def check_select(sql: str) -> Select:
     # original statement is checked, so that the error quotes the right text. The gateway's lexer is
     # deliberately not used here, so that one bug cannot defeat both the gateway's check and this
     # check.
-    form = _without_strings(sql)
-    if "?" in form:  # Digits may be parameter numbers.
+    code = _without_strings(sql)
+    # Digits may be parameter numbers, and the contents of an escape string are checked.
+    if "?" in code or "e'" in code or "E'" in code:
         return _check_cached(sql)
     return (
-        _check_form(form.encode().translate(_ZEROS))
-        or _check_form(_NUMBER.sub(lambda match: match[1] or "0", form).encode())
+        _check_normalized(code.encode().translate(_ZEROS))
+        or _check_normalized(_NUMBER.sub(lambda match: match[1] or "0", code).encode())
         or _check(sql)
     )
 
@@ -98,6 +100,18 @@ def check_select(sql: str) -> Select:
 def _without_strings(sql: str) -> str:
     """Return `sql` with every string literal emptied."""
     return _STRING.sub(lambda match: match[1] or "''", sql) if "'" in sql else sql
+
+
+def has_special_strings(sql: str) -> bool:
+    """Return whether `sql` might contain a dollar-quoted string or an escape string.
+
+    The gateway sends neither. They can hide the end of a string from this module, which therefore
+    checks the entire text of such a statement. Up to the first such string or comment, `_STRING`
+    divides the text as DuckDB does, so the contents of standard strings are irrelevant.
+    """
+    if not _SPECIAL_STRING.search(sql):
+        return False
+    return _SPECIAL_STRING.search(_NAME.sub('""', _without_strings(sql))) is not None
 
 
 def _check(sql: str) -> Select:
@@ -114,9 +128,14 @@ def _check(sql: str) -> Select:
         raise ReadOnly(f"{kind} would modify data, but only read-only queries are supported.")
     if kind != "SELECT":
         raise UnsupportedQuery(f"{kind} statements are not supported. Only SELECT is allowed.")
-    # Words inside string literals are harmless, so they are normally ignored. Some quoting styles
-    # can hide the end of a string. If the statement uses such a style, its entire text is checked.
-    code = sql if _HIDES_QUOTES.search(sql) else _without_strings(sql)
+    # Words inside string literals are harmless, so they are normally ignored.
+    is_special = has_special_strings(sql)
+    code = sql if is_special else _without_strings(sql)
+    if _COMMENT.search(code if is_special else _NAME.sub('""', code)):
+        raise UnsupportedQuery(  # A comment could hide a name from the other patterns.
+            "The executor received SQL that contains a comment. This is a bug, because the "
+            "gateway should have removed all comments."
+        )
     _reject_internals(sql, code)
     return Select(len(statements[0].named_parameters), bool(_CHANGES_CONNECTION.search(code)))
 
@@ -128,7 +147,7 @@ exceptions.
 
 
 @lru_cache(maxsize=1000)
-def _check_form(sql: bytes) -> Select | None:
+def _check_normalized(sql: bytes) -> Select | None:
     """Validate a statement whose literals have been replaced by zeros and empty strings.
 
     Statements that differ only in their literals can then share a cached result. Return None if the
@@ -141,11 +160,6 @@ def _check_form(sql: bytes) -> Select | None:
 
 
 def _reject_internals(sql: str, code: str) -> None:
-    if _has_comment(sql):  # A comment could hide a name from the patterns below.
-        raise UnsupportedQuery(
-            "The executor received SQL that contains a comment. This is a bug, because the "
-            "gateway should have removed all comments."
-        )
     if _SHARD_FILE.search(sql):
         raise UnsupportedQuery(
             "Queries cannot read files directly. Query a dataset by its name instead."
@@ -157,10 +171,3 @@ def _reject_internals(sql: str, code: str) -> None:
             f"{name} is not available in queries, because it accesses files or DuckDB's "
             "internal state."
         )
-
-
-def _has_comment(sql: str) -> bool:
-    if not _COMMENT.search(sql):
-        return False
-    plain = not _HIDES_QUOTES.search(sql)
-    return _COMMENT.search(_QUOTED.sub("''", sql) if plain else sql) is not None

@@ -16,14 +16,15 @@ from typing import Final
 
 import duckdb
 
+from accel_dask.executor.engine.statement import has_special_strings
 from accel_dask.model.serving.zone_hints import HINT, MAX_DAYS, PREFIX
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING
 
 _DAY: Final = 86_400_000_000
-_HINT_OR_QUOTED: Final = re.compile(rf"""{HINT.pattern}|'[^']*'|"[^"]*\"""", re.ASCII)
+_HINT_OR_QUOTED: Final = re.compile(f"{HINT.pattern}|{STRING}|{QUOTED_NAME}", re.ASCII)
 """Matches a hint. It also matches strings and quoted names, so that their contents can be
 skipped.
 """
-_OTHER_QUOTES: Final = re.compile(r"\$[^\s$]*\$|\\'")
 _OFFSETS_SQL: Final = (
     "SELECT epoch_us(timezone($1, make_timestamptz(midnight))) - midnight "
     "FROM range($2, $3, $4) AS days(midnight) ORDER BY midnight"
@@ -39,7 +40,7 @@ class ZoneOffsets:
 
     def expand(self, sql: str) -> str:
         """Expand the hints in `sql`. The returned statement has the same result."""
-        if PREFIX not in sql or _OTHER_QUOTES.search(sql):
+        if PREFIX not in sql or has_special_strings(sql):
             return sql
         return _HINT_OR_QUOTED.sub(self._expanded, sql)
 

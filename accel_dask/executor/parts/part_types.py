@@ -17,9 +17,10 @@ import pyarrow as pa
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.names import quoted
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING
 
 _KEY: Final = b"accel.types"
-_QUOTED: Final = re.compile(r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"")
+_QUOTED: Final = re.compile(f"{STRING}|{QUOTED_NAME}")
 _CAST_BACK: Final = re.compile(r"\b(?:HUGEINT|UUID|JSON|ENUM|TUPLE)\b")
 _LOST: Final = re.compile(r"\b(?:UHUGEINT|BIT|TIME WITH TIME ZONE)\b")
 

@@ -38,6 +38,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
+from accel_dask.sql.lexer.rules import QUOTED_NAME
 from accel_dask.sql.types import FLOATS
 
 MAX_ROLLUPS: Final = 8
@@ -47,7 +48,7 @@ Each rollup adds one file per shard, and every new executor must attach all of t
 """
 MAX_PARTS: Final = 32
 """The maximum number of dimensions plus measures in one rollup."""
-_NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
+_NAME: Final = rf'(?:(?!""(?!")){QUOTED_NAME}|[^\W\d]\w*)'
 _DIMENSION: Final = re.compile(
     r"\s*(?:(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
     rf"'\s*,\s*(?P<over>{_NAME})\s*\)|(?P<plain>{_NAME}))\s*",

@@ -6,11 +6,11 @@ the time, a random value or the session, replicas would differ, and so would que
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from accel_dask.model import duckdb_workarounds
 from accel_dask.model.names import folded
+from accel_dask.sql.lexer.tokens import Token, code_tokens
 
 # A test checks this set against DuckDB's function list. `age` with one argument depends on the
 # current date.
@@ -32,28 +32,19 @@ _WITHOUT_PARENTHESES: Final = frozenset({
     "user",
 })  # fmt: skip
 _QUERIES: Final = frozenset({"select", "from", "tablesample"})
-_TOKEN: Final = re.compile(
-    r"""
-      (?P<skipped>--[^\n]*|/\*.*?\*/|\s+|'(?:[^']|'')*'|\$(?P<tag>\w*)\$.*?\$(?P=tag)\$)
-    | "(?P<quoted>(?:[^"]|"")*)"
-    | (?P<word>[^\W\d]\w*)
-    | (?P<other>.)
-    """,
-    re.VERBOSE | re.DOTALL,
-)
 
 
 def unstable_part(row_filter: str) -> str | None:
     """Return the first nondeterministic element of the filter, or None if there is none."""
-    tokens = [match for match in _TOKEN.finditer(row_filter) if match["skipped"] is None]
+    tokens = list(code_tokens(row_filter))
     for index, token in enumerate(tokens):
-        name = folded(token["word"] or token["quoted"] or "")
-        is_called = index + 1 < len(tokens) and tokens[index + 1]["other"] == "("
-        if token["word"] and name in _QUERIES and not _is_in_expression(tokens, index):
+        name = folded(token.name)
+        is_called = index + 1 < len(tokens) and tokens[index + 1].text == "("
+        if token.kind == "word" and name in _QUERIES and not _is_in_expression(tokens, index):
             return f"a subquery ({name.upper()})"
         if is_called and name in UNSTABLE:
             return f"{name}()"
-        if token["word"] and name in _WITHOUT_PARENTHESES:
+        if token.kind == "word" and name in _WITHOUT_PARENTHESES:
             return name
     return None
 
@@ -75,7 +66,7 @@ def refusal(dataset: str, row_filter: str | None) -> str | None:
     )
 
 
-def _is_in_expression(tokens: list[re.Match[str]], index: int) -> bool:
+def _is_in_expression(tokens: list[Token], index: int) -> bool:
     """Return whether the token is a `FROM` within an expression such as `EXTRACT(year FROM ts)`."""
-    name = tokens[index]["word"].lower()
-    return name == "from" and index > 0 and tokens[index - 1]["other"] != "("
+    name = tokens[index].text.lower()
+    return name == "from" and index > 0 and tokens[index - 1].text != "("

@@ -2,24 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Set
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from accel_dask.model.names import folded
-
-_TOKEN: Final = re.compile(
-    r"""
-      (?P<skipped>--[^\n]*|/\*.*?\*/|\s+)
-    | (?P<text>'(?:[^']|'')*'|\$(?P<tag>\w*)\$.*?\$(?P=tag)\$)
-    | "(?P<quoted>(?:[^"]|"")*)"
-    | (?P<word>[^\W\d][\w$]*)
-    | (?P<other>.)
-    """,
-    re.VERBOSE | re.DOTALL,
-)
-
-Token = re.Match[str]
+from accel_dask.sql.lexer.tokens import Token, code_tokens
 
 
 class FunctionCall(NamedTuple):
@@ -36,17 +23,15 @@ def calls_of(sql: str, names: Set[str]) -> Iterator[FunctionCall]:
 
     Calls are ordered by the position of their closing parenthesis.
     """
-    tokens = [token for token in _TOKEN.finditer(sql) if token["skipped"] is None]
+    tokens = list(code_tokens(sql))
     open_calls: list[list[int] | None] = []
     """One entry for each open bracket. For a function call, the entry lists the token indexes of
     the `(` and of the commas. For any other bracket, it is None.
     """
     for index, token in enumerate(tokens):
-        match token["other"]:
+        match token.text:
             case "(" | "[" | "{":
-                is_call = (
-                    index > 0 and token["other"] == "(" and name_of(tokens[index - 1]) in names
-                )
+                is_call = index > 0 and token.text == "(" and name_of(tokens[index - 1]) in names
                 open_calls.append([index] if is_call else None)
             case ")" | "]" | "}":
                 marks = open_calls.pop() if open_calls else None
@@ -67,13 +52,12 @@ def calls_of(sql: str, names: Set[str]) -> Iterator[FunctionCall]:
 
 def name_of(token: Token) -> str:
     """Return an identifier token in lower case, or an empty string for any other token."""
-    return folded(token["word"] or (token["quoted"] or "").replace('""', '"'))
+    return folded(token.name)
 
 
 def text_of(token: Token) -> str:
     """Return a string literal's content in lower case, or an empty string for any other token."""
-    text = token["text"] or ""
-    return folded(text.strip("'")) if text.startswith("'") else ""
+    return folded(token.text.strip("'")) if token.text.startswith("'") else ""
 
 
 def column_of(tokens: tuple[Token, ...]) -> str:
@@ -82,5 +66,5 @@ def column_of(tokens: tuple[Token, ...]) -> str:
     Return an empty string if the tokens are not a plain column reference.
     """
     names, dots = tokens[::2], tokens[1::2]
-    is_column = all(map(name_of, names)) and all(dot["other"] == "." for dot in dots)
+    is_column = all(map(name_of, names)) and all(dot.text == "." for dot in dots)
     return name_of(tokens[-1]) if is_column and len(tokens) % 2 else ""

@@ -45,5 +45,5 @@ def averages_of_columns(sql: str) -> list[Average]:
         if argument and name_of(argument[0]) == "distinct":
             argument = argument[1:]
         if len(call.arguments) == 1 and (column := column_of(argument)):
-            averages.append(Average(argument[-1].end(), column))
+            averages.append(Average(argument[-1].end, column))
     return averages

@@ -73,19 +73,19 @@ def parts_of_times(sql: str) -> list[PartOfTime]:
 
 def _part(call: FunctionCall) -> PartOfTime | None:
     """Return how to rewrite a `date_part` or `extract` call, or None if it needs no rewrite."""
-    start = call.name.start()
+    start = call.name.start
     first = call.arguments[0]
     if name_of(call.name) == "extract":
         is_plain = len(call.arguments) == 1 and len(first) > 2 and name_of(first[1]) == "from"
         part = name_of(first[0]) or text_of(first[0]) if is_plain else ""
-        end = first[1].end() if is_plain else start
+        end = first[1].end if is_plain else start
     else:
-        is_list = bool(first) and first[0]["other"] == "["  # returns a struct, which has no range
+        is_list = bool(first) and first[0].text == "["  # returns a struct, which has no range
         if is_list and len(call.arguments) == 2:
             return None
         is_plain = len(call.arguments) == 2 and len(first) == 1
         part = text_of(first[0]) if is_plain else ""
-        end = call.commas[0].end() if is_plain else start
+        end = call.commas[0].end if is_plain else start
     if not part:
         return PartOfTime(start, start, "")
     function = GROWING_PARTS.get(part)

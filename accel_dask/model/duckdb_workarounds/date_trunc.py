@@ -76,11 +76,11 @@ def _truncation(call: FunctionCall) -> Truncation | None:
     No rewrite is needed if the unit is a day or longer, or if the argument is a constant.
     """
     if len(call.arguments) != 2:
-        return Truncation(-1, call.close.start(), "")
+        return Truncation(-1, call.close.start, "")
     unit, argument = call.arguments
     if len(unit) == 1 and text_of(unit[0]) in _DAY_OR_LONGER:
         return None
     if not any(map(name_of, argument)):
         return None
     column = "" if len(unit) == 1 and text_of(unit[0]) == "era" else column_of(argument)
-    return Truncation(call.commas[0].start(), call.close.start(), column)
+    return Truncation(call.commas[0].start, call.close.start, column)

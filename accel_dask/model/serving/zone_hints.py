@@ -10,10 +10,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from accel_dask.sql.lexer.rules import QUOTED_NAME
+
 PREFIX: Final = "WHEN 'accel_days "
 ZONE: Final = re.compile(r"[A-Za-z][\w+/-]{0,63}", re.ASCII)
 """Matches the names of time zones that a hint can contain."""
-_NAME: Final = r'"(?:[^"]|"")+"'
 MAX_DAYS: Final = 8 * 366
 """The maximum number of days that a hint can cover.
 
@@ -22,7 +23,7 @@ The executor adds one SQL condition for each clock change in those days.
 HINT: Final = re.compile(
     rf"{PREFIX}(?P<first>[0-9]{{1,5}}) (?P<last>[0-9]{{1,5}})' = '' THEN NULL "
     rf"(?P<otherwise>ELSE timezone\('(?P<zone>{ZONE.pattern})', "
-    rf"(?P<column>(?:{_NAME}\.)?{_NAME})\) END)",
+    rf"(?P<column>(?:{QUOTED_NAME}\.)?{QUOTED_NAME})\) END)",
     re.ASCII,
 )
 """Matches a hint from `hinted_conversion`, except for the opening word CASE."""

@@ -1,14 +1,13 @@
-"""Computes a statement's form by removing comments and replacing literals with placeholders.
+"""Computes a statement's fingerprint: its text without comments and without literal values.
 
-For example, `SELECT x FROM t WHERE y = 1` and `SELECT x FROM t WHERE y = 2` have the same form.
+`SELECT x FROM t WHERE y = 1` and `SELECT x FROM t WHERE y = 2` have the same fingerprint.
 
-A form is found with regular expressions, so that a cache can be searched without parsing. The
-regular expressions can be wrong, so a cache must still confirm with its parser that each
-placeholder stands for a literal. Any literal that the cache cannot substitute must be part of the
-cache key.
+A fingerprint is found without a parser, so that a cache can be searched quickly. A cache must still
+confirm with its parser that each literal is a value. Any literal that the cache cannot substitute
+must be part of the cache key.
 
-Literals with an unusual spelling (`1e5`, `E'\\n'`, `$$a$$`) remain part of the form. A statement
-that is too long, or that the dialect's tokenizer might read differently, has no placeholders.
+Literals with an unusual spelling (`1e5`, `E'\\n'`, `$$a$$`) remain part of the fingerprint. So do
+all literals of a statement that is too long, or that the dialect's parser might read differently.
 """
 
 from __future__ import annotations
@@ -18,23 +17,31 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from accel_dask.sql.lexer.tokens import comment_end
+from accel_dask.sql.lexer.rules import (
+    BACKSLASH_STRING,
+    DOLLAR_TAG,
+    LINE_COMMENT,
+    MYSQL_QUOTED_NAME,
+    MYSQL_STRING,
+    NAME_CHARACTER,
+    QUOTED_NAME,
+    STRING,
+    WHITESPACE,
+    comment_end,
+)
 
 MAX_LENGTH: Final = 8 * 1024
 """The maximum statement length, in characters. Longer statements are not scanned for literals."""
 
-_WHITESPACE: Final = " \t\r\n\f"
-_WORD: Final = r"[\w$\x80-\U0010ffff]"
-_NUMBER: Final = r"[0-9]++(?:\.[0-9]++)?+(?![\w$.])"
-_STANDARD_STRING: Final = r"'(?:[^']++|'')*+'"
-_STANDARD_NAME: Final = r'"[^"]*+"'
-_PARAMETER: Final = rf"(?<!{_WORD})\$[0-9]++(?!{_WORD})"
-_COMMENT: Final = r"--[^\r\n]*+|/\*"
+_STARTS: Final = f"(?<!{NAME_CHARACTER})"
+_ENDS: Final = f"(?!{NAME_CHARACTER})"
+_NUMBER: Final = rf"[0-9]++(?:\.[0-9]++)?+(?!\.){_ENDS}"
+_PARAMETER: Final = rf"{_STARTS}\$[0-9]++{_ENDS}"
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
 
 
 class LiteralType(StrEnum):
-    """The type of a literal that a placeholder stands for."""
+    """The type of a literal in a fingerprint."""
 
     NUMBER = "number"
     """An integer or a decimal without sign or exponent."""
@@ -44,7 +51,6 @@ class LiteralType(StrEnum):
     STRING_LIST = "string_list"
 
 
-_TYPES: Final = {kind.value: kind for kind in LiteralType}
 _LISTS: Final = frozenset([LiteralType.NUMBER_LIST, LiteralType.STRING_LIST])
 
 LiteralValue = str | tuple[str, ...]
@@ -63,7 +69,7 @@ class Fingerprint(NamedTuple):
     """The statement's text, with each literal replaced by its type.
 
     For example, `SELECT 1` has the key `("SELECT ", "number", "")`. Two statements have the same
-    form if their keys are equal.
+    fingerprint if their keys are equal.
     """
     literals: Sequence[str]
     """The literals as they are written, including quotes."""
@@ -77,56 +83,80 @@ class Fingerprint(NamedTuple):
 
 
 class Lexicon:
-    """The lexical rules of one dialect."""
+    """Finds the literals in the statements of one dialect."""
 
-    def __init__(self, *, string: str, verbatim: str, comment: str, ambiguous: str) -> None:
-        """Compile the rules, each of which is a regular expression.
+    def __init__(self, *, string: str, kept: str, comment: str, reserved: str) -> None:
+        """Compile the rules.
 
         Args:
-            string: Matches a string literal that is replaced with a placeholder.
-            verbatim: Matches a token that is kept unchanged, such as a quoted name.
+            string: Matches a string literal.
+            kept: Matches a token that remains part of the fingerprint, such as a quoted name.
             comment: Matches a line comment, or the `/*` that starts a block comment.
-            ambiguous: Matches any other text that could start a string or a comment.
+            reserved: Lists the characters other than `'` and `"` that can start a quoted token or
+                a comment. If no rule matches at such a character, the statement is ambiguous.
         """
-        gap = f"[{_WHITESPACE}]*+"
+        gap = f"[{WHITESPACE}]*+"
+        plain = rf"""[^-0-9'"/({reserved}]*+"""
+        numbers, strings = (f"{one}(?:{gap},{gap}{one})*+(?={gap}\\))" for one in (_NUMBER, string))
+        after_in = r"(?:(?<=\b[iI][nN]\()|(?<=\b[iI][nN] \())"
+        # One match covers all the text before a literal, so that Python code runs only once for
+        # each literal. The common cases come first, and each starts with a character that `re` can
+        # test quickly.
+        skipped = (
+            r'"[^"\\]*+"(?!")',
+            r"[0-9](?<=[A-Za-z_$.].)[0-9]*+",
+            r"\((?![0-9'\s])",
+            rf"\((?!{after_in}{gap}(?:{numbers}|{strings}))",
+            r"-(?!-)",
+            r"/(?!\*)",
+            rf"(?:(?<={NAME_CHARACTER})|(?!{_NUMBER}))[0-9]++(?:[eE][-+][0-9]++)?",
+            f"(?:{kept})",
+        )
+        # The loop is atomic, because `re` can fail on a capturing group in a possessive loop.
+        code = f"{plain}(?>(?:{'|'.join(one + plain for one in skipped)})*)"
         self._has_backslash_escapes: Final = "\\\\" in string
         self._item: Final = re.compile(f"{string}|{_NUMBER}")
-        # The first lookahead lets the search skip most characters without trying the alternatives.
-        self._token: Final = re.compile(
-            rf"""(?=[-0-9'"`$#/(])(?:
-                (?P<number>(?<![\w$.]){_NUMBER})
-              | (?P<string>(?<!{_WORD}){string})
-              | \((?:(?<=\b[iI][nN]\()|(?<=\b[iI][nN]\ \()){gap}
-                (?: (?P<number_list>{_NUMBER}(?:{gap},{gap}{_NUMBER})*+)
-                  | (?P<string_list>{string}(?:{gap},{gap}{string})*+)) (?={gap}\))
-              | (?P<verbatim>{verbatim}) | (?P<comment>{comment}) | (?P<ambiguous>{ambiguous}))""",
-            re.VERBOSE | re.DOTALL,
+        self._comment: Final = re.compile(comment)
+        self._piece: Final = re.compile(
+            rf"(?P<code>{code}(?P<in>\({gap})?)(?:(?P<literal>(?(in)(?:{numbers}|{strings})"
+            rf"|(?:{_NUMBER}|{_STARTS}{string})))|.*)",
+            re.DOTALL,
         )
 
     def fingerprint(self, sql: str) -> Fingerprint:
         """Split `sql` into its literals and the SQL text around them, and remove its comments."""
-        if len(sql) > MAX_LENGTH or "\0" in sql:
-            return Fingerprint(sql, (sql,), (), ())
-        text = self._without_comments(sql) if "--" in sql or "/*" in sql else sql
+        if len(sql) <= MAX_LENGTH and "\0" not in sql:
+            found = self._split(sql)
+            if found is None and (text := self._without_comments(sql)) is not None:
+                found = self._split(text)
+            if found is not None:
+                return found
+        return Fingerprint(sql, (sql,), (), ())
+
+    def _split(self, sql: str) -> Fingerprint | None:
+        """Return the fingerprint of `sql`, or None if it has a comment or is ambiguous."""
         key: list[str] = []
         literals, offsets, end = [], [], 0
-        for token in self._token.finditer(text):
-            group = token.lastgroup
-            if group in _TYPES:
-                start = token.start(group)
-                key += text[end:start], group
-                literals.append(token[group])
-                offsets.append(start)
-                end = token.end()
-            elif group != "verbatim":
-                return Fingerprint(sql, (sql,), (), ())
-        return Fingerprint(text, (*key, text[end:]), literals, offsets)
+        for piece in self._piece.findall(sql):
+            code, is_list, literal = piece[0], piece[-2], piece[-1]
+            end += len(code)
+            if not literal:
+                key.append(code)
+                break
+            if literal[0] == "'":
+                key += code, "string_list" if is_list else "string"
+            else:
+                key += code, "number_list" if is_list else "number"
+            literals.append(literal)
+            offsets.append(end)
+            end += len(literal)
+        return Fingerprint(sql, tuple(key), literals, offsets) if end == len(sql) else None
 
-    def values(self, form: Fingerprint) -> list[LiteralValue]:
-        """Return the value of each literal of `form`."""
+    def values(self, fingerprint: Fingerprint) -> list[LiteralValue]:
+        """Return the value of each literal of `fingerprint`."""
         return [
             self.items(literal) if kind in _LISTS else self.value(literal)
-            for kind, literal in zip(form.key[1::2], form.literals, strict=True)
+            for kind, literal in zip(fingerprint.key[1::2], fingerprint.literals, strict=True)
         ]
 
     def value(self, literal: str) -> str:
@@ -141,55 +171,62 @@ class Lexicon:
         """Return the value of each item in the IN list `literal`, with strings unquoted."""
         return tuple(map(self.value, self._item.findall(literal)))
 
-    def _without_comments(self, sql: str) -> str:
+    def _without_comments(self, sql: str) -> str | None:
         """Replace each comment in `sql`, including the surrounding whitespace, with one space.
 
-        No space is left at the start or end. `sql` is returned unchanged if a comment is not
-        terminated or the text is ambiguous.
+        No space is left at the start or end. Return None if a comment is not terminated or the text
+        is ambiguous.
         """
         pieces, start, position = [], 0, 0
-        while token := self._token.search(sql, position):
-            position = token.end()
-            if token.lastgroup == "ambiguous":
-                return sql
-            if token.lastgroup == "comment":
-                end = comment_end(sql, token.start()) if token[0] == "/*" else position
+        while position < len(sql) and (piece := self._piece.match(sql, position)):
+            position = piece.end("literal" if piece["literal"] else "code")
+            if piece["literal"] is None and position < len(sql):
+                comment = self._comment.match(sql, position)
+                if comment is None:
+                    return None
+                end = comment_end(sql, position) if comment[0] == "/*" else comment.end()
                 if end is None:
-                    return sql
-                pieces.append(sql[start : token.start()].strip(_WHITESPACE))
+                    return None
+                pieces.append(sql[start:position].strip(WHITESPACE))
                 start = position = end
-        pieces.append(sql[start:].strip(_WHITESPACE))
-        return " ".join(filter(None, pieces)) if start else sql
+        pieces.append(sql[start:].strip(WHITESPACE))
+        return " ".join(filter(None, pieces))
 
 
 DUCKDB: Final = Lexicon(
-    string=_STANDARD_STRING,
-    verbatim=f"{_STANDARD_NAME}|{_PARAMETER}",
-    comment=rf"(?!/\*\+|(?<=/)/)(?:{_COMMENT})",
-    ambiguous=r"""['"`$\#]|/\*""",
+    string=STRING,
+    kept=f"{QUOTED_NAME}|{_PARAMETER}",
+    comment=rf"{LINE_COMMENT}|(?<!/)/\*(?!\+)",
+    reserved="`$#",
 )
-"""The lexical rules for DuckDB's SQL.
+"""The rules for DuckDB's SQL.
 
 They omit escape strings, dollar quotes and hints, which the planner does not accept.
 """
 
 POSTGRES: Final = Lexicon(
-    string=_STANDARD_STRING,
-    verbatim=(
-        rf"{_STANDARD_NAME}|{_PARAMETER}"
-        rf"|(?<=[eE])(?<!{_WORD}.)'(?:[^'\\]++|\\.|'')*+'"
-        rf"|(?<!{_WORD})(?P<tag>\$(?![0-9])[A-Za-z0-9_]*+\$).*?(?P=tag)"
+    string=STRING,
+    kept=(
+        rf"{QUOTED_NAME}|{_PARAMETER}|(?<=[eE])(?<!{NAME_CHARACTER}.){BACKSLASH_STRING}"
+        rf"|{_STARTS}(?P<tag>{DOLLAR_TAG}).*?(?P=tag)"
     ),
-    comment=_COMMENT,
-    ambiguous=r"""['"$]""",
+    comment=rf"{LINE_COMMENT}|/\*",
+    reserved="$",
 )
 
+_PLAIN_MYSQL_STRING: Final = r"(?:'(?:[^'\\]++|\\['\\])*+')++(?!')"
+"""Matches a string in which only quotes and backslashes are escaped."""
 MYSQL: Final = Lexicon(
-    string=r"'(?:[^'\\]++|''|\\['\\])*+'",
-    verbatim=rf"""`[^`\\]*+`|"(?:[^"\\]++|\\.)*+"|(?<!{_WORD})'(?:[^'\\]++|''|\\.)*+'""",
+    string=_PLAIN_MYSQL_STRING,
+    kept=(
+        rf"(?=`)(?!(?:`[^`\\]*+`)*+`){MYSQL_QUOTED_NAME}"
+        rf"""|(?:(?=")|{_STARTS}(?!{_PLAIN_MYSQL_STRING}))(?:{MYSQL_STRING})"""
+    ),
     comment="(?!)",
-    ambiguous=r"""['"`\#]|--|/\*""",
+    reserved="`#",
 )
-"""The lexical rules for MySQL statements. They assume that statement splitting has already removed
-comments and expanded executable comments (`/*! ... */`).
+"""The rules for MySQL statements.
+
+They assume that statement splitting has already removed comments and expanded executable comments
+(`/*! ... */`). A quoted name with a backslash is ambiguous.
 """

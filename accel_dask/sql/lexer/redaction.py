@@ -9,7 +9,7 @@ from accel_dask.sql.lexer.tokens import tokens
 
 _VALUE_IN_NAME: Final = re.compile(r"""(?:['"`$#]|--|/\*|(?<!\w)\.?\d|\.\d).*""", re.DOTALL)
 """Matches the rest of a quoted name from the first character that could start a value."""
-_NUMBER: Final = re.compile(r"\.?\d")
+_QUOTED: Final = ("string", "quoted")
 
 
 def without_literals(sql: str, dialect: str = "duckdb") -> str:
@@ -29,11 +29,11 @@ def without_literals(sql: str, dialect: str = "duckdb") -> str:
     if found[-1][1] == ";":
         found = list(tokens(sql, dialect))
     else:
-        quotes = (at for at, token in enumerate(found) if _is_quoted(*token))
+        quotes = (at for at, (kind, _) in enumerate(found) if kind in _QUOTED)
         first = next(quotes, len(found) - 1)
-        found[first:] = [("value", "") if _is_quoted(*found[first]) else ("space", "/*")]
+        found[first:] = [("string", "") if found[first][0] in _QUOTED else ("space", "/*")]
     # MySQL names the column of a string after the string's contents.
-    strings = {_letters(text) for kind, text in found if kind == "value" and text[:1] in "'\""}
+    strings = {_letters(text) for kind, text in found if kind == "string" and text[:1] in "'\""}
     pieces = []
     for kind, text in found:
         if kind == "quoted":
@@ -44,12 +44,8 @@ def without_literals(sql: str, dialect: str = "duckdb") -> str:
         elif kind == "space":
             pieces.append(text if text.isspace() else " ")
         else:
-            pieces.append("?" if kind == "value" else text)
+            pieces.append("?" if kind in ("string", "number") else text)
     return "".join(pieces)
-
-
-def _is_quoted(kind: str, text: str) -> bool:
-    return kind in {"value", "quoted"} and not _NUMBER.match(text)
 
 
 def _letters(text: str) -> str:

@@ -10,7 +10,7 @@ from accel_dask.errors import QueryError
 from accel_dask.executor.catalog.messages import SYSTEM_DATABASE
 from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES, LexemeKind, tokenize
-from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.lexer.tokens import skip_comments, tokens
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 DUCKDB: Final = CatalogFlavor("duckdb", lambda _tenant, _routes: ())
@@ -19,7 +19,6 @@ _HINTS: Final = (
     "information_schema", "pg_", "duckdb_", "pragma_", "sqlite_", "show", "describe",
     "current_setting", "current_schemas",
 )  # fmt: skip
-_DESC: Final = re.compile(r"(?>\s+|--[^\n]*|/\*.*?\*/)*+desc", re.DOTALL)
 _SCHEMAS: Final = frozenset(["information_schema", "pg_catalog"])
 _FUNCTION: Final = re.compile(r"(?:duckdb|pragma)_\w+|current_setting|current_schemas")
 _VIEW: Final = re.compile(
@@ -55,7 +54,8 @@ def flavor_of(query: Query) -> CatalogFlavor | None:
     lowered = query.sql.lower()
     if SCHEMA in lowered and (statement := system_statement(query)) and statement.is_certain:
         return DUCKDB
-    has_hint = any(map(lowered.__contains__, _HINTS)) or _DESC.match(lowered)  # rarely true
+    has_hint = any(map(lowered.__contains__, _HINTS))  # rarely true
+    has_hint = has_hint or lowered.startswith("desc", skip_comments(lowered))
     try:
         return DUCKDB if has_hint and _names_catalog(query.sql) else None
     except QueryError:

@@ -17,7 +17,7 @@ from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
 from accel_dask.model.names import folded
 from accel_dask.sql.frontends.duckdb.lexemes import position
 from accel_dask.sql.lexer.placeholders import original_span, replaced
-from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.lexer.tokens import code_tokens
 
 _MAX_SEARCHED: Final = 50_000
 """The maximum length of a statement that is searched for the name that caused an error.
@@ -142,11 +142,5 @@ def _names(sql: str) -> Iterator[_Name]:
 
 
 def _tokens(sql: str) -> Iterator[_Token]:
-    end = 0
-    for kind, text in tokens(sql):
-        start, end, lowercase = end, end + len(text), folded(text)
-        if kind == "quoted":
-            yield _Token(lowercase, lowercase[1:-1].replace('""', '"'), start, end)
-        elif kind != "space":
-            is_word = kind == "other" and (text[0].isalpha() or text[0] == "_")
-            yield _Token(lowercase, lowercase if is_word else "", start, end)
+    for token in code_tokens(sql):
+        yield _Token(folded(token.text), folded(token.name), token.start, token.end)

@@ -15,6 +15,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.frontends.postgres.literals import zone_name
+from accel_dask.sql.lexer.tokens import skip_comments
 from accel_dask.sql.tree import CATALOG
 
 
@@ -32,8 +33,7 @@ class SetTimeZone(NamedTuple):
 
 
 _FIRST_WORD: Final = re.compile(
-    r"(?>\s+|--[^\n]*|/\*.*?\*/)*+(begin|start|commit|end|rollback|abort|use|set|reset)\b",
-    re.IGNORECASE | re.DOTALL,
+    r"(begin|start|commit|end|rollback|abort|use|set|reset)\b", re.IGNORECASE
 )
 _MODE: Final = r"read only|isolation level (?:serializable|repeatable read|read (?:un)?committed)"
 _TRANSACTIONS: Final = {
@@ -56,7 +56,7 @@ def command_of(sql: str, tenant: TenantId) -> Command | SetTimeZone | None:
         ReadOnly: If the command changes a setting that cannot be changed.
         InvalidQuery: If the command selects a schema other than the tenant's, or an unknown zone.
     """
-    first = _FIRST_WORD.match(sql)
+    first = _FIRST_WORD.match(sql, skip_comments(sql))
     if first is None:  # the common case
         return None
     rest = tokenize(sql[first.end() :])[1]

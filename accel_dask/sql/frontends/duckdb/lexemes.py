@@ -27,6 +27,7 @@ from accel_dask.sql.frontends.duckdb.keywords import (
 from accel_dask.sql.frontends.duckdb.plain_tokens import plain_tokens
 from accel_dask.sql.frontends.duckdb.words import mark_names
 from accel_dask.sql.functions.table import FUNCTIONS, SIZED
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 from accel_dask.sql.lexer.tokens import unterminated_span
 
 MAX_TEXT_BYTES: Final = 64 * 1024
@@ -58,8 +59,8 @@ class Lexeme(NamedTuple):
 _SPELLINGS: Final = (
     (LexemeKind.WORD, re.compile(r"[^\W\d][\w$]*")),
     (LexemeKind.NUMBER, re.compile(r"\d+(?:_\d+)*(?:\.(?:\d+(?:_\d+)*)?)?(?:[eE][+-]?\d+)?")),
-    (LexemeKind.QUOTED, re.compile(r'"(?:[^"]|"")+"')),
-    (LexemeKind.TEXT, re.compile(r"'(?:[^']|'')*'")),
+    (LexemeKind.QUOTED, re.compile(f'(?!""(?!")){QUOTED_NAME}')),
+    (LexemeKind.TEXT, re.compile(STRING)),
     (
         LexemeKind.SYMBOL,
         re.compile(
@@ -180,7 +181,7 @@ def _lexemes_of(sql: str, token: Token) -> list[Lexeme]:
         kind = _KINDS[(spelled.lastindex or 0) - 1]
         if kind is _WORD:
             return [Lexeme(text, start, end, kind, folded(text))]
-        word = folded(text[1:-1].replace('""', '"')) if kind is _QUOTED else ""
+        word = folded(unquoted(text)) if kind is _QUOTED else ""
         return [Lexeme(text, start, end, kind, word)]
     if text == "!" and sql.startswith("!~", start):
         return [Lexeme(text, start, end, _SYMBOL)]

@@ -14,20 +14,17 @@ from datetime import datetime
 from typing import Final
 
 from accel_dask.model.names import folded
+from accel_dask.sql.lexer.rules import STRING
+from accel_dask.sql.lexer.tokens import tokens
 
 MAX_CHARACTERS: Final = 2000
 """The maximum statement length, in characters. `shape_of` returns None for longer statements."""
 
-_TOKEN: Final = re.compile(
-    r"""(?P<space>(?:\s|--[^\n]*|/\*.*?\*/)+)|(?P<text>'(?:[^']|'')*')|(?P<quoted>"(?:[^"]|"")*")
-    |(?P<number>\d[\w.]*)|(?P<word>[^\W\d][\w$]*)|(?P<symbol>.)""",
-    re.VERBOSE | re.DOTALL,
-)
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d(?:[ T]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?")
 _FORMAT: Final = re.compile(r"(?:%[A-Za-z][-/:. T]*)+")
 _PART_WORDS: Final = frozenset(["date_trunc", "datetrunc", "date_part", "datepart", "interval"])
 _SIZED_TYPES: Final = frozenset(["decimal", "numeric", "dec", "varchar", "char"])
-_LIST: Final = re.compile(r"\bin \((0|'[^']*')(?:,\s?(?:0|'[^']*'))+\)")
+_LIST: Final = re.compile(rf"\bin \((0|{STRING})(?:,\s?(?:0|{STRING}))+\)")
 
 
 def shape_of(sql: str) -> str | None:
@@ -41,10 +38,10 @@ def shape_of(sql: str) -> str | None:
     words: list[str] = [""] * 4
     """The preceding tokens, most recent last."""
     depth, placed_at = 0, -1
-    for match in _TOKEN.finditer(sql.strip().rstrip(";")):
-        kind, piece = match.lastgroup, match[0]
+    for kind, text in tokens(sql.strip().rstrip(";")):
+        piece = text
         if kind == "space":
-            pieces.append(" ")
+            pieces += [" "] * (pieces[-1:] != [" "])
             continue
         if kind == "word":
             piece = folded(piece)
@@ -58,7 +55,7 @@ def shape_of(sql: str) -> str | None:
             is_place = depth == placed_at and words[-1] in {"by", ","}
             is_size = words[-2 if words[-1] == "(" else -4] in _SIZED_TYPES
             piece = piece if is_place or is_size else "0"
-        elif kind == "text":
+        elif kind == "string":
             is_part = words[-1] in _PART_WORDS or (words[-1] == "(" and words[-2] in _PART_WORDS)
             piece = (
                 piece

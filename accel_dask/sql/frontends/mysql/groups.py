@@ -19,10 +19,9 @@ from typing import Final
 
 from accel_dask.sql.frontends.mysql.coercions import as_shown
 from accel_dask.sql.frontends.mysql.values import Value, guarded
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING
 
-_TOKEN: Final = re.compile(
-    r"""'(?:[^']|'')*+'|(?:(?P<table>t\d+)\.)?(?:"(?:[^"]|"")*+"|\w+)|.""", re.DOTALL
-)
+_TOKEN: Final = re.compile(rf"{STRING}|(?:(?P<table>t\d+)\.)?(?:{QUOTED_NAME}|\w+)|.", re.DOTALL)
 _TABLE: Final = re.compile(r"\bt\d+(?=\.)")
 _AMBIGUOUS: Final = (
     "a column that is not in GROUP BY has several values in one group; add it to GROUP BY, or use "

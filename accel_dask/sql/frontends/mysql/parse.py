@@ -13,6 +13,12 @@ from sqlglot.parsers.mysql import MySQLParser
 from sqlglot.tokenizer_core import TokenType
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
+from accel_dask.sql.lexer.rules import (
+    MYSQL_BLOCK_COMMENT,
+    MYSQL_LINE_COMMENT,
+    MYSQL_QUOTED_NAME,
+    MYSQL_STRING,
+)
 
 VERSION: Final = 80036
 """The emulated MySQL version, in the notation of `/*!80036 ... */` comments."""
@@ -29,9 +35,9 @@ _MAX_RETREAT: Final = 50_000
 """The maximum number of tokens that the parser can backtrack over. This bounds parsing time."""
 _MAX_CACHED: Final = 2000
 _PIECES: Final = re.compile(
-    r"""'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*`?"""
+    rf"""(?:[^'"`/#;{{-]++|{MYSQL_STRING}|{MYSQL_QUOTED_NAME}|['"`].*)++"""
     r"|/\*!(?P<version>\d{5,6})?(?P<code>(?:(?!\*/|/\*).)*+)\*/"
-    r"|(?P<comment>/\*(?!!).*?\*/|(?:\#|--(?=\s|$))[^\n]*)|(?P<open>/\*|\{\#)|.[^'\"`/#;{-]*",
+    rf"|(?P<comment>(?!/\*!){MYSQL_BLOCK_COMMENT}|{MYSQL_LINE_COMMENT})|(?P<open>/\*|\{{\#)|.",
     re.DOTALL,
 )
 _OWN_SYNTAX: Final = (
@@ -107,8 +113,8 @@ def statements(text: str) -> list[str]:
     for piece in _PIECES.finditer(text):
         if piece["open"]:
             raise InvalidQuery("Syntax error: unterminated comment.")
-        if piece[0].startswith(";"):
-            found.append([piece[0][1:]])
+        if piece[0] == ";":
+            found.append([])
         elif piece["code"] is not None:
             found[-1].append(f" {piece['code']} " if int(piece["version"] or 0) <= VERSION else " ")
         else:

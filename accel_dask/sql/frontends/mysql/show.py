@@ -13,8 +13,9 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.frontends.mysql.information_schema import column_row
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.strings import COLLATION
+from accel_dask.sql.lexer.rules import MYSQL_QUOTED_NAME
 
-NAME: Final = r"(?:`(?:[^`]|``)++`|[\w$]++)"
+NAME: Final = rf"(?:(?!``(?!`)){MYSQL_QUOTED_NAME}|[\w$]++)"
 _LISTS: Final = {
     "CHARACTER SET": "character_sets: Charset=character_set_name, Description, "
     "Default collation=default_collate_name, Maxlen",

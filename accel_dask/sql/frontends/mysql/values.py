@@ -17,6 +17,7 @@ from accel_dask.model.names import quoted_text
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.raised_errors import failing_cast
+from accel_dask.sql.lexer.rules import QUOTED_NAME
 
 Constant = int | Decimal | float | str | bytes | dt.date | dt.time | None
 MAX_DIGITS: Final = 38
@@ -207,7 +208,7 @@ class Value:
     @property
     def is_table_column(self) -> bool:
         """Whether the value is a column of a table, and not of a subquery or a CTE."""
-        return bool(re.fullmatch(r't\d+\."(?:[^"]|"")*"', self.sql))
+        return bool(re.fullmatch(rf"t\d+\.{QUOTED_NAME}", self.sql))
 
     @property
     def is_repeatable(self) -> bool:

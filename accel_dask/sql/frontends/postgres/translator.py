@@ -16,7 +16,7 @@ from accel_dask.sql.cache import (
     Turn,
 )
 from accel_dask.sql.frontends.cache.translations import TranslationCache
-from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, WHITESPACE, parse
+from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, parse
 from accel_dask.sql.frontends.postgres.syntax.tree import (
     Declare,
     QueryText,
@@ -38,6 +38,7 @@ from accel_dask.sql.frontends.postgres.translate.queries import (
     translate,
 )
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, POSTGRES, Fingerprint
+from accel_dask.sql.lexer.rules import WHITESPACE
 
 
 class PostgresTranslator:

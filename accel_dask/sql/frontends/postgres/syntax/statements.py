@@ -23,11 +23,11 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     Statement,
     TransactionControl,
 )
+from accel_dask.sql.lexer.rules import WHITESPACE
 
 MAX_TEXT: Final = 64 * 1024
 """The maximum length of SQL text in characters, which matches the planner's limit."""
 ISOLATIONS: Final = ("serializable", "repeatable read", "read committed", "read uncommitted")
-WHITESPACE: Final = " \t\r\n\f"
 _WRITING: Final = frozenset([
     "insert", "update", "delete", "merge", "create", "drop", "alter", "truncate", "grant", "revoke",
     "comment", "vacuum", "analyze", "reindex", "cluster", "refresh", "lock",

@@ -10,6 +10,16 @@ from typing import Final, NamedTuple, TypeVar
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import folded
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
+from accel_dask.sql.lexer.rules import (
+    BACKSLASH_STRING,
+    DOLLAR_TAG,
+    LINE_COMMENT,
+    NAME_CHARACTER,
+    QUOTED_NAME,
+    STRING,
+    comment_end,
+    unquoted,
+)
 
 T = TypeVar("T")
 
@@ -42,16 +52,15 @@ RESERVED: Final = frozenset(_RESERVED.split())
 """The reserved words. They can be used as names only in quotes."""
 
 _TOKEN: Final = re.compile(
-    r"""(?P<space>[ \t\r\n\f]+|--[^\r\n]*) | (?P<comment>/\*)
-    | [eE]'(?P<escaped>(?:[^'\\]++|\\.|'')*+)' | '(?P<string>(?:[^']++|'')*+)'
-    | "(?P<quoted>(?:[^"]++|"")++)"
+    rf"""(?P<space>[ \t\r\n\f]+|{LINE_COMMENT}) | (?P<comment>/\*)
+    | [eE](?P<escaped>{BACKSLASH_STRING}) | (?P<string>{STRING})
+    | (?!""(?!"))(?P<quoted>{QUOTED_NAME})
     | (?P<number>(?>(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?))(?!\w)
-    | (?![uU]&['"])(?P<word>[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*)
-    | \$(?P<parameter>\d{1,5})(?!\w) | (?P<tag>\$(?!\d)\w*\$)
-    | (?P<operator>(?:(?!--|/\*)[-+*/<>=~!@\#%^&|?]){1,8}) | (?P<mark>::|[()\[\],;:.])""",
+    | (?![uU]&['"])(?P<word>[A-Za-z_\x80-\U0010ffff]{NAME_CHARACTER}*)
+    | \$(?P<parameter>\d{{1,5}})(?!\w) | (?P<tag>{DOLLAR_TAG})
+    | (?P<operator>(?:(?!--|/\*)[-+*/<>=~!@\#%^&|?]){{1,8}}) | (?P<mark>::|[()\[\],;:.])""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
-_COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 _ESCAPE: Final = re.compile(
     r"''|\\(?:([0-7]{1,3})|(x[\da-fA-F]{1,2}|u[\da-fA-F]{4}|U[\da-fA-F]{8})|(.))",
     re.DOTALL | re.ASCII,
@@ -81,7 +90,9 @@ def _tokenize(sql: str) -> Iterator[tuple[int, Token]]:
             case "space":
                 pass
             case "comment":
-                at = _comment_end(sql, at)
+                if (end := comment_end(sql, found.start())) is None:
+                    raise State.SYNTAX_ERROR.error("unterminated /* comment")
+                at = end
             case "tag":
                 end = sql.find(text, at)
                 if end < 0:
@@ -100,22 +111,11 @@ def _tokenize(sql: str) -> Iterator[tuple[int, Token]]:
 def _token(group: str, text: str) -> Token:
     match group:
         case "escaped":
-            return Token(Kind.STRING, _ESCAPE.sub(_unescaped, text))
-        case "string":
-            return Token(Kind.STRING, text.replace("''", "'"))
-        case "quoted":
-            return Token(Kind.QUOTED, text.replace('""', '"'))
+            return Token(Kind.STRING, _ESCAPE.sub(_unescaped, text[1:-1]))
+        case "string" | "quoted":
+            return Token(_KINDS[group], unquoted(text))
         case _:
             return Token(_KINDS[group], folded(text))
-
-
-def _comment_end(sql: str, at: int) -> int:
-    depth = 1
-    for edge in _COMMENT_EDGE.finditer(sql, at):
-        depth += 1 if edge[0] == "/*" else -1
-        if not depth:
-            return edge.end()
-    raise State.SYNTAX_ERROR.error("unterminated /* comment")
 
 
 def _unescaped(found: re.Match[str]) -> str:

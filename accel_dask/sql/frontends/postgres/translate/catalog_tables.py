@@ -14,6 +14,7 @@ from accel_dask.sql.frontends.postgres.catalog.contents import (
 )
 from accel_dask.sql.frontends.postgres.catalog.relations import RELATIONS
 from accel_dask.sql.frontends.postgres.translate.context import Context
+from accel_dask.sql.lexer.tokens import tokens
 
 _SCHEMA_COLUMNS: Final = ("nspname", "schemaname", "schema_name", "table_schema", "object_schema")
 _ROLE_COLUMNS: Final = {
@@ -38,7 +39,7 @@ def asks_for_public(text: str, context: Context) -> bool:
     values = [value for value in context.parameters.text_values or () if value]
     if "public" not in text and not any("public" in value for value in values):
         return False
-    strings = " ".join([*re.findall("'([^']*)'", text), *values])
+    strings = " ".join([*(one for kind, one in tokens(text) if kind == "string"), *values])
     first = re.search(rf"\b(public|{re.escape(context.principal.tenant)})\b", strings)
     return first is not None and first[1] == "public"
 

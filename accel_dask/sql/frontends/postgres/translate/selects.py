@@ -41,8 +41,9 @@ from accel_dask.sql.frontends.postgres.translate.scope import (
 )
 from accel_dask.sql.frontends.postgres.translate.system import expands_nothing
 from accel_dask.sql.frontends.postgres.translate.values import Value, composed, null, raising
+from accel_dask.sql.lexer.rules import QUOTED_NAME
 
-_TABLE_COLUMN: Final = re.compile(r'(_t\d+)\."(?:[^"]|"")*"')
+_TABLE_COLUMN: Final = re.compile(rf"(_t\d+)\.{QUOTED_NAME}")
 _GROUPINGS: Final = {
     "rollup": "ROLLUP ",
     "cube": "CUBE ",

@@ -30,10 +30,11 @@ from accel_dask.sql.frontends.postgres.literals import (
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.frontends.raised_errors import failing_cast
+from accel_dask.sql.lexer.rules import QUOTED_NAME
 
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
-_COLUMN: Final = re.compile(r'_t\d+\.(?:_\d+|"(?:[^"]|"")*")')
+_COLUMN: Final = re.compile(rf"_t\d+\.(?:_\d+|{QUOTED_NAME})")
 _NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|avg|min|max)\(")
 
 

@@ -1,10 +1,14 @@
-"""Statement forms follow the lexical rules of each dialect."""
+"""Fingerprints follow the lexical rules of each dialect."""
 
 from __future__ import annotations
+
+import random
+import re
 
 import pytest
 
 from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_LENGTH, MYSQL, POSTGRES, Lexicon
+from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.printers.templates import SqlTemplate, marker
 
 
@@ -39,8 +43,29 @@ def test_literals_are_found(lexicon: Lexicon, sql: str, values: list[object]) ->
     ],
     ids=lambda value: repr(value[:20]) if isinstance(value, str) else "",
 )
-def test_ambiguous_statement_is_its_own_form(lexicon: Lexicon, sql: str) -> None:
+def test_ambiguous_statement_is_its_own_fingerprint(lexicon: Lexicon, sql: str) -> None:
     assert lexicon.fingerprint(sql) == (sql, (sql,), (), ())
+
+
+@pytest.mark.property
+@pytest.mark.parametrize(
+    ("lexicon", "dialect"), [(DUCKDB, "duckdb"), (POSTGRES, "postgres"), (MYSQL, "mysql")]
+)
+def test_literals_are_whole_tokens(lexicon: Lexicon, dialect: str) -> None:
+    pieces = [*"''\"`\\ \n  ,()1ex$-é", "--", "/*", "*/", "$a$", "'a'", " in (", " 2.5 ", "e-"]
+    rng, count = random.Random(1), 0
+    for _ in range(5000):
+        found = lexicon.fingerprint("".join(rng.choices(pieces, k=8)))
+        if dialect == "postgres" and re.search(r"(?is)e'.*\n", found.text):
+            continue  # The parser rejects a string that continues on the next line.
+        kinds, end = {}, 0
+        for kind, text in tokens(found.text, dialect):
+            kinds[end, text] = kind
+            end += len(text)
+        for kind, offset, literal in zip(found.types, found.offsets, found.literals, strict=True):
+            assert kind.endswith("list") or kinds.get((offset, literal)) == kind, found
+            count += 1
+    assert count > 300
 
 
 def test_key_ignores_comments_and_values_but_not_types() -> None:
