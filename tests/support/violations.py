@@ -1,6 +1,7 @@
 """A pytest plugin that fails a test during which any process raises `InvariantViolated`.
 
 It makes no difference whether the error is caught, or in which thread or child process it occurs.
+A gateway reports a cached result or rollup that fails verification in the same way.
 A test that provokes the error declares part of its message, as in
 `@pytest.mark.violates("different schemas")`.
 """
@@ -40,7 +41,7 @@ def pytest_runtest_makereport(
     expected = [text for texts in _expected for text in texts]
     lines = item.config.stash[_FILE].read().decode(errors="replace").splitlines()
     if unexpected := [line for line in lines if not any(text in line for text in expected)]:
-        message = "\n".join(["InvariantViolated was raised:", *unexpected])
+        message = "\n".join(["An invariant was violated:", *unexpected])
         if report.failed:
             report.sections.append(("violations", message))
         else:

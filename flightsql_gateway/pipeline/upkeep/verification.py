@@ -17,7 +17,7 @@ from typing import Final
 import pyarrow as pa
 from msgspec import structs
 
-from accel_dask.errors import AccelError, StoreUnavailable
+from accel_dask.errors import VIOLATIONS, AccelError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Mismatch
 from accel_dask.model.routing import DisabledRollups, RoutingTable
@@ -187,7 +187,7 @@ class Verifier:
         if how:
             self._results.disable(entry)
             self._tenants[plan.tenant].wrong_result = time.monotonic(), how
-            _log_mismatch("A cached result", query, plan, how)
+            _report_mismatch("A cached result", query, plan, how)
             if _rollups_of(entry.plan):
                 self.verify_rollups(query)
         return self._count(query, "result", _outcome(how))
@@ -207,7 +207,7 @@ class Verifier:
         if how:
             self._tenants[plan.tenant].wrong_rollups.update(dict.fromkeys(rollups, how))
             self._update_disabled()
-            _log_mismatch("Rollup " + ", ".join(sorted(n for _, n in rollups)), query, plan, how)
+            _report_mismatch("Rollup " + ", ".join(sorted(n for _, n in rollups)), query, plan, how)
         return self._count(query, "rollup", _outcome(how))
 
     def _difference(
@@ -292,12 +292,9 @@ def _rollups_of(plan: QueryPlan) -> DisabledRollups:
     )
 
 
-def _log_mismatch(subject: str, query: Query, plan: QueryPlan, how: str) -> None:
-    log.error(
-        "%s was disabled, because it gave another result than the rows of %s: %s. Report this as "
-        "a bug. The statement was: %s",
-        subject,
-        ", ".join(f"{used.dataset_id}@{used.epoch}" for used in plan.datasets),
-        how,
-        without_literals(query.sql),
+def _report_mismatch(subject: str, query: Query, plan: QueryPlan, how: str) -> None:
+    epochs = ", ".join(f"{used.dataset_id}@{used.epoch}" for used in plan.datasets)
+    VIOLATIONS.report(
+        f"{subject} was disabled, because it gave another result than the rows of {epochs}: {how}. "
+        f"Report this as a bug. The statement was: {without_literals(query.sql)}"
     )

@@ -442,6 +442,7 @@ def test_settings_are_bounded(setting: dict[str, Any]) -> None:
 
 
 @as_viewers()
+@pytest.mark.violates("A cached result was disabled")
 def test_wrong_cached_result_is_disabled_and_reported(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -501,6 +502,7 @@ def serve_with_rollup(site: Site) -> tuple[FakeExecutor, str]:
 
 @as_viewers("administrator", "full grant", "policy", "view")
 @pytest.mark.parametrize("sample", ["rollup", "result"])
+@pytest.mark.violates("A cached result was disabled", "Rollup by_k was disabled")
 def test_wrong_rollup_is_disabled_everywhere_with_its_results(site: Site, sample: str) -> None:
     executor, table = serve_with_rollup(site)
     key, verifier, uncached = DatasetId(ACME, "v"), site.pipeline.verifier, Options(use_cache=False)
