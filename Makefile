@@ -18,7 +18,7 @@ TEST = $(BIN)/python -m pytest -m "not (slow or chaos or tools or deploy)" -n 2 
 DURATIONS = build/durations.jsonl
 
 .DEFAULT_GOAL := help
-.PHONY: help demo web examples test test-fast test-slow durations coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
+.PHONY: help demo web examples test test-fast test-slow plans durations coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
@@ -53,6 +53,11 @@ test-fast: ## run only the unit tests
 test-slow: ## run the slow cluster tests: TPC-H, the notebooks, the drill and others
 	@scripts/setup.sh $(VENV) test
 	$(BIN)/python -m pytest -m "slow and not chaos" -n 2 $(HANGS) $(ARGS)
+
+plans: ## rewrite the expected plans in tests/query_planner/plans/, and show what changed
+	@scripts/setup.sh $(VENV) test
+	ACCEL_REWRITE_PLANS=1 $(BIN)/python -m pytest -q tests/query_planner/test_plan_files.py
+	@git --no-pager diff --stat tests/query_planner/plans
 
 durations: ## report the slowest tests, and the time of each file and area, in the last run of .ci/run
 	@PYTHONPATH=scripts $(BIN)/python tests/support/durations.py $(DURATIONS)

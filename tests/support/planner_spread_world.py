@@ -224,10 +224,13 @@ def world_of(
     hosts: int,
     known: Set[str],
     rollups: Mapping[str, tuple[str, ...]] = MappingProxyType({}),
+    *,
+    is_regular: bool = False,
 ) -> SpreadWorld:
     """Return a world in which the tables of `plain` are split into the shards `cuts`.
 
-    The tables in `whole` are on every executor. The columns in `known` have statistics.
+    The tables in `whole` are on every executor. The columns in `known` have statistics. If
+    `is_regular` is set, no shard lacks statistics, and the executors get the shards in rotation.
     """
     seed = rng.randrange(2**32)
     sharded = duckdb.connect(config={"threads": "1"})
@@ -247,7 +250,7 @@ def world_of(
             _attach(sharded, shard, part, columns)
             built = [rollup_table(dataset, one, columns) for one in declared]
             counts.append(_build(sharded, shard, built))
-            is_counted = rng.random() < 0.9
+            is_counted = is_regular or rng.random() < 0.9
             shards.append(
                 ShardSummary(
                     shard_id=shard,
@@ -257,12 +260,16 @@ def world_of(
                         *_stats(part, known),
                         *field_stats(sharded, f"s_{shard}.main.data", columns),
                     )
-                    if rng.random() < 0.9
+                    if is_regular or rng.random() < 0.9
                     else (),
                 )
             )
             copies = min(hosts, rng.choice([1, 1, 1, 2]))
-            for host in range(hosts) if name in whole else rng.sample(range(hosts), copies):
+            if name in whole:
+                owners = list(range(hosts))
+            else:
+                owners = [index % hosts] if is_regular else rng.sample(range(hosts), copies)
+            for host in owners:
                 files = (shard, *(rollup_shard_id(shard, rollup_key(table)) for table in built))
                 attached[host].update(Attachment(name, EPOCH, file) for file in files)
         datasets[dataset] = DatasetRoute(

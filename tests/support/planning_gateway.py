@@ -1,0 +1,121 @@
+"""A gateway that plans statements in any dialect on a fixed catalog, and opens no port.
+
+The catalog has a shop's sales and a service's requests. The plans can be run on `world`.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import random
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from itertools import count
+from typing import Any, Final
+
+import duckdb
+from memory_store import MemoryStore
+from planner_spread_world import ACME, SpreadWorld, world_of
+from query_results import without_rewrites
+
+from accel_dask.config import GatewaySettings
+from accel_dask.model.access.roles import NO_DEFINITIONS, TenantAccess
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import RoutingTable
+from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.frontends.mysql.variables import Variables
+from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.translate.context import Parameters
+from flightsql_gateway.app import GatewayApp
+from flightsql_gateway.pipeline.requests.request import Dialect, Request
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
+from flightsql_gateway.pipeline.translation.mysql import MySqlDialect
+from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
+
+NOW: Final = dt.datetime(2024, 4, 20, 12)  # noqa: DTZ001
+"""The time at which each statement starts, in UTC. Every reading advances the clock by a second."""
+ADMIN: Final = Principal(user="root", tenant=ACME, roles=("admin",))
+TABLES: Final = {
+    "sales": (
+        """SELECT i AS id, DATE '2024-01-01' + (i // 100)::INTEGER AS sold,
+            ['east', 'north', 'west'][i % 3 + 1] AS region, (i % 2 + 1)::INTEGER AS store,
+            (i % 7)::INTEGER AS product, (i % 11)::INTEGER AS quantity,
+            (i % 400 / 4)::DECIMAL(10, 2) AS price,
+            CASE WHEN i % 5 > 0 THEN i % 8 / 8 END AS discount, 'note ' || i % 13 AS note
+        FROM range(12100) t(i)""",
+        "month(sold)",
+    ),
+    "requests": (
+        """SELECT TIMESTAMP '2024-04-17' + to_seconds(i * 30) AS started,
+            (i % 3)::SMALLINT AS service, [200, 500][(i % 7 = 0)::INTEGER + 1] AS status,
+            i % 64 / 4 AS latency, CASE WHEN i % 9 > 0 THEN i % 1000 END AS bytes,
+            i % 101 AS visitor
+        FROM range(11520) t(i)""",
+        "day(started)",
+    ),
+    "products": (
+        "SELECT i::INTEGER AS product, ['food', 'toys'][i % 2 + 1] AS category FROM range(7) t(i)",
+        "0",
+    ),
+}
+"""The rows of each table, and the expression that assigns them to shards.
+
+`sales` has a shard for each month from January to April 2024. `requests` has one for each day from
+April 17 to 20. Every executor has `products`.
+"""
+
+
+@dataclass(frozen=True)
+class PlanningGateway:
+    app: GatewayApp
+    world: SpreadWorld
+
+    def plan(self, sql: str, dialect: str = "duckdb", user: Principal = ADMIN) -> QueryPlan:
+        """Translate, authorize and plan a statement, as the gateway does before it runs one."""
+        readings = (NOW + dt.timedelta(seconds=seconds) for seconds in count())
+        self.app.pipeline.translation.now = lambda: next(readings)
+        request = Request(principal=user, dialect=_dialect(dialect, user), text=sql)
+        with self.app.pipeline.prepared(request, lambda: False) as query:
+            return self.app.pipeline.planner.plan(query)
+
+
+def _dialect(name: str, user: Principal) -> Dialect[Any]:
+    if name == "postgres":
+        return PostgresDialect(initial_settings(user), Parameters([], ()))
+    return {"duckdb": DUCKDB, "mysql": MySqlDialect(Variables(), ACME)}[name]
+
+
+@contextmanager
+def planning_gateway(
+    hosts: int,
+    rollups: Mapping[str, Sequence[str]],
+    access: TenantAccess = NO_DEFINITIONS,
+    quota: Quota | None = None,
+) -> Iterator[PlanningGateway]:
+    """Yield a gateway whose executors on `hosts` hosts share the shards of `TABLES`."""
+    with duckdb.connect(config={"threads": "1"}) as plain, closing(MemoryStore()) as store:
+        without_rewrites(plain)
+        shards = {}
+        for name, (select, key) in TABLES.items():
+            plain.execute(f"CREATE TABLE {name} AS {select}")
+            keys = plain.sql(f"SELECT DISTINCT {key} FROM {name} ORDER BY 1").fetchall()
+            shards[name] = [
+                plain.sql(f"FROM {name} WHERE {key} = {value}").to_arrow_table()
+                for (value,) in keys
+            ]
+        columns = {column for parts in shards.values() for column in parts[0].column_names}
+        declared = {name: tuple(definitions) for name, definitions in rollups.items()}
+        world = world_of(
+            random.Random(0), plain, shards, {"products"}, hosts, columns, declared, is_regular=True
+        )
+        datasets = world.context.routing.datasets
+        table = RoutingTable(1, datasets, {ACME: quota or Quota()}, {}, b"key", datasets)
+        table.access = {ACME: access}
+        app = GatewayApp(GatewaySettings(port=0, compile_cpu_percent=100), store)
+        app.routing.current = lambda: table  # type: ignore[method-assign]
+        try:
+            with world.sharded:
+                yield PlanningGateway(app, world)
+        finally:
+            app.close(5)
