@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -112,6 +113,8 @@ class ParsedQuery:
     """The start and end offsets of each parser token in `text`."""
     token_starts: tuple[int, ...]
     """The offset of each token in the statement as the client sent it."""
+    words: Counter[str] = field(repr=False, compare=False)
+    """The number of times that the lexer found each keyword or name, in lowercase."""
     joins: int = 0
     set_operations: int = 0
     series: tuple[exp.Expr, ...] = ()

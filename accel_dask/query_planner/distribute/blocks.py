@@ -12,7 +12,7 @@ results is the complete set of rows.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import Enum
@@ -34,9 +34,17 @@ from accel_dask.query_planner.distribute.aggregates import (
     is_grouping,
     may_average,
 )
-from accel_dask.sql.bind.nodes import bare, count_of, is_joined_list, own_nodes
+from accel_dask.sql.bind.identity import identity
+from accel_dask.sql.bind.nodes import (
+    bare,
+    count_of,
+    has_only,
+    is_joined_list,
+    own_nodes,
+    unparenthesized,
+)
 from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.bind.scopes import Key, Names, SelectScope
+from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.frontends.duckdb.statement import position_of
@@ -125,10 +133,7 @@ class Block:
     @property
     def has_sets(self) -> bool:
         """Whether the block uses GROUPING SETS, ROLLUP or CUBE."""
-        group = self.select.args.get("group")
-        return group is not None and any(
-            isinstance(expression, _SETS) for expression in group.expressions
-        )
+        return _has_sets(self.select.args.get("group"))
 
 
 class BlockReader:
@@ -138,9 +143,9 @@ class BlockReader:
         self,
         text: SplicedText,
         names: Names,
-        spread: set[int],
+        spread: AbstractSet[int],
         everywhere: AbstractSet[int],
-        disjoint: Callable[[Scan, AbstractSet[str]], frozenset[str]],
+        disjoint: Mapping[int, frozenset[str]],
     ) -> None:
         """Create a reader for one statement.
 
@@ -150,8 +155,8 @@ class BlockReader:
             spread: The node IDs of the tables that have shards on executors other than the
                 coordinator.
             everywhere: The node IDs of the tables whose shards are all on every executor.
-            disjoint: A function that takes a scan and lowercase column names. It returns those of
-                the columns for which no two executors have overlapping ranges of values.
+            disjoint: Maps a table's node ID to those of its `partitioning_columns` in which no
+                value occurs on two executors.
         """
         self._text = text
         self._names = names
@@ -186,7 +191,9 @@ class BlockReader:
         """
         parts = _clauses(select)
         block = self._rows_of(select, _CLAUSES, parts)
-        if not self._is_complete(block):
+        table = block.spread.reference.node
+        partitions = partitioning_columns(table, block.scope)
+        if not partitions or not all(one & self._disjoint[id(table)] for one in partitions):
             raise NotMergeable("the rows of one group or window can be on several executors")
         self._check_deterministic(parts)
         self._check_subqueries(parts)
@@ -255,33 +262,6 @@ class BlockReader:
                 raise NotMergeable(f"a second table, {table.name}, is spread over executors")
             if scan is not spread:
                 yield scan
-
-    def _is_complete(self, block: Block) -> bool:
-        """Return whether each group and each window partition lies entirely on one executor."""
-        group = block.select.args.get("group")
-        windows = [
-            node
-            for part in value_parts(block.select)
-            for node in own_nodes(part)
-            if isinstance(node, exp.Window)
-        ]
-        if (group is None and not windows) or block.has_sets:
-            return False
-        keys = [self._group_keys(block, group)] if group is not None else []
-        keys += [list(window.args.get("partition_by") or ()) for window in windows]
-        name = folded(block.spread.reference.node.alias_or_name)
-        columns = [
-            {
-                key[1]
-                for key in map(block.scope.resolve, found)
-                if key is not None and key[0] == name
-            }
-            for found in keys
-        ]
-        if not all(columns):
-            return False
-        whole = self._disjoint(block.spread, set().union(*columns))
-        return all(column & whole for column in columns)
 
     def _check_deterministic(self, parts: list[exp.Expr]) -> None:
         """Check that every clause is deterministic and has a known position in the SQL text."""
@@ -355,7 +335,7 @@ class BlockReader:
                 return
             block.keys = [bare(item) for item in select.expressions]
         elif group is not None:
-            block.keys = self._group_keys(block, group)
+            block.keys = _group_keys(group, block.scope)
         block.kind = BlockKind.GROUPS
         if any(key.find(exp.Star, exp.Window) for key in block.keys):
             raise NotMergeable("a grouping key contains * or a window function")
@@ -363,25 +343,6 @@ class BlockReader:
             raise NotMergeable("the query groups by a parameter")
         for node in calls:
             self._read_call(block, node)
-
-    def _group_keys(self, block: Block, group: exp.Expr) -> list[exp.Expr]:
-        """Return the grouping keys, including those of all grouping sets."""
-        items = block.select.expressions
-        if any(value for key, value in group.args.items() if key not in {"expressions", "all"}):
-            raise NotMergeable("the GROUP BY clause uses syntax that cannot be rewritten")
-        if group.args.get("all"):
-            if group.expressions or block.select.args.get("qualify"):
-                raise NotMergeable("GROUP BY ALL is combined with other keys or with QUALIFY")
-            keys = [bare(item) for item in items if not any(calls_in(item))]
-            if not all(key.find(exp.Column) for key in keys):
-                raise NotMergeable("the query groups by a constant")
-            return keys
-        keys = []
-        for element in group_elements(group):
-            key = group_key(block, element)
-            if not block.has_sets or not any(same_column(key, node, block.scope) for node in keys):
-                keys.append(key)
-        return keys
 
     def _read_call(self, block: Block, node: exp.Expr) -> None:
         text = self._text.text[slice(*span_of(node, self._text))]
@@ -393,8 +354,8 @@ class BlockReader:
             if block.hidden > _MAX_DISTINCT:
                 raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
             hidden = block.keys[len(block.keys) - block.hidden :]
-            place = len(block.keys) - block.hidden + hidden.index(argument)
-            block.calls.append(AggregateCall(node, None, place))
+            position = len(block.keys) - block.hidden + hidden.index(argument)
+            block.calls.append(AggregateCall(node, None, position))
             return
         kind = type_of(function_of(node).this, block.scope)
         if kind not in {"", NUMBER} and call_name(text) == "avg":
@@ -430,15 +391,57 @@ def span_of(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
     return span
 
 
-def group_key(block: Block, element: exp.Expr) -> exp.Expr:
+def partitioning_columns(table: exp.Table, scope: SelectScope) -> list[set[str]]:
+    """Return the lowercase columns of `table` in the GROUP BY and in each window of a SELECT.
+
+    If each set has a column in which no value occurs on two executors, then each group and each
+    window partition lies entirely on one executor. An empty list means that this is not known.
+    """
+    group = scope.select.args.get("group")
+    keys = [
+        node.args.get("partition_by") or []
+        for part in value_parts(scope.select)
+        for node in own_nodes(part)
+        if isinstance(node, exp.Window)
+    ]
+    try:
+        keys += [] if group is None else [_group_keys(group, scope)]
+    except NotMergeable:
+        return []
+    name = folded(table.alias_or_name)
+    resolved = (filter(None, (scope.resolve(unparenthesized(key)) for key in one)) for one in keys)
+    columns = [{column for source, column in one if source == name} for one in resolved]
+    return columns if all(columns) and not _has_sets(group) else []
+
+
+def _has_sets(group: exp.Expr | None) -> bool:
+    return group is not None and any(isinstance(element, _SETS) for element in group.expressions)
+
+
+def _group_keys(group: exp.Expr, scope: SelectScope) -> list[exp.Expr]:
+    """Return the distinct grouping keys, including those of all grouping sets."""
+    if not has_only(group, "expressions", "all"):
+        raise NotMergeable("the GROUP BY clause uses syntax that cannot be rewritten")
+    if group.args.get("all"):
+        if group.expressions or scope.select.args.get("qualify"):
+            raise NotMergeable("GROUP BY ALL is combined with other keys or with QUALIFY")
+        keys = [bare(item) for item in scope.select.expressions if not any(calls_in(item))]
+        if not all(key.find(exp.Column) for key in keys):
+            raise NotMergeable("the query groups by a constant")
+    else:
+        keys = [group_key(element, scope) for element in group_elements(group)]
+    return [*{identity(key, scope): key for key in keys}.values()]
+
+
+def group_key(element: exp.Expr, scope: SelectScope) -> exp.Expr:
     """Return the expression for a GROUP BY element, resolving positions and aliases."""
-    items = block.select.expressions
+    items = scope.select.expressions
     position = position_of(element)
     if position is not None or isinstance(element, exp.Literal):
         if position is None or not 1 <= position <= len(items):
             raise NotMergeable("the query groups by a constant")
         return bare(items[position - 1])
-    if isinstance(element, exp.Column) and block.scope.resolve(element) is None:
+    if isinstance(element, exp.Column) and scope.resolve(element) is None:
         named = [i for i in items if folded(i.alias) == folded(element.name)]
         if element.table or len(named) != 1:
             raise NotMergeable(f"{element.name} is not a column of the query's tables")
@@ -472,14 +475,6 @@ def _is_number(node: exp.Expr, scope: SelectScope) -> bool:
     return bool(_NUMBERS.fullmatch(type_of(node, scope)))
 
 
-def same_column(node: exp.Expr, key: exp.Expr, scope: SelectScope) -> bool:
-    """Return whether `node` and `key` are the same column or expression."""
-    if isinstance(node, exp.Column) and isinstance(key, exp.Column):
-        column: Key | None = scope.resolve(node)
-        return column is not None and column == scope.resolve(key)
-    return node == key
-
-
 def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
     """Return whether `join` is an equi-join. Such a join usually has few matches per row."""
     if join.args.get("using") or join.method or join.kind.upper() in {"SEMI", "ANTI"}:
@@ -490,18 +485,22 @@ def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
     where, name = scope.select.args.get("where"), folded(join.this.alias_or_name)
     for node in own_nodes(where) if where is not None else ():
         if isinstance(node, exp.EQ):
-            sides = [scope.resolve(side) for side in (node.this, node.expression)]
+            sides = [scope.resolve(unparenthesized(side)) for side in (node.this, node.expression)]
             names = {side[0] for side in sides if side is not None}
             if len(names) == 2 and name in names:
                 return True
     return False
 
 
+def from_clauses(select: exp.Select) -> list[exp.Expr]:
+    """Return the FROM and JOIN clauses of `select`."""
+    return [*filter(None, (select.args.get("from_"), *(select.args.get("joins") or ())))]
+
+
 def source_parts(select: exp.Select) -> list[exp.Expr]:
     """Return the FROM, JOIN and WHERE clauses of `select`."""
     where = select.args.get("where")
-    parts = [select.args["from_"], *(select.args.get("joins") or ())]
-    return [*parts, where] if where is not None else parts
+    return from_clauses(select) if where is None else [*from_clauses(select), where]
 
 
 def _row_parts(select: exp.Select) -> list[exp.Expr]:
@@ -518,7 +517,7 @@ def _clauses(select: exp.Select) -> list[exp.Expr]:
 def value_parts(select: exp.Select) -> list[exp.Expr]:
     """Return the select-list items and the HAVING, QUALIFY and ORDER BY clauses of `select`.
 
-    These are the places where aggregates can occur.
+    These are the clauses where aggregates can occur.
     """
     names = ("having", "qualify", "order")
     clauses = [select.args[name] for name in names if select.args.get(name)]

@@ -28,13 +28,13 @@ def disjoint_columns(
     """
     if route.table != DATA_TABLE:  # rollups have no statistics
         return frozenset()
-    places = {shard: place for place, part in enumerate(parts) for shard in part}
-    if len(places) > _MAX_SHARDS:
+    executor_of = {shard: executor for executor, part in enumerate(parts) for shard in part}
+    if len(executor_of) > _MAX_SHARDS:
         return frozenset()
     shards = [
-        (index, places[shard.shard_id])
+        (index, executor_of[shard.shard_id])
         for index, shard in enumerate(route.shards)
-        if shard.shard_id in places and shard.rows != 0
+        if shard.shard_id in executor_of and shard.rows != 0
     ]
     return frozenset(
         folded(column.name)
@@ -47,10 +47,10 @@ def disjoint_columns(
 
 def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
     lowers, uppers, nulls = bounds
-    with_nulls = {place for index, place in shards if nulls[index]}
+    with_nulls = {executor for index, executor in shards if nulls[index]}
     ranges: list[tuple[Any, Any, int]] = [
-        (lowers[index], uppers[index], place)
-        for index, place in shards
+        (lowers[index], uppers[index], executor)
+        for index, executor in shards
         if lowers[index] is not HIGHEST  # the shard has only NULLs
     ]
     ranges.sort(key=lambda found: (found[0], found[1]))
@@ -65,8 +65,8 @@ def _are_apart(ranges: Sequence[tuple[Any, Any, int]]) -> bool:
     """
     reach: dict[int, Any] = {}
     """The largest upper bound seen so far for each executor."""
-    for lower, upper, place in ranges:
-        if any(other != place and lower <= bound for other, bound in reach.items()):
+    for lower, upper, executor in ranges:
+        if any(other != executor and lower <= bound for other, bound in reach.items()):
             return False
-        reach[place] = max(reach.get(place, upper), upper)
+        reach[executor] = max(reach.get(executor, upper), upper)
     return True

@@ -21,8 +21,8 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.row_filters import row_filters
-from accel_dask.query_planner.physical import scan_relation, shard_ids
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes, own_select
+from accel_dask.query_planner.distribute.templates import Placeholders
+from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes, own_select, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -37,8 +37,6 @@ class Condition:
     """A condition that a table's rows must satisfy to contribute to the result."""
 
     sql: str
-    reads: tuple[Scan, ...] = ()
-    """The other tables that the condition reads."""
     span: tuple[int, int] | None = None
     """The position of the condition in the SQL text.
 
@@ -58,10 +56,12 @@ class Conditions:
         text: SplicedText,
         names: Names,
         everywhere: frozenset[int],
+        placeholders: Placeholders,
     ) -> None:
         self._text = text
         self._names = names
         self._everywhere = everywhere
+        self._placeholders = placeholders
 
     def of(self, scan: Scan) -> list[Condition]:
         """Return the conditions on `scan`. Their SQL uses the query's alias for the table."""
@@ -108,9 +108,9 @@ class Conditions:
         ]
         for node in (*conditions, *(conjuncts_of(where.this) if where is not None else ())):
             if isinstance(node, exp.EQ):
-                sides = (node.this, node.expression)
-                if all(isinstance(side, exp.Column) for side in sides):
-                    yield sides
+                left, right = unparenthesized(node.left), unparenthesized(node.right)
+                if isinstance(left, exp.Column) and isinstance(right, exp.Column):
+                    yield left, right
 
     def _condition(
         self, scan: Scan, column: Column, partner: Scan, other: Column, seen: frozenset[int]
@@ -124,11 +124,11 @@ class Conditions:
         if not inner:
             return None
         name = quoted(partner.reference.node.alias_or_name)
-        rows = scan_relation(partner, shard_ids(partner))
+        rows = self._placeholders.table(partner)
         where = " AND ".join(f"({one.sql})" for one in inner)
         partners = f"SELECT {name}.{quoted(other.name)} FROM {rows} AS {name} WHERE {where}"  # noqa: S608 - quoted names
         sql = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(column.name)} IN ({partners})"
-        return Condition(sql, (partner, *(read for one in inner for read in one.reads)))
+        return Condition(sql)
 
 
 def is_for_existence(scan: Scan, names: Names) -> bool:

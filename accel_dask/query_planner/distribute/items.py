@@ -11,12 +11,12 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.blocks import (
     Block,
     NotMergeable,
-    same_column,
     source_parts,
     span_of,
 )
 from accel_dask.sql.bind.columns import least_width
-from accel_dask.sql.bind.nodes import own_nodes
+from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.nodes import own_nodes, unparenthesized
 from accel_dask.sql.bind.scopes import Key, Names
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
@@ -79,17 +79,18 @@ def check_order(block: Block, names: Sequence[str]) -> None:
         NotMergeable: If ORDER BY uses such a name.
     """
     order, items = block.select.args.get("order"), block.select.expressions
-    for by in (ordered.this for ordered in order.expressions) if order is not None else ():
+    for ordered in order.expressions if order is not None else ():
+        by = unparenthesized(ordered.this)
         if not isinstance(by, exp.Column) or by.table:
             continue
-        places = [n for n, name in enumerate(names) if folded(name) == folded(quoted(by.name))]
-        if len(places) < 2:
+        indexes = [n for n, name in enumerate(names) if folded(name) == folded(quoted(by.name))]
+        if len(indexes) < 2:
             continue
-        same = [items[n] for n in places] if len(items) == len(names) else []
-        is_one = all(isinstance(item, exp.Column) for item in same) and all(
-            same_column(item, same[0], block.scope) for item in same
-        )
-        if not same or not is_one:
+        same = [items[n] for n in indexes] if len(items) == len(names) else []
+        if not same or not all(
+            isinstance(item, exp.Column) and same_expression(item, same[0], block.scope)
+            for item in same
+        ):
             raise NotMergeable("ORDER BY uses a name that several result columns share")
 
 

@@ -23,7 +23,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.ranges import FromShards, column_range
 from accel_dask.query_planner.physical import relation_of
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only
+from accel_dask.sql.bind.nodes import conjuncts_of, has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.printers.duckdb import SplicedText
 
@@ -101,7 +101,7 @@ class Probe(NamedTuple):
             else:
                 continue
             for column, limit, is_upper in sides:
-                if self._is_column(column) and not limit.find(exp.Column):
+                if self._is_column(unparenthesized(column)) and not limit.find(exp.Column):
                     yield limit, is_upper
 
     def _is_column(self, node: exp.Expr) -> bool:

@@ -7,13 +7,11 @@ the merge query, which combines the results of the parts.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import (
     arguments_of,
@@ -29,7 +27,6 @@ from accel_dask.query_planner.distribute.blocks import (
     NotMergeable,
     group_elements,
     group_key,
-    same_column,
     span_of,
 )
 from accel_dask.query_planner.distribute.items import (
@@ -39,18 +36,25 @@ from accel_dask.query_planner.distribute.items import (
     item_name,
     star_names,
 )
-from accel_dask.query_planner.distribute.ties import FirstRows, directions, first_rows, more_places
-from accel_dask.query_planner.physical import relation_of, scan_relation, shard_ids
+from accel_dask.query_planner.distribute.templates import Placeholders
+from accel_dask.query_planner.distribute.ties import (
+    FirstRows,
+    direction_of,
+    first_rows,
+    tie_breakers,
+)
 from accel_dask.sql.bind.columns import UsedColumns
-from accel_dask.sql.bind.nodes import bare, own_nodes
+from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.nodes import bare, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit
 
-_ORDER_BY_ALL: Final = re.compile(r"ORDER\s+BY\s+(?:ALL|\*)", re.IGNORECASE)
 _KEY, _PARTIAL, _ITEM, _ORDER = "accel_k", "accel_p", "accel_c", "accel_o"
+_RESERVED: Final = frozenset([_KEY, _PARTIAL, _ITEM, _ORDER, "accel_t", "accel_u"])
+"""The names that the generated SQL uses, without the numbers that follow them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +84,11 @@ class PartColumn:
         """Return the column as `expression AS name`, for the select list of the partial query."""
         cut = {name: spliced.cut(*span) for name, span in self.spans}
         return f"{self.template.format(**cut)} AS {self.name}"
+
+    @property
+    def received(self) -> str:
+        """The select-list item with which the coordinator reads the column."""
+        return f"{self.state.format(self.name)} AS {self.name}" if self.state else self.name
 
 
 @dataclass(slots=True)
@@ -122,6 +131,13 @@ class Merge:
     unused if the merge query computes aggregates.
     """
 
+    @property
+    def part_limit(self) -> int | None:
+        """The LIMIT of the partial query, or None if it has none."""
+        has_result_rows = self.block.kind in {BlockKind.ROWS, BlockKind.COMPLETE}
+        is_limited = has_result_rows and self.block.limit is not None
+        return self.block.limit if is_limited else self.enough_rows
+
 
 def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
     """Prepare the SELECT `block` to run on several executors.
@@ -132,10 +148,9 @@ def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
     Raises:
         NotMergeable: If a name or expression cannot be preserved.
     """
-    if "accel_" in text.text.lower():
-        raise NotMergeable(
-            "the query contains the reserved prefix accel_, which marks internal names"
-        )
+    for word in text.parsed.words:
+        if word.partition(":")[0].rstrip("0123456789_") in _RESERVED:
+            raise NotMergeable(f"the query uses the name {word}, which is reserved")
     writer = _Writer(block, text, names)
     write = {
         BlockKind.ROWS: writer.rows,
@@ -149,14 +164,13 @@ def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
 
 
 def part_sql(
-    merge: Merge, text: SplicedText, shards: Sequence[ShardId], columns: UsedColumns
+    merge: Merge, text: SplicedText, placeholders: Placeholders, columns: UsedColumns
 ) -> str:
-    """Return the partial query that one executor runs on its `shards` of the distributed table."""
+    """Return the partial query that each executor runs on its shards of the spread table."""
     block, select = merge.block, merge.block.select
-    reads = [(block.spread, shards), *((scan, shard_ids(scan)) for scan in block.others)]
     edits = [
-        table_edit(scan.reference, scan_relation(scan, ids, columns.of(scan)))
-        for scan, ids in reads
+        table_edit(scan.reference, placeholders.table(scan, columns.of(scan)))
+        for scan in (block.spread, *block.others)
     ]
     spliced = SplicedText(text.parsed, [*text.edits, *edits])
     if block.kind is BlockKind.COMPLETE:
@@ -168,7 +182,7 @@ def part_sql(
         select_ = "SELECT DISTINCT" if merge.is_distinct else "SELECT"
         clauses = [f"{select_} {selected}", spliced.cut(*_from_span(select, spliced))]
         if merge.first is not None:
-            relation = relation_of(merge.first.scan.route, shards, merge.first.columns())
+            relation = placeholders.table(merge.first.scan, merge.first.columns())
             condition = merge.first.condition(spliced, relation)
             given = merge.first.where
             own = f"({spliced.cut(*span_of(given, spliced))}) AND " if given is not None else ""
@@ -177,31 +191,20 @@ def part_sql(
             clauses.append(spliced.cut(*span_of(where, spliced)))
     if block.kind is BlockKind.GROUPS and block.keys:
         clauses.append(f"GROUP BY {', '.join(str(n + 1) for n in range(len(block.keys)))}")
-    if block.limit is not None and block.kind in {BlockKind.ROWS, BlockKind.COMPLETE}:
+    if merge.part_limit is not None:
         if merge.order:
             clauses.append("ORDER BY " + ", ".join(f"{by}{how}" for by, _, how in merge.order))
-        clauses.append(f"LIMIT {block.limit}")
-    elif merge.enough_rows is not None:
-        clauses.append(f"LIMIT {merge.enough_rows}")
+        clauses.append(f"LIMIT {merge.part_limit}")
     return " ".join(clauses)
 
 
-def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> list[Edit]:
+def merge_edits(merge: Merge, spliced: SplicedText, rows: str) -> list[Edit]:
     """Return the edits that turn the original SELECT into the merge query.
 
-    The merge query reads the other executors' results from the table `input_name`. `own` is the SQL
-    that reads the coordinator's shards. It is '' if the coordinator has no shards.
+    `rows` is a query that returns the results of the partial query from all executors.
     """
     block, select = merge.block, merge.block.select
-    arrived = ", ".join(
-        f"{column.state.format(column.name)} AS {column.name}" if column.state else column.name
-        for column in merge.columns
-    )
-    parts = [f"SELECT {arrived} FROM {quoted(input_name)}"]  # noqa: S608 - internal names
-    if own:
-        parts.insert(0, own)
-    source = f"({' UNION ALL '.join(parts)}) AS accel_u"
-    spliced = SplicedText(text.parsed, text.edits)
+    source = f"({rows}) AS accel_u"
     if block.kind is BlockKind.SOURCE:
         return [*_source_edits(block, spliced, source), *merge.edits]
     if block.kind is BlockKind.GROUPS:
@@ -252,7 +255,7 @@ def _grouped_clauses(merge: Merge, spliced: SplicedText, source: str) -> list[st
         for name in ("having", "qualify", "order")
         if select.args.get(name) is not None
     ]
-    clauses += [f", {place}" for place in merge.ties]
+    clauses += [f", {position}" for position in merge.ties]
     return clauses
 
 
@@ -325,15 +328,15 @@ class _Writer:
         merge.columns += [PartColumn(f"{_ITEM}{n}", "") for n in range(len(names))]
         merge.items += [(f"{_ITEM}{n}", name) for n, name in enumerate(names)]
         for ordered, how in self._ordered():
-            place = self._selected(ordered.this, len(names)) or self._place_of(ordered.this)
-            merge.order.append((place, place, how))
+            position = self._selected(ordered.this, len(names)) or self._position_of(ordered.this)
+            merge.order.append((position, position, how))
         self._break_ties(merge)
         return merge
 
     def _break_ties(self, merge: Merge) -> None:
         """Add sort keys so that every executor orders tied rows in the same way."""
-        places = map(str, more_places(self._block.select, self._names))
-        merge.order += [(place, place, "") for place in places]
+        positions = map(str, tie_breakers(self._block.select, self._names))
+        merge.order += [(position, position, "") for position in positions]
 
     def _selected(self, by: exp.Expr, count: int) -> str:
         """Return the select-list position that the sort key `by` refers to, as a string.
@@ -346,19 +349,19 @@ class _Writer:
         """
         if is_by_all(by):
             return "ALL"
-        places = ordered_by(by, self._names.columns_of(self._block.select).order_names)
-        if isinstance(by, exp.Literal) and not places:
+        positions = ordered_by(by, self._names.columns_of(self._block.select).order_names)
+        if isinstance(by, exp.Literal) and not positions:
             raise NotMergeable("the query is ordered by a constant")
-        if places and not 1 <= places[0] <= count:
+        if positions and not 1 <= positions[0] <= count:
             raise NotMergeable("an ORDER BY position is not in the select list")
-        return str(places[0]) if places else ""
+        return str(positions[0]) if positions else ""
 
-    def _place_of(self, by: exp.Expr) -> str:
+    def _position_of(self, by: exp.Expr) -> str:
         """Return the select-list position of the sort expression `by`."""
         items = self._block.select.expressions
-        for place, item in enumerate(items, 1):
-            if not any(map(is_star, items)) and same_column(bare(item), by, self._block.scope):
-                return str(place)
+        for position, item in enumerate(items, 1):
+            if not any(map(is_star, items)) and same_expression(bare(item), by, self._block.scope):
+                return str(position)
         raise NotMergeable("an ORDER BY expression is not in the select list")
 
     def source(self) -> Merge:
@@ -374,15 +377,13 @@ class _Writer:
 
     def _row_order(self, merge: Merge, by: exp.Expr) -> tuple[str, str]:
         """Return the sort key `by` as (key in the partial query, key in the merge query)."""
-        if place := self._selected(by, len(merge.items)):
-            return place, place
+        if position := self._selected(by, len(merge.items)):
+            return position, position
         if by.find(exp.Query, exp.Star):
             raise NotMergeable("ORDER BY contains a subquery or *")
         for node in own_nodes(by):
-            is_alias = isinstance(node, exp.Column) and folded(node.name) in self._aliases()
-            if is_alias or (
-                isinstance(node, exp.Column) and self._block.scope.resolve(node) is None
-            ):
+            is_unknown = isinstance(node, exp.Column) and self._block.scope.resolve(node) is None
+            if is_unknown or self._is_alias(node):
                 raise NotMergeable("an ORDER BY expression refers to select-list aliases")
         if self._block.select.args.get("distinct") is not None:
             raise NotMergeable("an ORDER BY expression is not in the select list")
@@ -405,19 +406,19 @@ class _Writer:
             self._add_call(merge, number)
         if not merge.columns:
             raise NotMergeable("the query has neither grouping keys nor aggregates")
-        merge.ties = more_places(block.select, self._names)
+        merge.ties = tie_breakers(block.select, self._names)
         for item in block.select.expressions:
             merge.names.append(item_name(item, block, self._text))
-            self._replace(merge, bare(item), aliases=frozenset())
+            self._replace(merge, bare(item), "expressions")
         for name in ("having", "qualify"):
             if (clause := block.select.args.get(name)) is not None:
-                self._replace(merge, clause.this, self._aliases())
+                self._replace(merge, clause.this, name)
         if group is not None and block.has_sets:
             self._replace_groups(merge, group)
         for ordered, _ in self._ordered():
             by = ordered.this
             if id(by) not in self._names.bindings.item_names and not is_by_all(by):
-                self._replace(merge, by, self._aliases())
+                self._replace(merge, by, "order")
         return merge
 
     def _add_call(self, merge: Merge, number: int) -> None:
@@ -433,8 +434,8 @@ class _Writer:
             merge.edits.append(edit)
             return
         names = []
-        for place, template in enumerate(call.phases.parts):
-            name = f"{_PARTIAL}{number}" + f"_{place}" * (len(call.phases.parts) > 1)
+        for index, template in enumerate(call.phases.parts):
+            name = f"{_PARTIAL}{number}" + f"_{index}" * (len(call.phases.parts) > 1)
             names.append(name)
             merge.columns.append(self._part_column(name, template, call))
         merge.edits.append(Edit(start=start, end=end, replacement=call.phases.final.format(*names)))
@@ -466,50 +467,63 @@ class _Writer:
     def _replace_groups(self, merge: Merge, group: exp.Expr) -> None:
         """Rewrite the grouping sets to refer to the key columns of the partial results."""
         for element in group_elements(group):
-            key = group_key(self._block, element)
-            place = next(
-                n
-                for n, one in enumerate(self._block.keys)
-                if same_column(one, key, self._block.scope)
-            )
             start, end = span_of(element, self._text)
-            merge.edits.append(Edit(start=start, end=end, replacement=f"{_KEY}{place}"))
+            key = self._key_column(group_key(element, self._block.scope))
+            merge.edits.append(Edit(start=start, end=end, replacement=key))
 
-    def _replace(self, merge: Merge, root: exp.Expr, aliases: frozenset[str]) -> None:
-        """Replace the grouping keys in `root` with the key columns of the partial results."""
+    def _key_column(self, node: exp.Expr) -> str:
+        """Return the column of the partial results that has the grouping key `node`, or ''."""
         block = self._block
-        shown = block.keys[: len(block.keys) - block.hidden]
+        keys = enumerate(block.keys[: len(block.keys) - block.hidden])
+        return next(
+            (f"{_KEY}{n}" for n, key in keys if same_expression(node, key, block.scope)), ""
+        )
+
+    def _replace(self, merge: Merge, root: exp.Expr, clause: str) -> None:
+        """Replace the grouping keys in `root` with the key columns of the partial results.
+
+        `clause` is sqlglot's name for the clause that contains `root`.
+        """
         pending = [(root, False)]
         while pending:
             node, is_windowed = pending.pop()
             field_name = self._field_name(node) if is_unnamed_field(node) else ""
+            node = unparenthesized(node)
             if not is_windowed and is_aggregate(node):
                 continue
             if isinstance(node, exp.Query):
                 if not self._names.is_closed(node):
                     raise NotMergeable("a subquery refers to the grouping columns")
                 continue
-            is_alias = (
-                isinstance(node, exp.Column) and not node.table and folded(node.name) in aliases
-            )
-            place = next(
-                (n for n, key in enumerate(shown) if same_column(node, key, block.scope)), None
-            )
-            if is_alias and not block.scope.is_own_alias(node):
-                if place is not None or block.scope.resolve(node) is not None:
-                    raise NotMergeable(
-                        f"{node.name} is both a column and the alias of another expression"
-                    )
+            if clause != "expressions" and self._is_alias(node):
+                self._check_alias(node, clause)
                 continue
-            if place is not None:
+            key = self._key_column(node)
+            # In HAVING, `x + 1` is not the grouping key `x + 1` if `x` is an alias.
+            if key and not (clause == "having" and any(map(self._is_alias, own_nodes(node)))):
                 start, end = span_of(node, self._text)
-                merge.edits.append(
-                    Edit(start=start, end=end, replacement=f"{field_name}{_KEY}{place}")
-                )
-                continue
-            if isinstance(node, exp.Column):
+                merge.edits.append(Edit(start=start, end=end, replacement=field_name + key))
+            elif isinstance(node, exp.Column):
                 raise NotMergeable(f"{node.name} is not a grouping key")
-            pending += below(node, is_windowed)
+            else:
+                pending += below(node, is_windowed)
+
+    def _is_alias(self, node: exp.Expr) -> bool:
+        """Return whether `node` is a name that the select list gives to another expression."""
+        scope = self._block.scope
+        is_name = isinstance(node, exp.Column) and not node.table
+        return is_name and folded(node.name) in scope.aliases and not scope.is_own_alias(node)
+
+    def _check_alias(self, name: exp.Expr, clause: str) -> None:
+        """Check that DuckDB reads `name` as an alias, even if a column has the same name.
+
+        HAVING prefers the alias unless the column is a grouping key. Other clauses prefer the
+        column.
+        """
+        column = self._block.scope.resolve(name)
+        is_preferred = clause == "having" and column is not None and column[0] != ""
+        if self._key_column(name) or (column is not None and not is_preferred):
+            raise NotMergeable(f"{name.name} is both a column and the alias of another expression")
 
     def _field_name(self, argument: exp.Expr) -> str:
         """Return the prefix `"x" := ` that preserves the field name in `struct_pack(x)`.
@@ -524,23 +538,10 @@ class _Writer:
             raise NotMergeable(UNNAMED_FIELD)
         return f"{quoted(argument.name)} := "
 
-    def _aliases(self) -> frozenset[str]:
-        return self._block.scope.aliases
-
-    def _ordered(self) -> Iterator[tuple[exp.Expr, str]]:
-        """Yield each element of ORDER BY with its direction, such as ` DESC`."""
+    def _ordered(self) -> list[tuple[exp.Expr, str]]:
+        """Return each element of ORDER BY with its direction, such as ` DESC`."""
         order = self._block.select.args.get("order")
-        if order is None:
-            return
-        start, end = span_of(order, self._text)
-        if len(order.expressions) == 1 and is_by_all(order.expressions[0].this):
-            how = _ORDER_BY_ALL.sub("", self._text.text[start:end]).strip()
-            yield order.expressions[0], f" {how}" if how else ""
-            return
-        found = directions(order, self._text)
-        if found is None:
-            raise NotMergeable("the ORDER BY clause uses syntax that cannot be rewritten")
-        yield from zip(order.expressions, found, strict=True)
+        return [] if order is None else [(one, direction_of(one)) for one in order.expressions]
 
 
 def _from_span(select: exp.Select, text: SplicedText) -> tuple[int, int]:

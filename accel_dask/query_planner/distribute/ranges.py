@@ -16,7 +16,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
 from accel_dask.query_planner.prune.shards import value_range
-from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import DAY_MICROSECONDS
@@ -48,13 +48,11 @@ Below this range, a hash table is small enough to fit in the CPU's cache.
 
 def range_edits(text: SplicedText, names: Names, from_shards: FromShards) -> Iterator[Edit]:
     """Yield edits that speed up time zone conversions and `count(DISTINCT ...)`."""
-    lowered, tree = text.text.lower(), text.parsed.tree
     if not names.bindings.is_complete:
         return
-    if "zone" in lowered:
-        yield from _zone_edits(text, names, from_shards)
+    yield from _zone_edits(text, names, from_shards)
     # Each group would need a bitmap of its own, and so would each run of a correlated subquery.
-    if "distinct" in lowered and isinstance(tree, exp.Select) and not tree.args.get("group"):
+    if isinstance(tree := text.parsed.tree, exp.Select) and not tree.args.get("group"):
         yield from _distinct_edits(tree, text, names, from_shards)
 
 
@@ -129,7 +127,7 @@ def _distinct_edits(
             or call.find_ancestor(exp.Query, exp.Window, exp.Filter, exp.Lambda) is not select
         ):
             continue
-        column, *others = argument.expressions
+        column, *others = map(unparenthesized, argument.expressions)
         if others or not isinstance(column, exp.Column) or len(column.parts) > 2:
             continue
         source, span = names.table_column(column), _editable_span(call, text)

@@ -40,9 +40,8 @@ class Sample:
             return f"FROM ({rows}) AS {self.key} USING SAMPLE {self.size} PERCENT (bernoulli)"
         return f"FROM ({rows}) SELECT *, random() AS {self.key} {self._lowest}"
 
-    def of_all(self, parts: list[str]) -> str:
-        """Return the SQL that combines the executors' samples, `parts`, into the final sample."""
-        rows = " UNION ALL ".join(f"({part})" for part in parts)
+    def of_all(self, rows: str) -> str:
+        """Return the SQL that draws the final sample from the executors' samples, `rows`."""
         if self.is_percent:
             return rows
         return f"FROM ({rows}) SELECT * EXCLUDE ({self.key}) {self._lowest}"

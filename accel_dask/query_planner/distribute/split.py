@@ -8,7 +8,7 @@ from functools import partial
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.query_planner.distribute.ranges import FromShards, range_edits
-from accel_dask.query_planner.distribute.spread import spread_fragment
+from accel_dask.query_planner.distribute.spread import SpreadQuery
 from accel_dask.query_planner.distribute.ties import Relation, first_rows_edits, tie_edits
 from accel_dask.query_planner.physical import kind_at, scan_relation, shard_ids, tokens_of
 from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft
@@ -29,13 +29,16 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Replace the table names in the user's SQL text with their shards.
 
     The rest of the text is preserved, so that DuckDB runs what the user wrote. If no single
-    executor has all shards, `spread_fragment` divides the query among several executors.
+    executor has all shards, `SpreadQuery` divides the query among several executors.
 
     Raises:
         ScanLimit: If the query would gather more data than the tenant's limits allow.
     """
     if draft.spread is not None:
-        return spread_fragment(draft, context)
+        query = SpreadQuery(Names(draft), context.tenant)
+        fragment = query.fragment(draft.scans, draft.spread, draft.series, context, str)
+        reasons = (*draft.reasons, *(source.because for source in fragment.inputs))
+        return replace(draft, fragments=(fragment,), reasons=reasons)
 
     def from_shards(scan: Scan, write: Callable[[Scan], str]) -> str:
         return write(dataset_scans(draft)[[one is scan for one in draft.scans].index(True)])
@@ -76,7 +79,7 @@ def statement_sql(
     if any(series.refusal for series in draft.series):
         text.edits.extend(numbered_marks(draft.parsed))
     guards = guard_edits(draft.series, text)
-    ties = [*tie_edits(draft.parsed.tree, text, names)]
+    ties = [*tie_edits(text, names)]
     text.edits.extend([*guards, *name_preserving_edits(draft.parsed, [*prefixes, *guards, *ties])])
     text.edits.extend([*range_edits(text, names, from_shards)])
     if ties:

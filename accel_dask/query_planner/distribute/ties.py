@@ -20,7 +20,7 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
 from accel_dask.query_planner.distribute.ranges import FromShards
-from accel_dask.sql.bind.nodes import count_of
+from accel_dask.sql.bind.nodes import count_of, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -30,8 +30,6 @@ from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 
 _WORDS: Final = re.compile(r"[^\W\d][\w$]*")
-_OTHER_QUERIES: Final = re.compile("summarize|pivot|values")
-_DIRECTION_WORDS: Final = frozenset(["asc", "desc", "nulls", "first", "last"])
 _NOT_ROWS: Final = ("distinct", "group", "having", "joins", "qualify", "sample", "windows")
 
 Relation = Callable[[Scan, Callable[[], Sequence[Column]]], str]
@@ -49,8 +47,8 @@ class FirstRows(NamedTuple):
     """The quoted, qualified name of the sort column."""
     key: str
     """The lowercase, unqualified name of the sort column."""
-    direction: str
-    """The sort direction as written in ORDER BY."""
+    ordered: exp.Expr
+    """The first element of ORDER BY."""
     rows: int
     where: exp.Expr | None
 
@@ -67,7 +65,7 @@ class FirstRows(NamedTuple):
         """Return a `Probe` if the query selects the latest rows. Otherwise return None."""
         columns = self.columns()
         (column,) = (column for column in columns if folded(column.name) == self.key)
-        is_latest = "desc" in self.direction.lower() and column.type in TYPES
+        is_latest = self.ordered.args.get("desc") and column.type in TYPES
         is_useful = is_latest and self.rows in LIMITS
         return Probe(self.scan, column, columns, self.rows, self.where) if is_useful else None
 
@@ -88,35 +86,20 @@ class FirstRows(NamedTuple):
         filtered = f" WHERE {given}" if given else ""
         keys = (
             f"SELECT {self.column} FROM {relation} AS {name}{filtered} "  # noqa: S608 - quoted names
-            f"ORDER BY 1{self.direction} LIMIT {self.rows}"
+            f"ORDER BY 1{direction_of(self.ordered)} LIMIT {self.rows}"
         )
         return f"({self.column} IN ({keys}) OR {self.column} IS NULL)"
 
 
-def tie_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterator[Edit]:
+def tie_edits(text: SplicedText, names: Names) -> Iterator[Edit]:
     """Yield edits that append tie-breaking keys to each ORDER BY that has a LIMIT."""
-    for query in _queries(tree, text.text.lower()):
-        more = "".join(f", {place}" for place in more_places(query, names))
+    for query in text.parsed.find_all(exp.Select, exp.SetOperation):
+        more = "".join(f", {position}" for position in tie_breakers(query, names))
         if _may_have_more(query, names):
             more += ", *"
         span = text.span(query.args["order"]) if more else None
         if span is not None:
             yield Edit(start=span[1], end=span[1], replacement=more)
-
-
-def _queries(tree: exp.Expr, text: str) -> Iterator[exp.Expr]:
-    """Yield the queries in `tree` that may have a LIMIT."""
-    if not any(word in text for word in ("limit", "offset", "fetch")):
-        return
-    if (
-        isinstance(tree, exp.Select)
-        and text.count("select") == 1
-        and text.count("from") == 1
-        and not _OTHER_QUERIES.search(text)
-    ):
-        yield tree  # this is the only query, so avoid walking the tree
-    else:
-        yield from tree.find_all(exp.Select, exp.SetOperation)
 
 
 def first_rows_edits(
@@ -147,7 +130,7 @@ def first_rows_edits(
         yield Edit(start=span[1], end=span[1], replacement=f") AND {condition}")
 
 
-def more_places(query: exp.Expr, names: Names) -> list[int]:
+def tie_breakers(query: exp.Expr, names: Names) -> list[int]:
     """Return the column positions to append to ORDER BY in order to break ties.
 
     The list is empty if the query has no LIMIT or is already ordered by all result columns.
@@ -156,7 +139,7 @@ def more_places(query: exp.Expr, names: Names) -> list[int]:
         return []
     columns = names.columns_of(query).order_names
     given = [ordered_by(ordered.this, columns) for ordered in query.args["order"].expressions]
-    return [place for place in range(1, len(columns) + 1) if [place] not in given]
+    return [position for position in range(1, len(columns) + 1) if [position] not in given]
 
 
 def _may_have_more(query: exp.Expr, names: Names) -> bool:
@@ -220,14 +203,13 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     result = names.columns_of(select)
     is_clear = scope.is_plain and result.are_all
     column = _column(ordered.this, scope, result) if is_clear else None
-    direction = directions(order, text)
-    if column is None or direction is None:
+    if column is None:
         return None
     if "[" in column.type or ("(" in column.type and not column.type.startswith("DECIMAL")):
         return None  # a NULL inside a nested value makes IN return NULL
     key = folded(column.name)
     name = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(key)}"
-    return FirstRows(scan, name, key, direction[0], rows, where)
+    return FirstRows(scan, name, key, ordered, rows, where)
 
 
 def _rows(select: exp.Select) -> int | None:
@@ -262,26 +244,18 @@ def _column(by: exp.Expr, scope: SelectScope, result: Output) -> Column | None:
 
     If a result column and a table column share a name, the result column takes precedence.
     """
-    places = ordered_by(by, result.order_names)
-    if not places:
-        return scope.column(by)
-    found = {column.origins for place, column in enumerate(result.columns, 1) if place in places}
+    positions = ordered_by(by, result.order_names)
+    if not positions:
+        return scope.column(unparenthesized(by))
+    found = {
+        column.origins for position, column in enumerate(result.columns, 1) if position in positions
+    }
     origins = found.pop() if len(found) == 1 else ()
     (scan,) = scope.scans.values()
     return scan.route.columns[origins[0].place.column] if origins else None
 
 
-def directions(order: exp.Expr, text: SplicedText) -> list[str] | None:
-    """Return the direction of each ORDER BY element, such as ` DESC`, or None if unrecognized."""
-    whole, spans = text.span(order), [text.span(ordered.this) for ordered in order.expressions]
-    known = [span for span in spans if span is not None]
-    if whole is None or len(known) < len(spans):
-        return None
-    until = [*(start for start, _ in known[1:]), whole[1]]
-    words = [
-        text.text[end:start].rstrip().removesuffix(",").strip()
-        for (_, end), start in zip(known, until, strict=True)
-    ]
-    if any(set(direction.lower().split()) - _DIRECTION_WORDS for direction in words):
-        return None
-    return [f" {direction}" * bool(direction) for direction in words]
+def direction_of(ordered: exp.Expr) -> str:
+    """Return the SQL for the direction of an ORDER BY element, such as ` DESC`, or ''."""
+    is_descending, has_nulls_first = (bool(ordered.args.get(n)) for n in ("desc", "nulls_first"))
+    return " DESC" * is_descending + " NULLS FIRST" * has_nulls_first

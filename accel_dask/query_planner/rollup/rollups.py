@@ -199,7 +199,7 @@ def choose_rollups(draft: QueryDraft, context: PlanContext) -> tuple[QueryDraft,
     described = tuple(dict.fromkeys([*descriptions, *notes]))
     if not chosen:
         return replace(draft, periods=periods.examined, rollups=described), []
-    orders = order_edits(text.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
+    orders = order_edits(text, Names(draft), frozenset(rewritten_selects))
     by_scan = {id(rollup.scan): rollup for rollup in chosen}
     changed = replace(
         draft,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import difflib
-import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cached_property
@@ -15,16 +14,12 @@ from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.frontends.duckdb.places import value_spans
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.types import Kind, Type
 
-_NAMES: Final = re.compile(r"""'[^']*'|"((?:[^"]|"")*)"|([^\W\d][\w$]*)""")
-"""Matches a quoted or plain name.
-
-It also matches string literals, so that double quotes inside a string are not taken for a name.
-"""
 _TEXT_WIDTH: Final = 4
+_UNRESOLVED, _IGNORED = 0, 1
+"""Values that stand in for the ID of a table's node."""
 _MAX_MISSPELLED: Final = 3
 """The number of unknown names for which similar columns are kept. Comparing names is slow."""
 
@@ -47,35 +42,25 @@ class UsedColumns:
         self._without = without
 
     @cached_property
-    def _words(self) -> Counter[str]:
-        """The number of occurrences of each name in the SQL text."""
-        text = self._parsed.text
-        for start, end in (*self._without, *value_spans(self._parsed)):
-            text = text[:start] + " " * (end - start) + text[end:]
-        return Counter(
-            folded(quoted.replace('""', '"') or plain) for quoted, plain in _NAMES.findall(text)
-        )
+    def _references(self) -> dict[str, Counter[int]]:
+        """The number of references to each column name, by the ID of the table's node.
 
-    @cached_property
-    def _resolved_counts(self) -> dict[str, Counter[int]]:
-        """The number of references to each column name, counted separately for each table.
-
-        The outer key is the column name, and the inner key is the ID of the table's node. The inner
-        key 0 marks a name that could not be resolved. An unresolved name may stand for a whole row,
-        as in `SELECT t FROM t`.
+        A name that could not be resolved is marked with `_UNRESOLVED`. It may stand for a whole
+        row, as in `SELECT t FROM t`.
         """
         text = SplicedText(self._parsed, ())
-        seen: set[tuple[int, int] | None] = set()
-        known: dict[str, Counter[int]] = {}
+        seen: set[tuple[int, int] | None] = {None}
+        references: dict[str, Counter[int]] = {}
         for column, joined in self._bindings.columns.values():
-            span, key = text.span(column), joined.find(column)
-            counts = known.setdefault(folded(column.name), Counter())
+            span, key = text.name_span(column.this), joined.find(column)
+            counts = references.setdefault(folded(column.name), Counter())
             if key is None:
-                counts[0] = 0
-            elif span and span not in seen and not any(a <= span[0] < b for a, b in self._without):
-                counts[id(key[0].node)] += 1
-            seen.add(span)
-        return known
+                counts[_UNRESOLVED] = 0
+            elif span not in seen:  # sqlglot copies some nodes
+                is_ignored = any(a <= span[0] < b for a, b in self._without if span)
+                counts[_IGNORED if is_ignored else id(key[0].node)] += 1
+                seen.add(span)
+        return references
 
     @cached_property
     def _unknown(self) -> list[str]:
@@ -107,9 +92,9 @@ class UsedColumns:
         columns, node = scan.route.columns, scan.reference.node
         if scan.route.table != DATA_TABLE:
             # A statement that reads a rollup names each column that it uses.
-            names = self._words.keys() | self._resolved_counts.keys()
+            names = self._parsed.words
             return tuple(column for column in columns if folded(column.name) in names) or columns
-        is_row = 0 in self._resolved_counts.get(folded(node.alias_or_name), ())
+        is_row = _UNRESOLVED in self._references.get(folded(node.alias_or_name), ())
         if is_row or id(node) in self._bindings.whole or not self._bindings.is_complete:
             return columns
         # DuckDB's error for an unknown name can suggest only the columns that are selected here.
@@ -125,9 +110,10 @@ class UsedColumns:
         return used or (min(columns, key=lambda column: least_width(column.type)),)
 
     def _is_used(self, name: str, table: int) -> bool:
-        known = self._resolved_counts.get(name, Counter[int]())
-        # A column is unused only if every occurrence of its name resolves to another table.
-        return self._words[name] > known.total() or known[table] > 0
+        # A column is unused only if every occurrence of its name resolves to another table. The
+        # tree alone would not do: sqlglot takes some columns for keywords, such as `current_date`.
+        references = self._references.get(name, Counter[int]())
+        return self._parsed.words[name] > references.total() or references[table] > 0
 
 
 def may_read(draft: QueryDraft, context: PlanContext, test: Callable[[str], bool]) -> bool:

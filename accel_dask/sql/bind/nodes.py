@@ -7,6 +7,8 @@ from typing import Any, Final
 
 from sqlglot import exp
 
+from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
+
 
 def has_only(node: exp.Expr, *names: str) -> bool:
     """Return whether `node` has no sqlglot arguments other than `names`.
@@ -47,6 +49,13 @@ def count_of(clause: exp.Expr) -> int | None:
 def bare(item: exp.Expr) -> exp.Expr:
     """Return a select-list item without its alias."""
     return item.this if isinstance(item, exp.Alias) else item
+
+
+def unparenthesized(node: exp.Expr) -> exp.Expr:
+    """Return `node` without the parentheses around it. A unary plus is kept."""
+    while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
+        node = node.this
+    return node
 
 
 def own_select(table: exp.Expr) -> exp.Select | None:

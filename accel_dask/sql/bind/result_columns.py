@@ -9,7 +9,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.sources import (
     UNKNOWN_OUTPUT,
     Joined,
@@ -105,6 +105,7 @@ def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
     position = position_of(by)
     if position is not None:
         return [position]
+    by = unparenthesized(by)
     if not isinstance(by, exp.Column) or by.table:
         return []
     return [place for place, name in enumerate(names, 1) if name == folded(by.name)]

@@ -12,7 +12,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import QueryDraft
 from accel_dask.sql.bind.binder import bind
-from accel_dask.sql.bind.nodes import column_at, is_joined_list
+from accel_dask.sql.bind.nodes import column_at, is_joined_list, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
@@ -168,7 +168,9 @@ class SelectScope:
         """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
         name, key = folded(column.name), self.resolve(column)
         named = [item.this for item in self.select.expressions if folded(item.alias) == name]
-        return key is not None and len(named) == 1 and self.resolve(named[0]) == key
+        return (
+            key is not None and len(named) == 1 and self.resolve(unparenthesized(named[0])) == key
+        )
 
     def column(self, column: exp.Expr) -> Column | None:
         """Return the dataset column that `column` refers to, or None if that is uncertain."""

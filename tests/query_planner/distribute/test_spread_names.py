@@ -109,6 +109,26 @@ def test_order_by_duplicate_name_matches_duckdb(worlds: list[SpreadWorld], sql: 
     check(worlds, sql)
 
 
+HAVING = """
+select sum(x) as leg from hops group by leg + 1 having leg + 1 > 3
+select sum(x) as leg from hops h group by h.leg + 1 having leg + 1 > 3
+select sum(x) as leg from hops h group by leg + 1 having h.leg + 1 > 3
+select sum(x) as leg from hops h group by h.leg having (leg) > 1
+select sum(x) as leg from hops h group by leg, leg + 1 having leg + 1 > 2
+select leg, sum(x) as x from hops group by leg having x > 45
+select sum(x) as x from pairs join airlines on x = carrier group by kind having x > 20
+select count(*) as carrier from (select x as carrier from hops) join airlines a using (carrier) group by a.carrier having carrier > 1
+select count(*) as carrier from hops h join airlines a on h.leg = a.carrier join airlines b using (carrier) group by a.carrier having carrier > 1
+"""
+
+
+@pytest.mark.parametrize("sql", HAVING.strip().splitlines())
+def test_alias_hides_a_column_in_having_unless_the_column_is_a_key(
+    worlds: list[SpreadWorld], sql: str
+) -> None:
+    check(worlds, sql)
+
+
 OUTER_AGGREGATES = """
 select (select max(h.x)) as m from hops h
 select (select sum(x) from airlines where carrier = 1) as m from hops

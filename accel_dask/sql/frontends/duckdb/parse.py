@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import pairwise
@@ -95,6 +96,7 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
             for first, following in pairwise([*firsts, len(lexemes)])
         ),
         token_starts=tuple(token.start for token in tokens),
+        words=Counter([lexeme.word for lexeme in lexemes if lexeme.word]),
     )
     replaced = [Edit(start=table.start, end=table.end, replacement="") for table in tables]
     aliases = name_preserving_edits(parsed, [*parsed.edits, *replaced])

@@ -1,0 +1,328 @@
+"""Compiles a statement whose shards are on several executors.
+
+One executor, the coordinator, runs the user's query. Each of the other executors runs a query on
+its own shards, called a *part*. An *exchange* transfers the results of the parts to the
+coordinator, which reads them as a named table, called an *input*.
+
+If a SELECT can be computed in parts (see `blocks`), it is rewritten to read the partial results
+from an input. Any table outside such a SELECT is gathered. That is, the table is replaced with the
+union of the coordinator's shards and an input that holds the remaining rows. Where possible,
+executors omit unused columns and filter the rows before sending them.
+
+The result depends on no literal, shard or executor. `spread` supplies those for each run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import compress
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.errors import UnsupportedQuery
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import TenantId
+from accel_dask.model.names import quoted
+from accel_dask.query_planner.distribute.blocks import (
+    Block,
+    BlockKind,
+    BlockReader,
+    NotMergeable,
+    from_clauses,
+    source_parts,
+)
+from accel_dask.query_planner.distribute.gathering import (
+    Condition,
+    Conditions,
+    is_for_existence,
+    may_be_distinct,
+)
+from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
+from accel_dask.query_planner.distribute.merge import Merge, merge_edits, part_sql, prepare
+from accel_dask.query_planner.distribute.samples import sample_of
+from accel_dask.query_planner.distribute.set_orders import order_edits
+from accel_dask.query_planner.distribute.templates import Placeholders, Template
+from accel_dask.query_planner.distribute.ties import tie_edits
+from accel_dask.query_planner.plan import Series
+from accel_dask.query_planner.series import guard_edits
+from accel_dask.sql.bind.columns import UsedColumns, least_width
+from accel_dask.sql.bind.nodes import conjuncts_of, opaque_part, own_select
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits, table_edit
+from accel_dask.sql.tree import Edit
+
+
+class Layout(NamedTuple):
+    """The facts about the placement of shards that decide how a statement is distributed.
+
+    Each field has one element for each table of the statement.
+    """
+
+    is_spread: tuple[bool, ...]
+    """Whether the coordinator lacks some of the table's shards."""
+    is_everywhere: tuple[bool, ...]
+    """Whether every executor has all of the table's shards."""
+    disjoint: tuple[frozenset[str], ...]
+    """The table's `partitioning_columns` in which no value occurs on two executors."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Exchange:
+    """A transfer of rows or partial results of one table to the coordinator."""
+
+    table: int
+    """The index of the table's scan."""
+    part: Template
+    """The query that each of the other executors runs on its shards."""
+    local: Template
+    """The query with which the coordinator reads its own shards, as a branch of a UNION."""
+    columns: str
+    """The select list with which the coordinator reads the results of the parts."""
+    kind: str
+    """What the executors send, as shown by EXPLAIN."""
+    reason: str
+    """The reason why the executors cannot send partial results, or '' if there is none."""
+    enough_rows: int | None
+    """See `PartInput.enough_rows`."""
+    has_table_rows: bool = False
+    """Whether the executors send at most one row for each row of the table."""
+    row_bytes: int | None = None
+    """If the executors send every row of the table, the minimum size of a row. Otherwise None."""
+
+
+class Distribution(NamedTuple):
+    """A statement that is compiled for one `Layout`."""
+
+    sql: Template
+    """The coordinator's query."""
+    exchanges: tuple[Exchange, ...]
+
+
+def distribute(
+    names: Names, tenant: TenantId, layout: Layout, series: Sequence[Series]
+) -> Distribution:
+    """Split each SELECT across the executors where possible, and gather the remaining tables.
+
+    Raises:
+        UnsupportedQuery: If the result depends on the order of the rows.
+    """
+    parsed = names.parsed
+    text = SplicedText(parsed, [*parsed.edits, *parameter_edits(parsed)])
+    text.edits.extend(names.own_prefixes(text, tenant))
+    text.edits.extend(guard_edits(series, text))
+    text.edits.extend(tie_edits(text, names))
+    text.edits.extend(name_preserving_edits(parsed, text.edits[len(parsed.edits) :]))
+    return _Splitter(names, text, layout).split()
+
+
+class _Splitter:
+    """Splits a statement into the coordinator's query and the queries for the other executors."""
+
+    def __init__(self, names: Names, text: SplicedText, layout: Layout) -> None:
+        self._names = names
+        self._text = text
+        tables = list(names.scans)
+        self._spread = frozenset(compress(tables, layout.is_spread))
+        self._everywhere = frozenset(compress(tables, layout.is_everywhere))
+        self._disjoint = dict(zip(tables, layout.disjoint, strict=True))
+        self._columns = UsedColumns(names)
+        self._placeholders = Placeholders(names.scans.values())
+        self._gather_reasons: dict[int, str] = {}
+        """Maps a table's node ID to the reason why its rows must be sent to the coordinator."""
+        self._exchanges: list[Exchange] = []
+
+    def split(self) -> Distribution:
+        merges = self._find_merges()
+        merged = {id(scan) for one in merges for scan in (one.block.spread, *one.block.others)}
+        self._add_tables([scan for scan in self._names.scans.values() if id(scan) not in merged])
+        # Inner blocks are found after their enclosing blocks but must be rewritten first.
+        for merge in reversed(merges):
+            self._add_merge(merge)
+        replaced = frozenset(id(merge.block.select) for merge in merges)
+        self._text.edits.extend(order_edits(self._text, self._names, replaced))
+        return Distribution(self._placeholders.template(self._text.all()), tuple(self._exchanges))
+
+    def _find_merges(self) -> list[Merge]:
+        reader = BlockReader(
+            self._text, self._names, self._spread, self._everywhere, self._disjoint
+        )
+        merges = []
+        pending: list[exp.Expr] = [self._names.parsed.tree]
+        while pending:
+            node = pending.pop()
+            if isinstance(node, exp.Join) and node.method.upper() == "POSITIONAL":
+                raise UnsupportedQuery(
+                    "POSITIONAL JOIN is not supported for tables that are spread over several "
+                    "executors, because their rows have no defined order. Join on a key "
+                    "instead."
+                )
+            if isinstance(node, exp.Select) and any(
+                id(clause.this) in self._spread for clause in from_clauses(node)
+            ):
+                try:
+                    merges.append(self._merge(reader, node))
+                except NotMergeable as reason:
+                    for clause in from_clauses(node):
+                        for table in clause.find_all(exp.Table):
+                            self._gather_reasons.setdefault(id(table), str(reason))
+                else:
+                    pending += _coordinator_clauses(merges[-1].block)
+                    continue
+            pending += node.iter_expressions()
+        return merges
+
+    def _merge(self, reader: BlockReader, select: exp.Select) -> Merge:
+        """Return the cheapest way to split `select` across several executors.
+
+        Raises:
+            NotMergeable: If it cannot be split. The message gives the reason.
+        """
+        if part := opaque_part(select):
+            raise NotMergeable(f"the query uses {part}")
+        reasons: list[NotMergeable] = []
+        for read in (reader.read_complete, reader.read, reader.read_source):
+            try:
+                merge = prepare(read(select), self._text, self._names)
+            except NotMergeable as reason:
+                reasons.append(reason)
+            else:
+                merge.why = str(reasons[1]) if len(reasons) > 1 else ""
+                is_of_rows = merge.block.kind is BlockKind.ROWS and not merge.order
+                merge.is_distinct = is_of_rows and is_for_existence(merge.block.spread, self._names)
+                merge.enough_rows = None if merge.is_distinct else self._enough_of(merge.block)
+                return merge
+        raise reasons[1]
+
+    def _enough_of(self, block: Block) -> int | None:
+        """Return the number of rows needed to satisfy the LIMIT of `block`.
+
+        Return None if the coordinator needs all rows from the executors.
+        """
+        select = block.select
+        are_result_rows = {
+            BlockKind.ROWS: True,
+            BlockKind.COMPLETE: not select.args.get("distinct"),
+            BlockKind.SOURCE: is_projection(select, self._text),
+            BlockKind.GROUPS: False,
+        }
+        return enough_rows(select, self._text) if are_result_rows[block.kind] else None
+
+    def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
+        """Return how many rows the LIMIT needs from `scan`, or None if it needs all rows.
+
+        `conditions` are the filters that the executors apply. If these filters cover only part of
+        the WHERE clause, all rows are needed.
+        """
+        select = own_select(scan.reference.node)
+        if select is None or not is_projection(select, self._text):
+            return None
+        if select.args.get("joins") or scan.reference.node.args.get("joins"):
+            return None
+        where = select.args.get("where")
+        pushed = {condition.span for condition in conditions} - {None}
+        if where is not None and not {*map(self._text.span, conjuncts_of(where.this))} <= pushed:
+            return None
+        return enough_rows(select, self._text)
+
+    def _add_merge(self, merge: Merge) -> None:
+        """Rewrite a SELECT so that it merges the partial results of the executors."""
+        block, template = merge.block, self._placeholders.template
+        sql = part_sql(merge, self._text, self._placeholders, self._columns)
+        is_whole = block.kind is BlockKind.SOURCE and len(source_parts(block.select)) == 1
+        rows = self._add_exchange(
+            Exchange(
+                table=self._placeholders.index(block.spread),
+                part=template(sql),
+                local=template(sql if merge.part_limit is None else f"({sql})"),
+                columns=", ".join(column.received for column in merge.columns),
+                kind=block.kind.value,
+                reason=merge.why,
+                enough_rows=merge.enough_rows,
+                row_bytes=merge.width if is_whole and merge.enough_rows is None else None,
+            )
+        )
+        self._text.edits.extend(merge_edits(merge, self._text, rows))
+
+    def _add_tables(self, scans: list[Scan]) -> None:
+        """Replace each table in `scans` with its local shards and any rows from other executors."""
+        reader = Conditions(self._text, self._names, self._everywhere, self._placeholders)
+        spread = [scan for scan in scans if id(scan.reference.node) in self._spread]
+        gathered = {id(scan): reader.of(scan) for scan in spread}
+        spans = [one.span for found in gathered.values() for one in found if one.span is not None]
+        remaining = UsedColumns(self._names, spans)
+        for scan in scans:
+            if id(scan) in gathered:
+                relation = self._gather(scan, remaining.of(scan), gathered[id(scan)])
+            else:
+                relation = self._placeholders.table(scan, remaining.of(scan))
+            self._text.edits.append(table_edit(scan.reference, relation))
+        # Conditions that were pushed down need not be evaluated again.
+        self._text.edits.extend(Edit(start=a, end=b, replacement="true") for a, b in spans)
+
+    def _gather(self, scan: Scan, columns: tuple[Column, ...], conditions: list[Condition]) -> str:
+        """Return a FROM item with `columns` of the rows of `scan` that satisfy `conditions`."""
+        enough = self._enough_gathered(scan, conditions)
+        sample = sample_of(scan, self._text)
+        read = self._columns.of(scan)
+        is_whole = not conditions and sample is None and enough is None
+        row_bytes = sum(least_width(column.type) for column in columns) if is_whole else None
+        if not set(columns) <= set(read):  # only the row count matters, so any column will do
+            columns = (min(read, key=lambda column: least_width(column.type)),)
+        is_distinct = (
+            enough is None
+            and is_for_existence(scan, self._names)
+            and may_be_distinct(column.type for column in columns)
+        )
+        selected = ", ".join(quoted(column.name) for column in columns)
+        alias = quoted(scan.reference.node.alias_or_name)
+        source = f"{selected} FROM {self._placeholders.table(scan, read)} AS {alias}"
+        part = f"SELECT {'DISTINCT ' * is_distinct}{source}{_where(conditions)}"
+        local = f"SELECT {source}{_where([one for one in conditions if one.span is not None])}"
+        if sample is not None:
+            part, local = sample.of_part(part), f"({sample.of_part(local)})"
+            self._text.edits.append(sample.removal)
+        rows = self._add_exchange(
+            Exchange(
+                table=self._placeholders.index(scan),
+                part=self._placeholders.template(
+                    part if enough is None else f"{part} LIMIT {enough}"
+                ),
+                local=self._placeholders.template(local),
+                columns=selected if sample is None else "*",
+                kind="rows",
+                reason=self._gather_reasons.get(id(scan.reference.node), ""),
+                enough_rows=enough,
+                has_table_rows=True,
+                row_bytes=row_bytes,
+            )
+        )
+        return f"({rows if sample is None else sample.of_all(rows)})"
+
+    def _add_exchange(self, exchange: Exchange) -> str:
+        """Return a placeholder for a query that returns the rows of `exchange` from all shards."""
+        index = len(self._exchanges)
+        self._exchanges.append(exchange)
+        return self._placeholders.add(lambda run: run.exchanges[index])
+
+
+def _coordinator_clauses(block: Block) -> list[exp.Expr]:
+    """Return the clauses that the coordinator evaluates itself when `block` is distributed.
+
+    The caller searches these clauses for subqueries, which may also need to be distributed.
+    """
+    select = block.select
+    if block.kind is BlockKind.GROUPS:
+        names = ("having", "qualify", "order")
+        return [select.args[name] for name in names if select.args.get(name) is not None]
+    if block.kind is BlockKind.SOURCE:
+        done = {id(part) for part in source_parts(select)}
+        return [part for part in select.iter_expressions() if id(part) not in done]
+    return []
+
+
+def _where(conditions: list[Condition]) -> str:
+    return " WHERE " * bool(conditions) + " AND ".join(f"({one.sql})" for one in conditions)

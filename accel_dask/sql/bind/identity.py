@@ -1,0 +1,60 @@
+"""Compares expressions by what they refer to, regardless of how they are spelled."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+from itertools import zip_longest
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.sql.bind.nodes import unparenthesized
+from accel_dask.sql.bind.scopes import SelectScope
+from accel_dask.sql.frontends.duckdb.sized_calls import called
+
+Identity = tuple[Hashable, ...]
+
+
+def identity(node: exp.Expr, scope: SelectScope) -> Identity:
+    """Return a value that is equal for two spellings of the expression `node` of one SELECT.
+
+    Parentheses, the qualifiers and letter case of names, and the syntax of a cast make no
+    difference. DuckDB ignores the same differences when it matches an expression with a grouping
+    key. The identity of a resolved column is `(key,)`, where `key` is its `Key`.
+
+    A name is resolved as a column if possible. The caller must exclude aliases that hide a column.
+    """
+    return tuple(_symbols(node, scope))
+
+
+def same_expression(one: exp.Expr, other: exp.Expr, scope: SelectScope) -> bool:
+    """Return whether two expressions have the same `identity`, stopping at the first difference."""
+    return all(a == b for a, b in zip_longest(_symbols(one, scope), _symbols(other, scope)))
+
+
+def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:
+    """Yield a symbol for each node and each value of the tree `root`, in prefix order."""
+    pending: list[tuple[object, bool]] = [(root, False)]
+    while pending:
+        node, is_nested = pending.pop()
+        if isinstance(node, exp.Expr):
+            node = unparenthesized(node)
+        if isinstance(node, list):
+            yield len(node)
+            pending += [(item, is_nested) for item in node]
+        elif not isinstance(node, exp.Expr):
+            yield node.lower() if isinstance(node, str) else node
+        elif isinstance(node, exp.Column) and isinstance(node.this, exp.Identifier):
+            # The names in a subquery belong to another scope.
+            key = None if is_nested else scope.resolve(node)
+            yield key or (exp.Column, *(folded(part.name) for part in node.parts))
+        elif isinstance(node, exp.Placeholder):
+            yield exp.Placeholder, node.this or id(node)  # each `?` is a different parameter
+        elif isinstance(node, exp.Literal | exp.Identifier):
+            yield type(node).__name__, node.is_string, node.this
+        else:
+            names = sorted(name for name, value in node.args.items() if value)
+            # sqlglot uses one node type for several functions.
+            yield type(node), "" if isinstance(node, exp.Cast) else called(node), *names
+            is_nested = is_nested or isinstance(node, exp.Query)
+            pending += [(node.args[name], is_nested) for name in names]
