@@ -12,9 +12,8 @@ from accel_dask.access.unparsed import has_unparsed_columns
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded, quoted
-from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.parse import parse
@@ -22,7 +21,6 @@ from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 
 ALIAS: Final = holes.hole(holes.ALIAS)
-_NO_ROUTES: Final = RoutingTable(0, {}, {}, {}, b"")
 _ANY_SIZE: Final = Quota(max_joins=1000, max_set_operations=1000)
 """A quota for parsing views and policies.
 
@@ -243,10 +241,7 @@ def parse_definition(sql: str, tenant: TenantId) -> ParsedQuery:
     Raises:
         QueryError: If the gate rejects the statement.
     """
-    context = PlanContext(tenant=tenant, routing=_NO_ROUTES, quota=_ANY_SIZE)
-    parsed = parse(QueryDraft(sql=sql), context).parsed
-    assert parsed is not None
-    return parsed
+    return parse(sql, tenant, _ANY_SIZE)
 
 
 def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
@@ -259,7 +254,7 @@ def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
         Scan(reference=reference, route=relation.route, shards=())
         for reference, relation in zip(parsed.tables, relations, strict=True)
     )
-    names = Names(QueryDraft(sql=parsed.text, parsed=parsed, scans=scans))
+    names = Names(parsed, scans)
     columns = {name for one in relations for name in (*one.base.names, *one.base.values)}
     if has_unparsed_columns(parsed, columns):
         names.bindings = names.bindings._replace(is_complete=False)

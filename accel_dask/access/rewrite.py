@@ -46,14 +46,15 @@ not distribute a statement that uses it.
 class Rewritten:
     """A statement with its views expanded and its grants applied.
 
-    It can be reused for a statement that differs only in its literals, provided that
-    `literal_classes` returns the same result for both statements, and that the statement's ENUM
-    casts do not depend on its literals.
+    It can be reused for a statement that differs only in literals that are not `fixed`, provided
+    that `literal_classes` returns the same result for both statements.
     """
 
     sql: str
-    """The statement, with placeholders for claims and for the literals in `ParsedQuery.places`."""
+    """The statement, with placeholders for claims and for `ParsedQuery.literals`."""
     has_barrier: bool
+    fixed: tuple[int, ...]
+    """The indexes of the literals that the result depends on, such as a label that is cast."""
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
         """Return the statement's SQL with all placeholders filled in.
@@ -114,7 +115,7 @@ class _Rewriter:
         self._conditions = Conditions(self._names, self._is_safe, known)
         literals = (
             Edit(start=at.start, end=at.end, replacement=holes.hole(holes.LITERAL, at.number))
-            for at in parsed.places
+            for at in parsed.literals
         )
         self._casts = enum_casts(self._names)
         operands = self._casts.added_to([*numbered_marks(parsed), *literals])
@@ -146,7 +147,8 @@ class _Rewriter:
         for select in self._parsed.find_all(exp.Select):
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
         sql = SplicedText(self._parsed, [*self._text.edits, *edits]).all()
-        return Rewritten(sql, has_barrier)
+        labels = self._parsed.literals if self._casts.depends_on_values else ()
+        return Rewritten(sql, has_barrier, (*self._parsed.fixed, *(one.number for one in labels)))
 
     def _is_safe(self, place: Place) -> bool:
         relation = self._relations[id(self._names.bindings.nodes[place.table])]

@@ -6,10 +6,10 @@ single version of the table.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from copy import copy
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from accel_dask.model.access.providers import NO_PROVIDERS, IdentityProvider, Providers
 from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
@@ -115,16 +115,21 @@ class DatasetRoute:
     served_from: int = 0
     served_until: int = 0
     """For a RETAINED epoch, the revision at which it stopped serving. Otherwise 0."""
-    rollup_routes: dict[int, DatasetRoute] = field(
-        default_factory=dict, init=False, repr=False, compare=False
-    )
-    """The routes that the planner has cached for rollups. The key is the rollup's index in
-    `rollups`.
-    """
     disabled_rollups: frozenset[str] = frozenset()
     """The names of the rollups that must not be read, because they gave a wrong result."""
     is_view: bool = False
     """Whether this route stands for a view in a catalog listing. If so, it has no data."""
+    derived: dict[Hashable, Any] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
+    """What the planner has computed from this route alone, such as the routes of its rollups."""
+
+    def schema_only(self) -> DatasetRoute:
+        """Return this route without its shards, statistics, executors and rollups."""
+        return DatasetRoute(
+            dataset_id=self.dataset_id, epoch=self.epoch, snapshot_id=None, columns=self.columns,
+            shards=(), executors=(), table=self.table,
+        )  # fmt: skip
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route's epoch and the given `epoch` contain identical rows."""
@@ -183,6 +188,15 @@ class _Entry(NamedTuple):
     failure: str | None = None
 
 
+class TenantRoutes(NamedTuple):
+    """The serving routes of one tenant, arranged for the planner."""
+
+    by_id: Mapping[DatasetId, DatasetRoute]
+    by_name: Mapping[str, DatasetRoute]
+    """The routes by the lowercase name of their dataset."""
+    executors: tuple[ExecutorRoute, ...]
+
+
 class RoutingTable:
     """An immutable routing table, built from the cluster's state at `revision`."""
 
@@ -227,7 +241,19 @@ class RoutingTable:
         """Groups of dataset names that differ only in case. The key is the tenant and the
         lower-case name.
         """
+        self._tenant_routes: dict[TenantId, TenantRoutes] = {}
         self._summarize({key.tenant for key in (*self.declared, *datasets, *self.fallbacks)})
+
+    def routes_of(self, tenant: TenantId) -> TenantRoutes:
+        """Return the serving routes and the executors of `tenant`."""
+        by_id, known = self.datasets.of(tenant), self._tenant_routes.get(tenant)
+        if known is None or known.by_id is not by_id:  # Copies of a table share the dictionary.
+            routes = self.datasets_of(tenant)
+            executors = {(e.worker, e.generation): e for route in routes for e in route.executors}
+            by_name = {folded(route.dataset_id.name): route for route in routes}
+            known = TenantRoutes(by_id, by_name, tuple(executors.values()))
+            self._tenant_routes[tenant] = known
+        return known
 
     def changed(self, entries: Mapping[DatasetId, _Entry]) -> RoutingTable:
         """Return a copy in which the datasets in `entries` are replaced."""

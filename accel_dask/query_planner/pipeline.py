@@ -1,114 +1,103 @@
-"""Lists the passes that turn SQL into a plan, in order."""
+"""The planner's entry points. The two phases of planning are described in `compiled`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Hashable
+from contextlib import nullcontext
 from typing import Final
 
-from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
-from accel_dask.model.datasets.rollup import rollup_name
-from accel_dask.model.ids import DatasetId, ShardId, TenantId
-from accel_dask.model.routing import DatasetRoute, ExecutorRoute, build_routing
-from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.distribute.split import split
-from accel_dask.query_planner.month_starts import optimize_date_trunc
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan, UsedDataset
-from accel_dask.query_planner.prune.prune import prune
-from accel_dask.query_planner.query_limits import bound
-from accel_dask.query_planner.repeatable import check_repeatable
-from accel_dask.query_planner.rollup.rollups import use_rollups
-from accel_dask.query_planner.route import route, shard_reads
+from accel_dask.model.ids import TenantId
+from accel_dask.model.routing import DatasetRoute, ExecutorRoute
+from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.compiled import CompiledQuery, compile_query
+from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage, lineage_of
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.cache import StatementCache, Turn
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.rewrites.duckdb_workarounds import work_around_engine_bugs
-from accel_dask.sql.rewrites.enum_order import keep_enum_order
-from accel_dask.sql.rewrites.session import replace_session_values
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 
-Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
-
-_PRUNING: Final[tuple[Pass, ...]] = (
-    resolve, check_repeatable, keep_enum_order, prune, replace_session_values,
-)  # fmt: skip
-PASSES: Final[tuple[Pass, ...]] = (
-    parse, *_PRUNING, use_rollups, work_around_engine_bugs, bound, route, split,
-    optimize_date_trunc,
-)  # fmt: skip
-"""The planner passes, in the order in which they run.
-
-`cache.outlines` skips some of the later passes, which only rewrite the SQL text.
-"""
+_BYTES_PER_NODE: Final = 1000
+"""The estimated memory of a compiled statement for each node of its tree."""
 
 
-def plan_query(sql: str, context: PlanContext) -> QueryPlan:
+def plan_query(
+    sql: str,
+    context: PlanContext,
+    cache: StatementCache | None = None,
+    compile_lock: Turn = nullcontext,
+) -> QueryPlan:
     """Return the plan for `sql`.
+
+    The statement is compiled only if `cache` has no compilation for it. Compiling happens inside
+    `compile_lock`, with which the caller can limit how many statements are compiled at once.
 
     Raises:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If no executor can run it at the moment.
     """
-    return plan_of(drafted(parse(QueryDraft(sql=sql), context), context), context)
+    fingerprint = DUCKDB.fingerprint(sql)
+    query, routes = compiled(sql, fingerprint, context, cache, compile_lock)
+    return query.plan(sql, fingerprint, routes, context, compile_lock)
 
 
-def drafted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Run all remaining planner passes on a `draft` that has already been parsed.
-
-    Raises:
-        QueryError, NotResident: See `plan_query`.
-    """
-    if not context.seed:
-        context = replace(context, seed=draft.sql)
-    for step in PASSES[1:]:
-        draft = step(draft, context)
-    return draft
-
-
-def pruned(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Run the passes on a parsed `draft`, but stop before rollups are chosen.
+def compiled(
+    sql: str,
+    fingerprint: Fingerprint,
+    context: PlanContext,
+    cache: StatementCache | None = None,
+    compile_lock: Turn = nullcontext,
+) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]]:
+    """Return the compilation of `sql` and the routes of its tables; see `plan_query`.
 
     Raises:
-        QueryError, NotResident: See `plan_query`.
+        QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
+        NotResident: If one of its datasets has no epoch that is ready.
     """
-    for step in _PRUNING:
-        draft = step(draft, context)
-    return draft
+    if found := _cached(fingerprint, context, cache):
+        return found
+    with compile_lock():
+        # Another thread may have compiled the statement while this one waited.
+        if found := _cached(fingerprint, context, cache):
+            return found
+        query = compile_query(sql, fingerprint, context)
+    parsed = query.names.parsed
+    if cache is not None:
+        size = _BYTES_PER_NODE * len(parsed.nodes) + 4 * len(parsed.text)
+        cache.put(query, _inputs(context), fingerprint, parsed.fixed, size)
+    return query, resolve(parsed, context.tenant, context.routing)
 
 
-def plan_of(draft: QueryDraft, context: PlanContext) -> QueryPlan:
-    """Return the plan for a draft that has been through all passes."""
-    assert draft.parsed is not None
-    assert draft.verdict is not None
-    return QueryPlan(
-        tenant=context.tenant,
-        sql=draft.sql,
-        datasets=_used(draft, context),
-        fragments=draft.fragments,
-        limits=context.quota,
-        parameters=draft.parameters,
-        verdict=draft.verdict,
-        reasons=draft.reasons,
-        routes=tuple(
-            context.routing.datasets[dataset]
-            for dataset in {scan.route.dataset_id: None for scan in draft.scans}
-        ),
-        rollups=draft.rollups,
-        not_repeatable=draft.not_repeatable,
-    )
+def _inputs(context: PlanContext) -> Hashable:
+    return context.tenant, context.has_definitions
 
 
-def shards_to_read(sql: str, context: PlanContext) -> tuple[Scan, ...]:
+def _cached(
+    fingerprint: Fingerprint, context: PlanContext, cache: StatementCache | None
+) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]] | None:
+    query = cache.get(CompiledQuery, _inputs(context), fingerprint) if cache else None
+    if query is None or (routes := query.routes(context)) is None:
+        return None
+    return query, routes
+
+
+def shards_to_read(
+    sql: str,
+    context: PlanContext,
+    cache: StatementCache | None = None,
+    compile_lock: Turn = nullcontext,
+) -> tuple[Scan, ...]:
     """Return the scans of `sql` with their shards, without checking limits or executors.
 
     Raises:
         QueryError, NotResident: See `plan_query`.
     """
-    draft = QueryDraft(sql=sql)
-    for step in (parse, resolve, prune):
-        draft = step(draft, context)
-    return draft.scans
+    fingerprint = DUCKDB.fingerprint(sql)
+    query, routes = compiled(sql, fingerprint, context, cache, compile_lock)
+    return tuple(query.scans(routes, fingerprint.literals, context)[0])
 
 
 def result_lineage(sql: str, context: PlanContext) -> Lineage:
@@ -117,7 +106,9 @@ def result_lineage(sql: str, context: PlanContext) -> Lineage:
     Raises:
         QueryError, NotResident: See `plan_query`.
     """
-    return lineage_of(resolve(parse(QueryDraft(sql=sql), context), context))
+    parsed = parse(sql, context.tenant, context.quota)
+    routes = zip(parsed.tables, resolve(parsed, context.tenant, context.routing), strict=True)
+    return lineage_of(Names(parsed, (Scan(reference=t, route=r, shards=()) for t, r in routes)))
 
 
 def warm_up() -> None:
@@ -126,12 +117,11 @@ def warm_up() -> None:
     The first parse in a process is a hundred times slower than later ones, and would otherwise
     delay a user's query.
     """
-    context = PlanContext(tenant=TenantId("warm_up"), routing=build_routing(ClusterView(0, {})))
-    parse(QueryDraft(sql="WITH a AS (SELECT x FROM t) SELECT count(*) FROM a GROUP BY x"), context)
+    parse("WITH a AS (SELECT x FROM t) SELECT count(*) FROM a GROUP BY x", TenantId("a"), Quota())
 
 
 def explain(plan: QueryPlan) -> str:
-    """Return a readable description of the plan, pass by pass."""
+    """Return a readable description of the plan, step by step."""
     limits = plan.limits
     lines = [f"tenant {plan.tenant}"]
     lines += [
@@ -166,39 +156,8 @@ def explain(plan: QueryPlan) -> str:
     return "\n".join(lines)
 
 
-def _content(route: DatasetRoute, indexes: set[int]) -> tuple[ShardId, ...]:
-    return tuple(route.shards[index].shard_id for index in sorted(indexes))
-
-
 def _places(executors: tuple[ExecutorRoute, ...]) -> str:
     return ", ".join(
         f"{executor.worker}/{executor.generation}{' (cold)' if executor.is_cold else ''}"
         for executor in executors
-    )
-
-
-def _used(draft: QueryDraft, context: PlanContext) -> tuple[UsedDataset, ...]:
-    scans = draft.scans
-    read: dict[DatasetId, set[int]] = {}
-    rollups: dict[DatasetId, set[str]] = {}
-    for scan in scans:
-        if scan.route.table != DATA_TABLE:
-            rollups.setdefault(scan.route.dataset_id, set()).add(rollup_name(scan.route.table))
-        read.setdefault(scan.route.dataset_id, set()).update(scan.shards)
-    routes = {scan.route.dataset_id: scan.route for scan in scans}
-    reads = shard_reads(scans, draft.cold)
-    return tuple(
-        UsedDataset(
-            dataset_id=dataset,
-            epoch=routes[dataset].epoch,
-            same_rows_as=routes[dataset].same_rows_as,
-            snapshot_id=routes[dataset].snapshot_id,
-            shards=len(read[dataset]),
-            total_shards=len(routes[dataset].shards),
-            rollup=", ".join(sorted(rollups.get(dataset, ()))),
-            cold_shards=sum(1 for cold in draft.cold if cold.dataset == dataset.name),
-            reads=reads.get(dataset),
-            content=_content(context.routing.datasets[dataset], read[dataset]),
-        )
-        for dataset in sorted(read)
     )

@@ -1,8 +1,7 @@
-"""The inputs and outputs of planning: contexts, drafts, plans and fragments."""
+"""The inputs and outputs of planning: contexts, plans and fragments."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
@@ -17,8 +16,6 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.tree import ParsedQuery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,16 +42,7 @@ class PlanContext:
     None means that the client did not request a particular shard.
     """
     has_definitions: bool = False
-    """Whether views or grants have been expanded into the statement.
-
-    The statement's tables can then have columns that the user must not see, so no pass may infer
-    anything from a column that the statement does not read. See `bind.columns.may_read`.
-    """
-
-    @property
-    def cache_key(self) -> Hashable:
-        """The fields that must be equal for two statements to share a cached plan."""
-        return self.tenant, self.requested_limits, self.has_definitions
+    """Whether views or grants have been expanded into the statement; see `Names`."""
 
 
 class FragmentKind(StrEnum):
@@ -214,42 +202,9 @@ class QueryPlan:
     parameters: tuple[str, ...] = ()
     """The type of the column that each parameter is compared with, or '' where it is unknown."""
     rollups: tuple[str, ...] = ()
-    """See `QueryDraft.rollups`."""
+    """Notes that say which rollups are used, and why the other declared rollups are not."""
     not_repeatable: str = ""
     """The reason why two runs on the same data could give different results, or '' if none."""
-
-
-class Limit(NamedTuple):
-    """A constant expression that a time column is compared with."""
-
-    node: exp.Expr
-    is_after: bool
-    """Whether the comparison changes its result just after the constant, rather than at it.
-
-    For a column `t` and a constant `c`, this is True for `t <= c` and `t > c`. It is False for `t <
-    c` and `t >= c`.
-    """
-    is_lower: bool | None
-    """True if the constant is the start of the query's time range, and False if it is the end.
-
-    It is None unless the comparison is the WHERE clause or one of its AND terms. Elsewhere, such as
-    under OR, the comparison does not restrict the rows that the query reads.
-    """
-    partner: exp.Expr | None = None
-    """The other end of a BETWEEN. Its type affects how the values are compared."""
-
-
-@dataclass(frozen=True, slots=True)
-class Period:
-    """The comparisons in one SELECT between a rollup's time dimension and constants."""
-
-    route: DatasetRoute
-    column: int
-    """The index of the time column in `route.columns`."""
-    shards: tuple[int, ...]
-    """The indexes of the shards that the SELECT reads."""
-    grain: str
-    limits: tuple[Limit, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -296,32 +251,13 @@ class SpreadRoute:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueryDraft:
-    """An unfinished plan. Each pass fills in some of its fields."""
+class Assignment(NamedTuple):
+    """The executors that run a query."""
 
-    sql: str
-    parsed: ParsedQuery | None = None
-    is_rewritten: bool = False
-    """Whether `parsed` is a rewritten statement rather than `sql`."""
-    parameters: tuple[str, ...] = ()
-    """See `QueryPlan.parameters`."""
-    scans: tuple[Scan, ...] = ()
-    verdict: Verdict | None = None
-    series: tuple[Series, ...] = ()
     candidates: tuple[ExecutorRoute, ...] = ()
     """The executors that have every shard that the query reads."""
     spread: SpreadRoute | None = None
     """The assignment of shards to several executors. It is set only if `candidates` is empty."""
     cold: frozenset[Attachment] = frozenset()
     """The shards that are not in memory on any executor, and are read from the source files."""
-    fragments: tuple[Fragment, ...] = ()
-    rollups: tuple[str, ...] = ()
-    """Notes that say which rollups are used, and why the other declared rollups are not."""
-    periods: tuple[Period, ...] = ()
-    """The time ranges (periods) that the planner examined when it chose the rollups."""
-    before_rollups: QueryDraft | None = None
-    """The draft from before the rollup rewrite, or None if the query reads no rollup."""
     reasons: tuple[str, ...] = ()
-    not_repeatable: str = ""
-    """See `QueryPlan.not_repeatable`."""

@@ -12,15 +12,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import replace
-from functools import partial
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.functions.table import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.tree import ParsedQuery
@@ -35,40 +31,19 @@ A statement that contains none of these words need not be tokenized for a closer
 _TODAYS_OFFSET: Final = "it might convert a time of day to a time zone, which uses today's offset"
 
 
-class _Findings:
-    """The results of analyzing one statement form."""
-
-    reason: str | None = None
-    """The reason why the SQL text alone makes a statement unrepeatable, or '' if it does not.
-
-    The reason is shared by all statements that differ only in their literals. It is None until one
-    of them has been analyzed.
-    """
-    converts_zones = False
-
-
-def check_repeatable(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """If the result of `draft` must not be cached, record the reason in the draft."""
-    assert draft.parsed is not None
-    reason = why_not_repeatable(draft.parsed, partial(may_read, draft, context))
-    return replace(draft, not_repeatable=reason) if reason else draft
-
-
 def why_not_repeatable(parsed: ParsedQuery, reads: Callable[[Callable[[str], bool]], bool]) -> str:
     """Return the reason why a statement is not repeatable, or '' if it is repeatable.
 
     `reads(test)` returns whether the statement might read a column whose type passes `test`. The
     reason contains no literals.
     """
-    found = parsed.facts.of(_Findings)
-    if found.reason is None:
-        is_plain = _SUSPECTS.isdisjoint(_WORD.findall(folded(parsed.text)))
-        words = [] if is_plain else _words(parsed.text)
-        found.converts_zones = "timezone" in words or bool(parsed.find_all(exp.AtTimeZone))
-        found.reason = _call_reason(words) or _construct_reason(parsed, words, found)
-    if not found.reason and found.converts_zones and reads(_has_time_of_day):
+    is_plain = _SUSPECTS.isdisjoint(_WORD.findall(folded(parsed.text)))
+    words = [] if is_plain else _words(parsed.text)
+    converts_zones = "timezone" in words or bool(parsed.find_all(exp.AtTimeZone))
+    reason = _call_reason(words) or _construct_reason(parsed, words, converts_zones)
+    if not reason and converts_zones and reads(_has_time_of_day):
         return _TODAYS_OFFSET
-    return found.reason
+    return reason
 
 
 def _words(sql: str) -> list[str]:
@@ -107,10 +82,10 @@ def _has_two_arguments(words: list[str]) -> bool:
     return False
 
 
-def _construct_reason(parsed: ParsedQuery, words: list[str], found: _Findings) -> str:
+def _construct_reason(parsed: ParsedQuery, words: list[str], converts_zones: bool) -> str:
     if parsed.find_all(exp.TableSample):
         return "it reads a random sample"
-    if found.converts_zones and (
+    if converts_zones and (
         "make_time" in words
         or any(kind.this in _TIMES_OF_DAY for kind in parsed.find_all(exp.DataType))
     ):

@@ -1,9 +1,9 @@
-"""Planner pass 8: chooses the query's executors, and the shards to read from source files."""
+"""Chooses the query's executors, and the shards to read from source files."""
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence, Sized
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -15,8 +15,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.distribute.limits import may_skip_parts
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, Share, SpreadRoute
+from accel_dask.query_planner.plan import Assignment, PlanContext, Share, SpreadRoute
 from accel_dask.sql.bind.scans import Scan
 
 _MAX_SHARES_PER_PEER: Final = 4
@@ -24,51 +23,64 @@ _Shards = frozenset[Attachment]
 _NONE: Final[_Shards] = frozenset()
 
 
-def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Choose the executors that run the query.
+def route(
+    scans: Sequence[Scan], context: PlanContext, seed: str, may_skip_parts: Callable[[], bool]
+) -> Assignment:
+    """Choose the executors that run a query.
 
     The first choice is a single executor that has all required shards in memory. If there is none,
     one executor coordinates the query, and other executors supply the remaining shards. If a shard
     is not in memory and its dataset allows cold reads, the shard is read from the source files.
     Such a cold read is also the last resort when executors fail.
 
+    Queries with the same `seed` prefer the same executors. `may_skip_parts` returns whether a LIMIT
+    can end the query before all executors have responded.
+
     Raises:
         NotResident: If no executor has a shard, and a cold read is not currently possible.
         ScanLimit: If the cold read would exceed the tenant's limit.
     """
-    placement = _placement(draft, context)
+    executors = in_order(context.routing.routes_of(context.tenant).executors, seed)
+    if not (context.avoid or any(one.is_cold or one.is_unreachable for one in executors)):
+        required = {shard for scan in scans for shard in scan.attachments}
+        if capable := [one for one in executors if required <= one.attachments]:
+            return Assignment(tuple(capable), reasons=(_hot(scans, capable, executors, context),))
+    placement = _placement(scans, executors, context)
     if not placement.hot and not placement.cold:
         message = "".join(f"; {_why_missing(dataset)}" for dataset in placement.routes.values())
         raise NotResident(f"Tenant {context.tenant} has no executor at the moment{message}.")
     capable = placement.capable(placement.hot)
     if capable:
-        reason = (
-            f"hot: {_named(draft.scans) or 'no table'} on {len(capable)} of {len(placement.hot)} "
-            f"executors of tenant {context.tenant}"
-        )
         candidates = (*capable, *placement.cold_substitutes(placement.required))
-        return replace(draft, candidates=candidates, reasons=(*draft.reasons, reason))
+        return Assignment(candidates, reasons=(_hot(scans, capable, placement.hot, context),))
     missing = placement.required - placement.hot_shards
     try:
         _check_cold(placement, missing, context)
     except ScanLimit as error:
-        error.reads = tuple(shard_reads(draft.scans, missing).values())
+        error.reads = tuple(shard_reads(scans, missing).values())
         raise
-    reasons = (*draft.reasons, *_cold_reasons(placement, missing))
+    reasons = tuple(_cold_reasons(placement, missing))
     if missing == placement.required and (capable := placement.capable(placement.cold)):
-        return replace(draft, candidates=tuple(capable), cold=missing, reasons=reasons)
+        return Assignment(tuple(capable), cold=missing, reasons=reasons)
     # With a LIMIT, the query may find enough rows without the executors that just failed, so prefer
     # a coordinator that is not one of them.
     failed = context.avoid | _unreachable(placement.hot)
-    avoid = failed if failed and may_skip_parts(draft) else frozenset()
+    avoid = failed if failed and may_skip_parts() else frozenset()
     spread = _spread(placement, missing, avoid)
     peers = len({share.executors[0].address for share in spread.shares})
     reason = (
-        f"hot: no single executor of tenant {context.tenant} has all of {_named(draft.scans)}; "
+        f"hot: no single executor of tenant {context.tenant} has all of {_named(scans)}; "
         f"{spread.coordinator.worker}/{spread.coordinator.generation} coordinates "
         f"{counted(peers, 'peer')}"
     )
-    return replace(draft, spread=spread, cold=missing, reasons=(*reasons, reason))
+    return Assignment(spread=spread, cold=missing, reasons=(*reasons, reason))
+
+
+def _hot(scans: Sequence[Scan], capable: Sized, hot: Sized, context: PlanContext) -> str:
+    return (
+        f"hot: {_named(scans) or 'no table'} on {len(capable)} of {len(hot)} executors of tenant "
+        f"{context.tenant}"
+    )
 
 
 def shard_reads(scans: Iterable[Scan], cold: _Shards) -> dict[DatasetId, ShardReads]:
@@ -142,19 +154,20 @@ class _Placement:
         )
 
 
-def _placement(draft: QueryDraft, context: PlanContext) -> _Placement:
-    routes = {scan.route.dataset_id: scan.route for scan in draft.scans}
+def _placement(
+    scans: Sequence[Scan], ordered: list[ExecutorRoute], context: PlanContext
+) -> _Placement:
+    routes = {scan.route.dataset_id: scan.route for scan in scans}
     needed: dict[DatasetId, set[Attachment]] = {dataset: set() for dataset in routes}
     sizes: dict[Attachment, int] = {}
     hot_only: set[Attachment] = set()
-    for scan in draft.scans:
+    for scan in scans:
         found = {attached: shard.source_bytes for attached, shard in scan.attachments.items()}
         sizes |= {shard: max(size, sizes.get(shard, 0)) for shard, size in found.items()}
         needed[scan.route.dataset_id].update(found)
         if scan.route.table != DATA_TABLE:  # cold executors have no rollup files
             hot_only.update(replace(scan, edges=None).attachments)
     required = frozenset(sizes)
-    ordered = in_order(executors_of(context), context.seed)
     attached = {
         executor.address: (executor.attachments & required)
         - (hot_only if executor.is_cold else _NONE)
@@ -194,17 +207,7 @@ def _without(placement: _Placement, avoid: frozenset[str]) -> _Placement:
     return others if can and (others.hot or others.cold) else placement
 
 
-def executors_of(context: PlanContext) -> tuple[ExecutorRoute, ...]:
-    """Return all executors of the tenant."""
-    known = {
-        (executor.worker, executor.generation): executor
-        for dataset in context.routing.datasets_of(context.tenant)
-        for executor in dataset.executors
-    }
-    return tuple(known.values())
-
-
-def in_order(executors: Iterable[ExecutorRoute], seed: str) -> list[ExecutorRoute]:
+def in_order(executors: Sequence[ExecutorRoute], seed: str) -> list[ExecutorRoute]:
     """Sort executors by rendezvous hashing. The same seed always puts the same host first.
 
     Among the executors of one host, the most recently started one (the highest generation) comes
@@ -215,10 +218,10 @@ def in_order(executors: Iterable[ExecutorRoute], seed: str) -> list[ExecutorRout
         chosen = hashlib.sha256(f"{seed}|{executor.worker}".encode()).digest()
         return bytes([executor.is_unreachable]) + chosen + (2**63 - executor.generation).to_bytes(8)
 
-    return sorted(executors, key=rank)
+    return sorted(executors, key=rank) if len(executors) > 1 else list(executors)
 
 
-def _named(scans: tuple[Scan, ...]) -> str:
+def _named(scans: Sequence[Scan]) -> str:
     used = {scan.route.dataset_id: scan.route.epoch for scan in scans}
     return ", ".join(f"{dataset}@{epoch}" for dataset, epoch in used.items())
 

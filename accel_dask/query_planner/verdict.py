@@ -6,7 +6,6 @@ The estimate, a `Verdict`, also names the query's operations, such as join and g
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
@@ -14,26 +13,16 @@ from sqlglot import exp
 
 from accel_dask.query_planner.distribute.aggregates import calls_in
 from accel_dask.query_planner.plan import Series, Verdict
-from accel_dask.sql.bind.binder import CachedBindings
+from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.nodes import count_of, own_nodes
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
-from accel_dask.sql.tree import FormFacts, ParsedQuery
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
 _MAX_DEPTH: Final = 64
-
-
-@dataclass(slots=True)
-class _CachedAnalysis:
-    """The parts of a cost estimate that do not depend on literals. Cached per statement form."""
-
-    shape: str = ""
-    """See `Verdict.shape`."""
-    select_kinds: dict[int, tuple[tuple[str, str] | None, bool]] = field(default_factory=dict)
-    """The cached result of `_kind_of` for each SELECT, by the ID of its syntax node."""
 
 
 class _Unbounded(Exception):
@@ -45,49 +34,35 @@ class _Unbounded(Exception):
         self.clause = clause
 
 
-def verdict_of(
-    parsed: ParsedQuery, scans: tuple[Scan, ...], series: Sequence[Series] = ()
-) -> Verdict:
-    """Return the cost estimate for a statement whose tables are `scans`."""
-    tree = parsed.tree
-    rows = {id(scan.reference.node): rows_of(scan) for scan in scans}
-    rows.update((id(one.call), one.rows) for one in series)
-    known = [count for count in rows.values() if count is not None]
-    scan_rows = sum(known) if len(known) == len(rows) else None
-    size = sum(scan.route.shards[i].source_bytes for scan in scans for i in scan.shards)
-    cached = parsed.facts.of(_CachedAnalysis)
-    if not cached.shape:
-        cached.shape = _shape(frozenset(map(type, parsed.nodes)))
-    shape = cached.shape
-    try:
-        result_rows = _Rows(rows, parsed.facts).of(tree, 0)
-    except _Unbounded as unbounded:
+class Estimator:
+    """Estimates the cost of the runs of one compiled statement. Thread-safe."""
+
+    def __init__(self, names: Names) -> None:
+        self._tree, self._bindings = names.parsed.tree, names.bindings
+        self._shape = _shape(frozenset(map(type, names.parsed.nodes)))
+        self._kinds: dict[int, tuple[tuple[str, str] | None, bool]] = {}
+
+    def verdict(self, scans: Sequence[Scan], series: Sequence[Series] = ()) -> Verdict:
+        """Return the cost estimate of a run that reads `scans` and generates `series`."""
+        rows = {id(scan.reference.node): scan.rows for scan in scans}
+        unknown = [scan for scan in scans if rows[id(scan.reference.node)] is None]
+        rows.update([(id(one.call), one.rows) for one in series])
+        result_rows, reason, clause = None, "", ""
+        try:
+            result_rows = _Rows(rows, self._bindings, self._kinds).of(self._tree, 0)
+        except _Unbounded as unbounded:
+            reason, clause = unbounded.reason, unbounded.clause
+        if unknown and not reason:
+            reason = "the source provides no row count for a shard"
+            clause = f"FROM {unknown[0].reference.table}"
         return Verdict(
-            shape=shape,
-            scan_rows=scan_rows,
-            scan_bytes=size,
-            result_rows=None,
-            reason=unbounded.reason,
-            clause=unbounded.clause,
+            shape=self._shape,
+            scan_rows=None if unknown else sum(filter(None, rows.values())),
+            scan_bytes=sum([scan.source_bytes for scan in scans]),
+            result_rows=result_rows,
+            reason=reason,
+            clause=clause,
         )
-    unknown = next((s for s in scans if rows[id(s.reference.node)] is None), None)
-    if unknown is None:
-        return Verdict(shape=shape, scan_rows=scan_rows, scan_bytes=size, result_rows=result_rows)
-    return Verdict(
-        shape=shape,
-        scan_rows=None,
-        scan_bytes=size,
-        result_rows=result_rows,
-        reason="the source provides no row count for a shard",
-        clause=f"FROM {unknown.reference.table}",
-    )
-
-
-def rows_of(scan: Scan) -> int | None:
-    """Return the number of rows in the scan's shards, or None if the source provides no count."""
-    counts = [scan.route.shards[index].rows for index in scan.shards]
-    known = [count for count in counts if count is not None]
-    return sum(known) if len(known) == len(counts) else None
 
 
 _WORK: Final[tuple[tuple[str, tuple[type[exp.Expr], ...]], ...]] = (
@@ -117,11 +92,17 @@ def _shape(nodes: frozenset[type[exp.Expr]]) -> str:
 class _Rows:
     """Computes upper bounds on the row counts of queries."""
 
-    def __init__(self, tables: dict[int, int | None], facts: FormFacts) -> None:
+    def __init__(
+        self,
+        tables: dict[int, int | None],
+        bindings: Bindings,
+        kinds: dict[int, tuple[tuple[str, str] | None, bool]],
+    ) -> None:
         self._tables = tables
         self._ctes: dict[int, int] = {}
-        self._kinds = facts.of(_CachedAnalysis).select_kinds
-        self._bindings = facts.of(CachedBindings).bindings
+        self._kinds = kinds
+        """The result of `_kind_of` for each SELECT, by the ID of its node."""
+        self._bindings = bindings
 
     def of(self, node: exp.Expr, depth: int) -> int:
         """Return the maximum number of rows of a query.
@@ -220,7 +201,7 @@ class _Rows:
 
     def _width(self, query: exp.Expr) -> int:
         """Return the number of columns of `query`."""
-        output = self._bindings.outputs.get(id(query.unnest())) if self._bindings else None
+        output = self._bindings.outputs.get(id(query.unnest()))
         if output is None or not output.are_all:
             raise _Unbounded("the number of columns is unknown", "SUMMARIZE")
         return len(output.columns)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from cachetools import LRUCache
+
+from accel_dask.sql.lexer.fingerprint import Fingerprint
 
 _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
@@ -77,13 +79,6 @@ class BoundedCache(Generic[_K, _V]):
         with self._lock:
             self._entries.pop(key, None)
 
-    def update(self, other: BoundedCache[_K, _V]) -> None:
-        """Store all entries of `other`, which must have the same budget."""
-        with other._lock:
-            entries = list(other._entries.items())
-        with self._lock:
-            self._entries.update(entries)
-
     def put(self, key: _K, value: _V, size: int = 0) -> None:
         """Store `value`, whose estimated memory use is `size` bytes.
 
@@ -92,3 +87,58 @@ class BoundedCache(Generic[_K, _V]):
         if size <= self._max_size:
             with self._lock:
                 self._entries[key] = value, max(size, self._min_size)
+
+
+class Memo(dict[_K, _V]):
+    """The few latest results of a function, kept by a compiled statement. Thread-safe."""
+
+    __slots__ = ("_capacity",)
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+
+    def put(self, key: _K, value: _V) -> _V:
+        """Store and return `value`. If the memo is full, its oldest entry is dropped."""
+        self[key] = value
+        for old in list(self)[: -self._capacity]:
+            self.pop(old, None)
+        return value
+
+
+class StatementCache:
+    """The compiled statements of one tenant. Thread-safe.
+
+    An entry serves all statements that have the same fingerprint and the same fixed literals. Each
+    step of compilation stores its own type of entry, and all steps share one budget.
+    """
+
+    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
+        # A statement takes two entries. The first one says which of its literals are fixed.
+        self._entries = BoundedCache[Any, Any](CacheBudget(2 * budget.entries, budget.bytes))
+
+    def get(self, kind: type[_V], inputs: Hashable, statement: Fingerprint) -> _V | None:
+        """Return the entry of type `kind` for `statement`, or None if there is none.
+
+        `inputs` stands for everything else that the entry depends on, such as the user's roles.
+        """
+        key = kind, inputs, statement.key
+        fixed = self._entries.get(key)
+        if fixed is None:
+            return None
+        return self._entries.get((key, fixed, *[statement.literals[n] for n in fixed]))
+
+    def put(
+        self,
+        entry: object,
+        inputs: Hashable,
+        statement: Fingerprint,
+        fixed: Iterable[int],
+        size: int,
+    ) -> None:
+        """Store `entry`, which takes about `size` bytes.
+
+        `fixed` has the indexes of the literals of `statement` on whose values the entry depends.
+        """
+        key, fixed = (type(entry), inputs, statement.key), tuple(fixed)
+        self._entries.put(key, fixed, 2 * len(statement.text))
+        self._entries.put((key, fixed, *[statement.literals[n] for n in fixed]), entry, size)

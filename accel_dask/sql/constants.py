@@ -11,11 +11,14 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.tree import Values, parameter_of
 
 DAY_MICROSECONDS: Final = 86_400_000_000
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
@@ -116,37 +119,67 @@ def microseconds_of(day: date) -> int:
     return (day.toordinal() - _EPOCH_DAY) * DAY_MICROSECONDS
 
 
-def constant_of(node: exp.Expr) -> Constant | None:
-    """Return the value of `node`, or None if it is not a recognized constant."""
+def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:
+    """Return the value of `node`, or None if it is not a recognized constant.
+
+    `values` has the values of the statement's parameters.
+    """
     try:
-        return _constant_of(node)
+        return _constant_of(node, values)
     except (ValueError, OverflowError):
         return None
 
 
-def _constant_of(node: exp.Expr) -> Constant | None:
+Evaluator = Callable[[Values], Constant | None]
+"""A function that computes a constant expression from the values of a statement's parameters."""
+
+
+def evaluator(node: exp.Expr) -> Evaluator:
+    """Return a function that computes `constant_of(node, values)`."""
+    return partial(constant_of, node)
+
+
+def constants_of(items: Sequence[exp.Expr], values: Values) -> list[Constant | None]:
+    """Return the values of the items of an IN list, in which one parameter can be many items."""
+    found: list[Constant | None] = []
+    for item in items:
+        if (number := parameter_of(item)) is None:
+            found.append(constant_of(item, values))
+        else:
+            is_string = item.is_string
+            texts = DUCKDB.items(values[number])
+            found += [literal_constant(text, is_string=is_string) for text in texts]
+    return found
+
+
+def _constant_of(node: exp.Expr, values: Values) -> Constant | None:
     match node:
         case exp.Literal():
-            return _literal(node)
+            return _literal(node, values)
         case exp.Paren():
-            return _constant_of(node.this)
+            return _constant_of(node.this, values)
         case exp.Boolean():
             return Constant("boolean", int(bool(node.this)))
         case exp.Null():
             return Constant("null", 0)
         case exp.Neg():
-            return _negative(_constant_of(node.this))
+            return _negative(_constant_of(node.this, values))
         case exp.Cast() if has_only(node, "this", "to", "safe"):  # includes TRY_CAST
-            inner = _constant_of(node.this)
+            inner = _constant_of(node.this, values)
             return None if inner is None else cast_constant(inner, node.to)
         case exp.Add() | exp.Sub() if has_only(node, "this", "expression"):
-            return _sum(node)
+            return _sum(node, values)
         case _:
             return None
 
 
-def _literal(node: exp.Literal) -> Constant | None:
-    return literal_constant(str(node.this), is_string=node.is_string)
+def _literal(node: exp.Literal, values: Values) -> Constant | None:
+    text = str(node.this)
+    if (number := parameter_of(node)) is not None:
+        if not values:
+            return None
+        text = DUCKDB.value(values[number])
+    return literal_constant(text, is_string=node.is_string)
 
 
 def literal_constant(text: str, *, is_string: bool) -> Constant | None:
@@ -235,10 +268,10 @@ def _cast_to_timestamp(inner: Constant, parse: Callable[[str], int | None]) -> C
     return Constant("timestamp", inner.value)
 
 
-def _sum(node: exp.Add | exp.Sub) -> Constant | None:
-    left = _constant_of(node.this)
+def _sum(node: exp.Add | exp.Sub, values: Values) -> Constant | None:
+    left = _constant_of(node.this, values)
     is_interval = isinstance(node.expression, exp.Interval)
-    right = None if left is None or is_interval else _constant_of(node.expression)
+    right = None if left is None or is_interval else _constant_of(node.expression, values)
     return sum_constant(node, left, right)
 
 

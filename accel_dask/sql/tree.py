@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from sqlglot import exp
+
+from accel_dask.sql.templates import marker_index
 
 _T = TypeVar("_T")
 
@@ -61,8 +64,8 @@ class ParameterMark:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ValuePlace:
-    """A literal in `ParsedQuery.text`. Its value can be changed without parsing the text again."""
+class LiteralParameter:
+    """A literal in `ParsedQuery.text` whose value affects neither parsing nor validation."""
 
     number: int
     """The index of the literal in `Form.literals`."""
@@ -70,24 +73,6 @@ class ValuePlace:
     end: int
     node: exp.Literal | exp.In
     """The literal's node. If a whole IN list is treated as one value, this is the IN node."""
-
-
-class FormFacts:
-    """A cache of analysis results, shared by all statements that differ only in their literals.
-
-    Each planner pass defines its own record type to store here. A record must not depend on the
-    values of the literals.
-    """
-
-    def __init__(self) -> None:
-        self._records: dict[type, Any] = {}
-
-    def of(self, kind: type[_T]) -> _T:
-        """Return the record of type `kind`, creating an empty one on first use."""
-        record: _T | None = self._records.get(kind)
-        if record is None:
-            record = self._records[kind] = kind()
-        return record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,10 +90,7 @@ class ParsedQuery:
     tree: exp.Expr
     """The syntax tree, which passes must not modify."""
     nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
-    """The nodes of `tree` in breadth-first order, saved to avoid repeated traversals.
-
-    The list is not updated when the elements of an IN list are replaced with new literals.
-    """
+    """The nodes of `tree` in breadth-first order, saved to avoid repeated traversals."""
     token_spans: tuple[tuple[int, int], ...]
     """The start and end offsets of each parser token in `text`."""
     token_starts: tuple[int, ...]
@@ -119,18 +101,10 @@ class ParsedQuery:
     set_operations: int = 0
     series: tuple[exp.Expr, ...] = ()
     """The calls of `range` and `generate_series`."""
-    form: tuple[str, ...] = ()
-    """The key that identifies the statement's form (its text with placeholders for literals).
-
-    `parse_with_places` sets `form`, `places` and `fixed`.
-    """
-    places: tuple[ValuePlace, ...] = ()
-    fixed: tuple[tuple[int, str], ...] = ()
-    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text).
-
-    The tree can be reused only for statements in which these literals are identical.
-    """
-    facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
+    literals: tuple[LiteralParameter, ...] = ()
+    """The literals that can be parameters. Only `parse_fingerprint` finds them."""
+    fixed: tuple[int, ...] = ()
+    """The indexes in `Fingerprint.literals` of all other literals, such as a LIMIT count."""
 
     @property
     def parameters(self) -> int:
@@ -140,3 +114,15 @@ class ParsedQuery:
     def find_all(self, *kinds: type[_T]) -> list[_T]:
         """Return the `nodes` that are instances of one of `kinds`."""
         return [node for node in self.nodes if isinstance(node, kinds)]
+
+
+Values = Sequence[str]
+"""The `Fingerprint.literals` of one statement. Each is SQL text, such as `42` or `'abc'`."""
+
+
+def parameter_of(node: exp.Expr) -> int | None:
+    """Return the index of a parameter's value in `Values`, or None if `node` is not a parameter.
+
+    A parameter is a literal that has a marker in place of its value; see `parameterized`.
+    """
+    return marker_index(node.this) if type(node) is exp.Literal else None

@@ -12,21 +12,20 @@ import threading
 from collections.abc import Callable, Hashable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 from msgspec import structs
 
 from accel_dask.access.claims import claim_name, claim_sql
 from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
-from accel_dask.access.relations import Relation, names_of
+from accel_dask.access.relations import Relation
 from accel_dask.access.rewrite import Rewritten, rewrite
 from accel_dask.access.schema import DatasetColumns, FullSchema, Schema
 from accel_dask.errors import (
     EpochRetired,
     InvariantViolated,
     PermissionDenied,
-    QueryError,
     StaleEpoch,
 )
 from accel_dask.model.access.roles import TenantAccess
@@ -35,12 +34,10 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql.cache import BoundedCache, CacheBudget
-from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.frontends.duckdb.places import parse_with_places
-from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
-from accel_dask.sql.rewrites.enum_order import enum_casts
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.cache import BoundedCache, CacheBudget, StatementCache
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
@@ -64,41 +61,27 @@ versions.
 _COLUMN_BYTES: Final = 512
 
 
-@dataclass(frozen=True, slots=True)
-class _KnownForm:
-    """Cached facts about a statement form, valid for one schema.
+class _Tables(NamedTuple):
+    """What one schema shows of the tables that a statement names."""
 
-    Statements have the same form if they differ only in their literals.
-    """
-
-    fixed: tuple[int, ...]
-    """The positions of the literals that must match for these facts to apply.
-
-    Examples are a LIMIT count (see `ParsedQuery.fixed`) and a label that is cast to an ENUM.
-    """
     relations: tuple[Relation, ...]
     parameter_count: int
-    tables: tuple[str, ...]
+    names: tuple[str, ...]
     claims: frozenset[str]
     controlling: frozenset[DatasetId]
     is_plain: bool
     """Whether the user has full access to every dataset that the statement reads."""
 
     @classmethod
-    def of(cls, parsed: ParsedQuery, schema: Schema) -> _KnownForm:
+    def of(cls, parsed: ParsedQuery, schema: Schema) -> _Tables:
         relations = tuple(map(schema.lookup, parsed.tables))
-        is_plain = all(relation.is_plain for relation in relations)
-        fixed = tuple(number for number, _ in parsed.fixed)
-        if not is_plain and enum_casts(names_of(parsed, relations)).depends_on_values:
-            fixed += tuple(place.number for place in parsed.places)
         return cls(
-            fixed=fixed,
             relations=relations,
             parameter_count=parsed.parameters,
-            tables=tuple(sorted({relation.id.name for relation in relations})),
+            names=tuple(sorted({relation.id.name for relation in relations})),
             claims=frozenset[str]().union(*(relation.claims for relation in relations)),
             controlling=schema.controlling(relations),
-            is_plain=is_plain,
+            is_plain=all(relation.is_plain for relation in relations),
         )
 
 
@@ -120,8 +103,6 @@ class _TenantCaches:
     """
 
     schemas: BoundedCache[Hashable, Schema]
-    forms: BoundedCache[Hashable, _KnownForm]
-    statements: BoundedCache[Hashable, Rewritten]
     full_schemas: list[FullSchema] = field(default_factory=list)
     compiling: threading.Lock = field(default_factory=threading.Lock)
     """A lock that prevents concurrent queries from building the same full schema twice."""
@@ -133,16 +114,16 @@ class AuthorizationStage:
     """Decides what each user sees, and rewrites queries accordingly. Thread-safe."""
 
     def __init__(
-        self, compile_locks: CompileLocks, tenants: TenantStates, budget: CacheBudget
+        self,
+        compile_locks: CompileLocks,
+        statements: TenantLocal[StatementCache],
+        tenants: TenantStates,
+        budget: CacheBudget,
     ) -> None:
         self._compile_locks = compile_locks
-        self._budget = budget.split(4)
-        self._caches = TenantLocal(
-            tenants,
-            lambda _: _TenantCaches(
-                BoundedCache(self._budget), BoundedCache(self._budget), BoundedCache(self._budget)
-            ),
-        )
+        self._statements = statements
+        self._budget = budget
+        self._caches = TenantLocal(tenants, lambda _: _TenantCaches(BoundedCache(budget)))
 
     def authorize(
         self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
@@ -163,16 +144,15 @@ class AuthorizationStage:
         pins = self.own_pins(principal, table, query.options.pins)
         pinned, wanted = seen_by(table, tenant, pins, query.transaction)
         full = self._snapshot(tenant, pinned).schema
-        schema, form = self._schema(principal, full), DUCKDB.fingerprint(statement)
-        parser = _Parser(statement, form, tenant, table)
+        schema, source = self._schema(principal, full), _Statement(statement, tenant, table)
         compile_lock = self._compile_locks.of(tenant, is_cancelled, len(statement), principal.user)
-        known = self._known_form(schema, parser, compile_lock)
+        known = self._tables(schema, source, compile_lock)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if known.is_plain:
-            authorization = Authorization(statement=query.sql, tables=known.tables)
+            authorization = Authorization(statement=query.sql, tables=known.names)
             return structs.replace(query, options=options, authorization=authorization)
         if options.shard is not None:
-            raise shards_denied(known.tables)
+            raise shards_denied(known.names)
         if principal.is_restricted:
             _check_current(known.controlling, wanted, query.transaction, pinned, table)
         _check_view_versions(known.relations, pins, pinned)
@@ -181,11 +161,12 @@ class AuthorizationStage:
             options = replace(options, limits=tuple(limits))
         claims = {use: sql for use in known.claims if (sql := claim_sql(use, principal))}
         rewritten = self._rewritten(
-            query, schema, known, known.claims.difference(claims), parser, compile_lock
+            query, schema, known, known.claims.difference(claims), source, compile_lock
         )
         return structs.replace(
             query,
-            sql=query.sql.removesuffix(statement) + rewritten.filled(form.literals, claims),
+            sql=query.sql.removesuffix(statement)
+            + rewritten.filled(source.fingerprint.literals, claims),
             text=query.text or query.sql,
             options=options,
             verify=partial(
@@ -197,7 +178,7 @@ class AuthorizationStage:
             ),
             authorization=Authorization(
                 statement=query.sql,
-                tables=known.tables,
+                tables=known.names,
                 is_rewritten=True,
                 relations=known.relations,
                 has_barrier=rewritten.has_barrier,
@@ -216,10 +197,10 @@ class AuthorizationStage:
         authorization, tenant = query.authorization, query.principal.tenant
         assert authorization is not None
         statement = explained(authorization.statement) or authorization.statement
-        parser = _Parser(statement, DUCKDB.fingerprint(statement), tenant, table)
+        source = _Statement(statement, tenant, table)
         empty = [relation.emptied() for relation in authorization.relations]
         with self._compile_locks.of(tenant, is_cancelled, len(statement), query.principal.user)():
-            sql = rewrite(parser.parsed(), empty).filled(parser.form.literals, {})
+            sql = rewrite(source.parsed, empty).filled(source.fingerprint.literals, {})
         return Query(
             sql=sql,
             principal=query.principal,
@@ -334,57 +315,50 @@ class AuthorizationStage:
             schemas.put((full.serial_number, roles), schema, min(size, self._budget.bytes // 8))
         return schema
 
-    def _known_form(self, schema: Schema, parser: _Parser, compile_lock: CompileLock) -> _KnownForm:
-        forms, key = self._caches[schema.tenant].forms, (schema.serial_number, parser.form.key)
-        known = forms.get(key)
-        if known is None:
-            with compile_lock():
-                known = _KnownForm.of(parser.parsed(), schema)
-            forms.put(key, known, 2 * len(parser.form.text))
-        return known
+    def _tables(self, schema: Schema, statement: _Statement, compile_lock: CompileLock) -> _Tables:
+        cache, fingerprint = self._statements[schema.tenant], statement.fingerprint
+        tables = cache.get(_Tables, schema.serial_number, fingerprint)
+        if tables is None:
+            with compile_lock:
+                tables = _Tables.of(statement.parsed, schema)
+            cache.put(tables, schema.serial_number, fingerprint, (), 2 * len(fingerprint.text))
+        return tables
 
     def _rewritten(
         self,
         query: Query,
         schema: Schema,
-        known: _KnownForm,
+        tables: _Tables,
         missing_claims: frozenset[str],
-        parser: _Parser,
+        statement: _Statement,
         compile_lock: CompileLock,
     ) -> Rewritten:
-        form, statements = parser.form, self._caches[schema.tenant].statements
-        parameters = _parameters(query, known.parameter_count)
-        classes = literal_classes(form) if query.principal.is_restricted else ()
-        fixed = tuple((number, form.literals[number]) for number in known.fixed)
-        key = schema.serial_number, form.key, fixed, classes, parameters, missing_claims
-        rewritten = statements.get(key)
+        cache, fingerprint = self._statements[schema.tenant], statement.fingerprint
+        parameters = _parameters(query, tables.parameter_count)
+        classes = literal_classes(fingerprint) if query.principal.is_restricted else ()
+        inputs = schema.serial_number, classes, parameters, missing_claims
+        rewritten = cache.get(Rewritten, inputs, fingerprint)
         if rewritten is None:
-            with compile_lock():
-                parsed = parser.parsed()
-                rewritten = rewrite(parsed, known.relations, missing_claims, parameters)
-            if set(parsed.fixed) <= set(fixed):
-                statements.put(key, rewritten, 2 * (len(form.text) + len(rewritten.sql)))
+            with compile_lock:
+                rewritten = rewrite(statement.parsed, tables.relations, missing_claims, parameters)
+            size = 2 * (len(fingerprint.text) + len(rewritten.sql))
+            cache.put(rewritten, inputs, fingerprint, rewritten.fixed, size)
         return rewritten
 
 
-class _Parser:
-    """Parses one statement when it is first needed."""
+class _Statement:
+    """A statement that is parsed only if its tree is needed."""
 
-    def __init__(self, sql: str, form: Fingerprint, tenant: TenantId, table: RoutingTable) -> None:
-        self.form: Final = form
+    def __init__(self, sql: str, tenant: TenantId, table: RoutingTable) -> None:
+        self.fingerprint: Final = DUCKDB.fingerprint(sql)
         self._sql, self._tenant, self._table = sql, tenant, table
         self._parsed: ParsedQuery | None = None
 
+    @property
     def parsed(self) -> ParsedQuery:
         if self._parsed is None:
             quota = self._table.quota_of(self._tenant)
-            context = PlanContext(tenant=self._tenant, routing=self._table, quota=quota)
-            try:
-                self._parsed = parse_with_places(self.form, context)
-            except QueryError:
-                if self.form.text != self._sql:  # Report the position in the text with comments.
-                    parse(QueryDraft(sql=self._sql), context)
-                raise
+            self._parsed = parse_fingerprint(self._sql, self.fingerprint, self._tenant, quota)
         return self._parsed
 
 

@@ -18,11 +18,9 @@ import pyarrow as pa
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
-from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
-from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan, Verdict
+from accel_dask.query_planner.plan import QueryPlan, Verdict
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import CATALOG, ParsedQuery
@@ -31,7 +29,6 @@ _MAX_SQL_LENGTH: Final = 500
 _INT32, _INT64 = 2**31, 2**63
 _TIMESTAMP: Final = pa.timestamp("us", "UTC")
 _WORD: Final = re.compile(r"(\w+) *(\( *\))?")
-_EMPTY_CONTEXT: Final = PlanContext(tenant=TenantId(""), routing=build_routing(ClusterView(0, {})))
 
 _Value = Callable[[TenantId], Any]
 
@@ -111,10 +108,9 @@ def constants(sql: str, tenant: TenantId, quota: Quota) -> tuple[QueryPlan, pa.R
 @lru_cache(maxsize=500)
 def _constants(sql: str) -> tuple[_Constant, ...] | None:
     try:
-        parsed = parse(QueryDraft(sql=sql), _EMPTY_CONTEXT).parsed
+        parsed = parse(sql, TenantId(""), Quota())
     except AccelError:
         return None  # The planner reports the error.
-    assert parsed is not None
     tree = parsed.tree
     used = {name for name, part in tree.args.items() if part}
     if not isinstance(tree, exp.Select) or used != {"expressions"}:

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.cache import BoundedCache, CacheBudget
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.fallback.request import fallback_request
 from flightsql_gateway.pipeline.local import evaluate_locally, explained
@@ -18,7 +18,6 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
-from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 
 class Descriptions:
@@ -29,13 +28,10 @@ class Descriptions:
         planner: Planner,
         results: ResultCache,
         run: Callable[[Query, Callable[[], bool]], QueryResult],
-        tenants: TenantStates,
-        budget: CacheBudget,
     ) -> None:
         self._planner = planner
         self._results = results
         self._run = run
-        self._schemas = TenantLocal(tenants, lambda _: BoundedCache[Hashable, pa.Schema](budget))
 
     def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
         """Validate `query` without running it, and return its plan.
@@ -85,21 +81,27 @@ class Descriptions:
         if local is not None:
             return local.plan, local.schema
         plan = self.check(query, is_cancelled)
+        cache, fingerprint = (
+            self._planner.caches[query.principal.tenant],
+            DUCKDB.fingerprint(query.sql),
+        )
         is_cacheable = plan is not None and not query.parameters
         if plan is not None and is_cacheable:
-            schema = self._schemas[plan.tenant].get(self._schema_key(query, plan, is_cancelled))
+            schema = cache.get(pa.Schema, _data_of(query, plan), fingerprint)
             if schema is not None:
                 return plan, schema
         with self._run(structs.replace(query, describe_only=True), is_cancelled) as result:
             for _ in result.batches():
                 pass
         if is_cacheable:
-            key = self._schema_key(query, result.plan, is_cancelled)
-            self._schemas[result.plan.tenant].put(key, result.schema, len(query.sql))
+            fixed = self._planner.check(query, is_cancelled).names.parsed.fixed
+            cache.put(
+                result.schema, _data_of(query, result.plan), fingerprint, fixed, len(query.sql)
+            )
         return result.plan, result.schema
 
-    def _schema_key(
-        self, query: Query, plan: QueryPlan, is_cancelled: Callable[[], bool]
-    ) -> Hashable:
-        read = tuple((used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets)
-        return self._planner.form_key(query, is_cancelled), read
+
+def _data_of(query: Query, plan: QueryPlan) -> Hashable:
+    return query.is_rewritten, *[
+        (used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets
+    ]

@@ -25,7 +25,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.cache import CacheBudget, StatementCache
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
@@ -59,7 +59,7 @@ from flightsql_gateway.pipeline.upkeep.warming import Warmer
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_named, seen_by
 from flightsql_gateway.routing.transactions import Transactions
-from flightsql_gateway.tenant_state import TenantStates
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 D = TypeVar("D")
 
@@ -107,10 +107,13 @@ class Pipeline:
         self.compile_locks: Final = CompileLocks(
             tenants, parts.compile_share, others_have_slots=parts.admission.others_have_slots
         )
+        statements = TenantLocal(tenants, lambda _: StatementCache(budget.split(4, 3)))
         self.planner: Final = Planner(
-            routing, parts.observations.heat, self.compile_locks, tenants, budget.split(2)
+            routing, parts.observations.heat, self.compile_locks, statements
         )
-        self.access: Final = AuthorizationStage(self.compile_locks, tenants, budget.split(8))
+        self.access: Final = AuthorizationStage(
+            self.compile_locks, statements, tenants, budget.split(32)
+        )
         self.translation: Final = TranslationStage(
             routing, self.planner, self.access, self.compile_locks, tenants, budget.split(6)
         )
@@ -130,9 +133,7 @@ class Pipeline:
         self.user_rates: Final = UserRates(tenants)
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
-        self._descriptions = Descriptions(
-            self.planner, self.results, self.run, tenants, budget.split(8)
-        )
+        self._descriptions = Descriptions(self.planner, self.results, self.run)
         self._parts = parts
 
     def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:

@@ -1,9 +1,9 @@
-"""The planning stage: parses, checks, binds and plans a query, with a cache for each tenant."""
+"""The planning stage: compiles a query unless its compilation is cached, and plans it."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -17,14 +17,15 @@ from accel_dask.errors import (
     ScanLimit,
     UnsupportedQuery,
 )
-from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards_to_read
+from accel_dask.query_planner.compiled import CompiledQuery
+from accel_dask.query_planner.pipeline import compiled, plan_query, result_lineage, shards_to_read
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage
 from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
@@ -35,7 +36,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_wanted, seen_by
-from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+from flightsql_gateway.tenant_state import TenantLocal
 
 
 def _never() -> bool:
@@ -50,13 +51,12 @@ class Planner:
         routing: RoutingCache,
         heat: HeatCounter,
         compile_locks: CompileLocks,
-        tenants: TenantStates,
-        budget: CacheBudget,
+        caches: TenantLocal[StatementCache],
     ) -> None:
         self.routing: Final = routing
         self._heat = heat
         self._compile_locks = compile_locks
-        self._caches = TenantLocal(tenants, lambda _: PlanCache(budget))
+        self.caches: Final = caches
 
     def plan_before_admission(self, running: RunningQuery) -> QueryPlan | None:
         """Plan the query before it waits for a slot, so that an invalid query fails immediately.
@@ -109,13 +109,14 @@ class Planner:
         table, wanted = seen_by(
             table or self.routing.current(), tenant, query.options.pins, transaction
         )
-        context = self._authorized_context(query, table)
-        plan = self._plan(
-            query,
-            context,
-            avoid,
-            self._compile_locks.of(tenant, is_cancelled, len(query.sql), query.principal.user),
-        )
+        context = self._authorized_context(query, table, avoid)
+        try:
+            plan = plan_query(
+                query.sql, context, self.caches[tenant], self._lock(query, is_cancelled)
+            )
+        except ScanLimit as error:
+            self._heat.refused(error.reads)
+            raise
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
@@ -132,95 +133,38 @@ class Planner:
             ).public()
         return plan
 
-    def _plan(
-        self, query: Query, context: PlanContext, avoid: frozenset[str], compile_lock: CompileLock
-    ) -> QueryPlan:
-        # A cached plan may read a rollup, so bypass the cache if the query forbids rollups.
-        avoids_rollups = not query.options.use_rollups and any(
-            route.rollups for route in context.routing.datasets_of(context.tenant)
-        )
-        try:
-            if avoid or query.options.shard is not None or avoids_rollups:
-                with compile_lock:
-                    narrowed = replace(
-                        context,
-                        avoid=avoid,
-                        only=query.options.shard,
-                        use_rollups=query.options.use_rollups,
-                    )
-                    return plan_query(query.sql, narrowed)
-            return self._caches[context.tenant].plan(query.sql, context, compile_lock)
-        except ScanLimit as error:
-            self._heat.refused(error.reads)
-            raise
-
     def plan_aside(
-        self,
-        query: Query,
-        table: RoutingTable,
-        cache: PlanCache | None = None,
-        avoid: frozenset[str] = frozenset(),
+        self, query: Query, table: RoutingTable, avoid: frozenset[str] = frozenset()
     ) -> QueryPlan:
-        """Plan a background query with the routing table `table`.
-
-        The shard read counts and the tenant's plan cache are not changed. If `cache` is given, it
-        is used instead of the tenant's plan cache. In that case, `avoid` is ignored and the plan
-        can read any rollup.
+        """Plan a background query with the routing table `table`, and count no shard reads.
 
         Raises:
             AccelError: If the query cannot be planned.
         """
-        context = self._authorized_context(query, table)
+        context = self._authorized_context(query, table, avoid)
         # Do not take the tenant's compile lock, because that would block client statements.
-        if cache is not None:
-            return cache.plan(query.sql, context)
-        return plan_query(
-            query.sql, replace(context, avoid=avoid, use_rollups=query.options.use_rollups)
-        )
+        return plan_query(query.sql, context, self.caches[context.tenant])
 
-    def draft_cache(self, tenant: TenantId) -> PlanCache:
-        """Return an empty plan cache for `tenant`. The caller fills it and passes it to `adopt`."""
-        return self._caches[tenant].draft()
-
-    def adopt(self, tenant: TenantId, draft: PlanCache) -> None:
-        """Move the plans from `draft` into the tenant's plan cache.
-
-        `draft` must have been created by `draft_cache`.
-        """
-        if (cache := self._caches.get(tenant)) is not None:
-            cache.adopt(draft)
-
-    def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> None:
-        """Validate `query`, regardless of whether any executor is available to run it.
+    def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> CompiledQuery:
+        """Validate and compile `query`, whether or not an executor is available to run it.
 
         Raises:
             QueryError: If the gate rejects the query, or it names an unknown table.
             NotResident: If one of its datasets has never been loaded.
         """
-        context = self._authorized_context(query)
-        compile_lock = self._compile_locks.of(
-            context.tenant, is_cancelled, len(query.sql), query.principal.user
-        )
-        self._caches[context.tenant].check(query.sql, context, compile_lock)
+        context, fingerprint = self._authorized_context(query), DUCKDB.fingerprint(query.sql)
+        cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
+        return compiled(query.sql, fingerprint, context, cache, lock)[0]
 
     def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
-        """Return the parsed and validated statement of `query`; see `PlanCache.statement`."""
-        context = self._context(query)
-        compile_lock = self._compile_locks.of(
-            context.tenant, is_cancelled, len(query.sql), query.principal.user
-        )
-        return self._caches[context.tenant].statement(query.sql, context, compile_lock)
+        """Parse and validate `query`. Unlike a compiled statement, the tree has all its literals.
 
-    def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
-        """Return a cache key for `query`.
-
-        Two queries have the same key if they differ only in the literals of their conditions.
+        Raises:
+            QueryError: If the gate rejects the query.
         """
-        context = self._context(query)
-        compile_lock = self._compile_locks.of(
-            context.tenant, is_cancelled, len(query.sql), query.principal.user
-        )
-        return self._caches[context.tenant].form_key(query.sql, context, compile_lock)
+        context, fingerprint = self._context(query), DUCKDB.fingerprint(query.sql)
+        with self._lock(query, is_cancelled):
+            return parse_fingerprint(query.sql, fingerprint, context.tenant, context.quota)
 
     def shards(self, query: Query, is_cancelled: Callable[[], bool]) -> tuple[Scan, ...]:
         """Return the shards that `query` reads, grouped by dataset.
@@ -230,8 +174,10 @@ class Planner:
         """
         tenant = query.principal.tenant
         table, _ = seen_by(self.routing.current(), tenant, query.options.pins, None)
-        with self._compile_locks.of(tenant, is_cancelled, len(query.sql), query.principal.user):
-            return shards_to_read(query.sql, self._authorized_context(query, table))
+        context = replace(self._authorized_context(query, table), only=None)
+        return shards_to_read(
+            query.sql, context, self.caches[tenant], self._lock(query, is_cancelled)
+        )
 
     def lineage(
         self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
@@ -242,14 +188,18 @@ class Planner:
         empty for statements that are not planned, such as SHOW.
         """
         try:
-            with self._compile_locks.of(
-                query.principal.tenant, is_cancelled, len(query.sql), query.principal.user
-            ):
+            with self._lock(query, is_cancelled):
                 return result_lineage(query.sql, self._context(query, table))
         except (QueryError, NotResident):
             return Lineage()
 
-    def _authorized_context(self, query: Query, table: RoutingTable | None = None) -> PlanContext:
+    def _lock(self, query: Query, is_cancelled: Callable[[], bool]) -> CompileLock:
+        tenant, user = query.principal.tenant, query.principal.user
+        return self._compile_locks.of(tenant, is_cancelled, len(query.sql), user)
+
+    def _authorized_context(
+        self, query: Query, table: RoutingTable | None = None, avoid: frozenset[str] = frozenset()
+    ) -> PlanContext:
         if query.principal.is_restricted and query.authorization is None:
             if flavor_of(query) is not None:
                 raise UnsupportedQuery(
@@ -260,9 +210,11 @@ class Planner:
                 "A restricted user's query reached the planner without being authorized. This "
                 "is a bug."
             )
-        return self._context(query, table)
+        return self._context(query, table, avoid)
 
-    def _context(self, query: Query, table: RoutingTable | None = None) -> PlanContext:
+    def _context(
+        self, query: Query, table: RoutingTable | None = None, avoid: frozenset[str] = frozenset()
+    ) -> PlanContext:
         table = table or self.routing.current()
         tenant, limits = query.principal.tenant, query.options.limits
         return PlanContext(
@@ -270,5 +222,8 @@ class Planner:
             routing=table,
             quota=lowered(table.quota_of(tenant), limits),
             requested_limits=limits,
+            use_rollups=query.options.use_rollups,
+            avoid=avoid,
+            only=query.options.shard,
             has_definitions=query.is_rewritten,
         )

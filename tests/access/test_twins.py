@@ -28,6 +28,7 @@ from twin_requests import PROTOCOLS, Request, request_of
 from twin_sites import Twins, twin_sites
 
 from accel_dask import query_planner
+from accel_dask import sql as compiler
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.member import WireProtocol
 from accel_dask.query_planner.pipeline import explain
@@ -41,19 +42,17 @@ pytestmark = pytest.mark.property
 
 SEED = int(os.environ.get("ACCEL_TWINS_SEED", "1"))
 REWRITES = {
-    "clock: constants for the clock": r"day < CAST\('20[^']+' AS TIMESTAMP\)",
-    "session: session values": r"'acme' AS VARCHAR\) AS u",
-    "session_zone: the session's time zone": r"Asia/Tokyo",
+    "rewrites/clock: constants for the clock": r"day < CAST\('20[^']+' AS TIMESTAMP\)",
+    "rewrites/session: session values": r"'acme' AS VARCHAR\) AS u",
+    "rewrites/session_zone: the session's time zone": r"Asia/Tokyo",
     "bind/scopes: names without the tenant": r" visits\.fee > ",
-    "enum_order: casts to an ENUM": r"CAST\('\w+' AS ENUM",
+    "rewrites/enum_order: casts to an ENUM": r"CAST\('\w+' AS ENUM",
     "prune: pruned shards": r"reads [123] of [234] shards",
     "rollup/match: a rollup": r"plan: rollup daily",
-    "rollup/known_matches: a rollup for new literals": r"plan: rollup daily",
-    "cache/edges: partial time buckets": r"partial time bucket",
-    "duckdb_workarounds: date_trunc": r"date_trunc is hidden",
-    "duckdb_workarounds: date_part": r"date_part is replaced",
-    "duckdb_workarounds: averages of dates": r"avg\(day::TIMESTAMP\)",
-    "month_starts: the start of a month": r"computed by subtracting days",
+    "rollup/periods: partial time buckets": r"partial time bucket",
+    "rewrites/duckdb_workarounds: date_trunc": r"date_trunc is hidden",
+    "rewrites/duckdb_workarounds: date_part": r"date_part is replaced",
+    "rewrites/duckdb_workarounds: averages of dates": r"avg\(day::TIMESTAMP\)",
     "series: a limit on a series": r"if\(EXISTS \(FROM range",
     "physical: several shards": r"UNION ALL SELECT .* FROM \"?s_",
     "route: cold shards": r"of them cold",
@@ -68,7 +67,7 @@ REWRITES = {
     "distribute/limits: a limit without an order": r"complete after any",
     "distribute/samples: a distributed sample": r"random\(\) AS sample_",
     "distribute/set_orders: the order of a union": r"UNION ALL .* ORDER BY 1$",
-    "gate/implicit_names: preserved column names": r'AS "(count|max|sum|min)\(',
+    "frontends/duckdb/implicit_names: preserved column names": r'AS "(count|max|sum|min)\(',
     "access: a merged policy": r"WHERE +\(\"t\"\.\"clinic\" = 1\)",
     "access: a barrier": r"OFFSET 0\)",
 }
@@ -211,13 +210,18 @@ def test_twins_agree_under_every_rewrite(twins: Twins) -> None:
 
 
 def test_every_module_that_edits_sql_is_listed() -> None:
-    root = Path(query_planner.__file__).parent
+    roots = [Path(package.__file__).parent for package in (query_planner, compiler)]
     editing = {
         str(path.relative_to(root).with_suffix(""))
+        for root in roots
         for path in root.rglob("*.py")
         if re.search(r"(?<!class )\bEdit\(", path.read_text())
     }
-    assert editing - {name.partition(":")[0] for name in REWRITES} == {"gate/parse"}
+    assert editing - {name.partition(":")[0] for name in REWRITES} == {
+        "frontends/duckdb/parse",
+        "frontends/duckdb/parameters",
+        "printers/duckdb",
+    }
 
 
 # Statements that used to reveal hidden data

@@ -21,8 +21,9 @@ from accel_dask.errors import NotPortable, QueryError, ScanLimit
 from accel_dask.executor.engine.statement import check_select
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.plan import QueryDraft, QueryPlan
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.fallback.compile import compile_portable
 from accel_dask.sql.fallback.from_clause import Table
 from accel_dask.sql.frontends.duckdb.parse import parse
@@ -238,9 +239,9 @@ def test_only_sampled_rows_are_gathered(worlds: Worlds) -> None:
     ],
 )
 def test_cached_plan_uses_current_literals(worlds: Worlds, form: str) -> None:
-    cache, world = PlanCache(), worlds[2]
+    cache, world = StatementCache(), worlds[2]
     for literals in [(20, 10), (20, 11), (20, 12), (20, 13), (20, 55), (57, 13), (57, 55)]:
-        check(world, cache.plan(form.format(*literals), world.context))
+        check(world, plan_query(form.format(*literals), world.context, cache))
 
 
 @pytest.mark.parametrize(
@@ -267,7 +268,7 @@ def test_cached_plan_uses_current_literals(worlds: Worlds, form: str) -> None:
 )
 def test_constructs_are_not_portable(worlds: Worlds, sql: str) -> None:
     context, hops = worlds[0].context, DatasetId(ACME, "hops")
-    parsed = parse(QueryDraft(sql=sql), context).parsed
+    parsed = parse(sql, context.tenant, context.quota)
     assert parsed is not None
     table = Table(hops, context.routing.datasets[hops].columns)
     with pytest.raises(NotPortable):

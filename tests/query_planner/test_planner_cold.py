@@ -14,9 +14,9 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, Work
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment, ExecutorKind
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import explain, plan_query
 from accel_dask.query_planner.plan import FragmentKind, PlanContext, QueryPlan
+from accel_dask.sql.cache import StatementCache
 
 ACME = TenantId("acme")
 EPOCH = EpochNumber(4)
@@ -212,11 +212,11 @@ def test_rollups_are_not_read_cold() -> None:
 
 
 def test_residency_change_invalidates_cached_plan() -> None:
-    cache = PlanCache()
-    first = cache.plan(COUNT, context(WHOLE))
-    assert cache.plan(COUNT, context(WHOLE)) is first
+    cache = StatementCache()
+    first = plan_query(COUNT, context(WHOLE), cache)
+    assert plan_query(COUNT, context(WHOLE), cache) is first
     changed = dataset("flights", 3, executor("w1", "flights2"), COLD_1, stays=(0, 1))
-    assert cache.plan(COUNT, context(changed)).datasets[0].cold_shards == 2
+    assert plan_query(COUNT, context(changed), cache).datasets[0].cold_shards == 2
 
 
 def test_a_query_over_no_table_runs_on_a_cold_executor_if_there_is_no_other() -> None:

@@ -13,11 +13,9 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, Work
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.cache import known_form
-from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.pipeline import drafted, explain, plan_query
-from accel_dask.query_planner.plan import FragmentKind, PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql.cache import CacheBudget
+from accel_dask.query_planner.pipeline import explain, plan_query
+from accel_dask.query_planner.plan import FragmentKind, PlanContext
+from accel_dask.sql.cache import CacheBudget, StatementCache
 
 ACME, RIVAL = TenantId("acme"), TenantId("rival")
 
@@ -203,18 +201,6 @@ def test_explain_describes_plan() -> None:
 # The cache
 
 
-def test_a_plan_is_kept_while_the_datasets_it_uses_are_unchanged() -> None:
-    cache = PlanCache()
-    plan = cache.plan("select 1 from flights", context(ROUTING))
-    assert cache.plan("select 1 from flights", context(ROUTING)) is plan
-    other = table(*ROUTING.datasets.values(), route(ACME, "more", 1, 1), revision=2)
-    assert cache.plan("select 1 from flights", context(other)) is plan
-    same = table(
-        *(replace(r, executors=tuple(r.executors)) for r in ROUTING.datasets.values()), revision=3
-    )
-    assert cache.plan("select 1 from flights", context(same)) is plan
-
-
 @pytest.mark.parametrize(
     "changed",
     [
@@ -227,20 +213,22 @@ def test_a_plan_is_kept_while_the_datasets_it_uses_are_unchanged() -> None:
     ids=["new epoch", "executor gone", "executor restarted"],
 )
 def test_route_change_invalidates_plan(changed: DatasetRoute) -> None:
-    cache = PlanCache()
-    before = cache.plan("select 1 from flights", context(ROUTING))
+    cache = StatementCache()
+    before = plan_query("select 1 from flights", context(ROUTING), cache)
     now = table(changed, revision=2)
-    after = cache.plan("select 1 from flights", context(now))
-    assert after is not before
+    after = plan_query("select 1 from flights", context(now), cache)
+    assert after != before
     assert after.fragments[0].candidates == changed.executors
     assert after.datasets[0].epoch == changed.epoch
 
 
 def test_quota_change_invalidates_plan() -> None:
-    cache = PlanCache()
-    cache.plan("select 1 from flights", context(ROUTING))
+    cache = StatementCache()
+    plan_query("select 1 from flights", context(ROUTING), cache)
     newer = table(*ROUTING.datasets.values(), revision=2)
-    plan = cache.plan("select 1 from flights", context(newer, quota=Quota(max_result_rows=7)))
+    plan = plan_query(
+        "select 1 from flights", context(newer, quota=Quota(max_result_rows=7)), cache
+    )
     assert plan.limits.max_result_rows == 7
 
 
@@ -256,11 +244,11 @@ def test_quota_change_invalidates_plan() -> None:
     ],
 )
 def test_cached_form_gives_same_plan(form: str) -> None:
-    cache = PlanCache()
+    cache = StatementCache()
     routings = (ROUTING, table(*ROUTING.datasets.values(), revision=2))
     for number in range(10, 20):
         now = context(routings[number % 2], seed="same")
-        assert cache.plan(form.format(number), now) == plan_query(form.format(number), now)
+        assert plan_query(form.format(number), now, cache) == plan_query(form.format(number), now)
 
 
 def test_initially_equal_range_bounds_stay_distinct() -> None:
@@ -270,33 +258,11 @@ def test_initially_equal_range_bounds_stay_distinct() -> None:
         replace(shard, stats=(ColumnStats(name="Day", null_count=0, lower=day, upper=day),))
         for shard, day in zip(flights.shards, days, strict=True)
     )
-    now, cache = context(table(replace(flights, shards=shards))), PlanCache()
+    now, cache = context(table(replace(flights, shards=shards))), StatementCache()
     for low, high in ((1, 1), (3, 3), (2, 2), (1, 2), (2, 3), (1, 3), (3, 1)):
         sql = f"""select x from flights
             where "Day" between date '2020-01-0{low}' and '2020-01-0{high}'"""
-        assert cache.plan(sql, now) == plan_query(sql, now)
-
-
-def test_two_queries_of_a_form_at_once_do_not_see_each_others_values(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    flights = ROUTING.datasets[DatasetId(ACME, "flights")]
-    shards = tuple(
-        replace(one, stats=(ColumnStats(name="x", null_count=0, lower=str(n), upper=str(n)),))
-        for n, one in enumerate(flights.shards)
-    )
-    now = context(table(replace(flights, shards=shards)))
-    cache, between = PlanCache(), list[QueryPlan]()
-    first, second = (f"select x from flights where x = {n}" for n in range(2))
-
-    def interrupted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-        if draft.sql == first:
-            between.append(cache.plan(second, now))
-        return drafted(draft, context)
-
-    monkeypatch.setattr(known_form, "drafted", interrupted)
-    assert cache.plan(first, now) == plan_query(first, now)
-    assert between == [plan_query(second, now)]
+        assert plan_query(sql, now, cache) == plan_query(sql, now)
 
 
 def test_plans_of_tenants_are_kept_apart() -> None:
@@ -304,23 +270,25 @@ def test_plans_of_tenants_are_kept_apart() -> None:
         route(ACME, "t", 1, 1, executor(ACME, "w1", ("t", 1, 0))),
         route(RIVAL, "t", 1, 1, executor(RIVAL, "w1", ("t", 1, 0))),
     )
-    cache = PlanCache()
-    ours = cache.plan("select * from t", context(routing, ACME))
-    theirs = cache.plan("select * from t", context(routing, RIVAL))
+    cache = StatementCache()
+    ours = plan_query("select * from t", context(routing, ACME), cache)
+    theirs = plan_query("select * from t", context(routing, RIVAL), cache)
     assert ours.fragments[0].tokens != theirs.fragments[0].tokens
 
 
 def test_the_cache_forgets_the_least_used() -> None:
-    cache = PlanCache(CacheBudget(entries=3))
+    cache = StatementCache(CacheBudget(entries=3, bytes=2**20))
     for number in range(10):
-        cache.plan(f"select {number} from flights", context(ROUTING))
-    assert len(cache) == 3
+        plan_query(f"select {number} from flights", context(ROUTING), cache)
+    plan_query("select 9 from flights", context(ROUTING), cache, pytest.fail)
+    with pytest.raises(pytest.fail.Exception):
+        plan_query("select 0 from flights", context(ROUTING), cache, pytest.fail)
 
 
 def test_a_refused_statement_is_not_kept() -> None:
-    cache = PlanCache()
+    cache = StatementCache()
     for _ in range(2):
         with pytest.raises(UnknownTable):
-            cache.plan("select * from nothing", context(ROUTING))
+            plan_query("select * from nothing", context(ROUTING), cache)
     served = table(route(ACME, "nothing", 1, 1, executor(ACME, "w", ("nothing", 1, 0))), revision=2)
-    assert cache.plan("select * from nothing", context(served)).datasets
+    assert plan_query("select * from nothing", context(served), cache).datasets

@@ -9,8 +9,8 @@ import duckdb
 import pytest
 from cut_site import Site, cut_site
 
-from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.functions.table import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 
 EVENTS = """
@@ -64,10 +64,10 @@ def test_repeatable(site: Site, sql: str) -> None:
     ],
 )
 def test_not_repeatable_also_in_cached_plans(site: Site, item: str) -> None:
-    cache = PlanCache()
+    cache = StatementCache()
     for limit in range(4711, 4716):  # The later plans come from a template.
         sql = f"SELECT {item} AS x FROM events WHERE k < {limit}"
-        reason = cache.plan(sql, site.context).not_repeatable
+        reason = plan_query(sql, site.context, cache).not_repeatable
         assert reason
         assert "471" not in reason
 

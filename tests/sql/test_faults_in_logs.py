@@ -3,37 +3,25 @@
 from __future__ import annotations
 
 import pytest
+from event_routes import HOURS, events_context
 
 from accel_dask.errors import ExecutorUnavailable, InvalidQuery, MemoryLimit
-from accel_dask.model.cluster import ClusterView
-from accel_dask.model.ids import TenantId
-from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.cache.form_plans import FormPlans, PlanInputs
-from accel_dask.query_planner.cache.outlines import FormOutlines
-from accel_dask.query_planner.cache.pruning import FormPruning
-from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql.bind.binder import Bindings
-from accel_dask.sql.cache import BoundedCache, CacheBudget
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.rollup import rollups
 
-SQL = "SELECT sum(n1) FROM \"t 2\" WHERE name = 'Ann''s' AND n1 > 4711.5"
+SQL = "SELECT sum(x) FROM events WHERE s = 'Ann''s' AND x > 4711.5 LIMIT 4711"
 
 
-def test_plan_template_failure_is_logged_with_traceback_but_without_values(
+def test_rollup_matching_failure_is_logged_with_traceback_but_without_values(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*_: object, **__: object) -> None:
         raise ValueError("cannot read 'Ann'")
 
-    monkeypatch.setattr(FormPruning, "masks", fail)
-    context = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
-    plans = FormPlans(
-        PlanInputs(context.routing, context.quota, ()),
-        BoundedCache(CacheBudget(10)),
-        FormOutlines(),
-    )
-    monkeypatch.setattr(plans, "_pruning", FormPruning(Bindings(), {}, ()))
-    assert plans.find(SQL, (), context) is None
-    assert 'SELECT sum(n1) FROM "t ?" WHERE name = ? AND n1 > ?' in caplog.text
+    monkeypatch.setattr(rollups, "RollupMatch", fail)
+    plan = plan_query(SQL, events_context(1, 1, [HOURS]))
+    assert not plan.datasets[0].rollup
+    assert "SELECT sum(x) FROM events WHERE s = ? AND x > ? LIMIT ?" in caplog.text
     assert "ValueError" in caplog.text
     assert "in fail" in caplog.text, "where it was raised"
     assert "Ann" not in caplog.text.replace("raise ValueError(\"cannot read 'Ann'\")", "")

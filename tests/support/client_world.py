@@ -21,7 +21,7 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.datasets.pandas_metadata import nullable_columns
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.parse import parse
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=RoutingTable(1, {}, {}, {}, b""))
@@ -88,7 +88,7 @@ class LocalTransport:
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
     ) -> LocalResult:
-        parse(QueryDraft(sql=sql), CONTEXT)
+        parse(sql, CONTEXT.tenant, CONTEXT.quota)
         self.sent.append(sql)
         try:
             return LocalResult(self.database.cursor().sql(sql).to_arrow_table())

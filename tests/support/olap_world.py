@@ -28,7 +28,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.fallback.compile import PortableQuery, compile_portable
 from accel_dask.sql.fallback.dialects import dialect_named
 from accel_dask.sql.fallback.engine_types import check_columns
@@ -96,7 +96,7 @@ def compile_sql(
         NotPortable: If the query is outside the portable subset.
     """
     context = PlanContext(tenant=TENANT, routing=build_routing(ClusterView(0, {})))
-    parsed = parse(QueryDraft(sql=sql), context).parsed
+    parsed = parse(sql, context.tenant, context.quota)
     assert parsed is not None
     found = {id(one.node): tables[one.table.lower()] for one in parsed.tables}
     return compile_portable(parsed, found, parameters)

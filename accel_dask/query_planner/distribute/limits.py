@@ -11,11 +11,11 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
-from accel_dask.query_planner.plan import QueryDraft
 from accel_dask.sql.bind.nodes import count_of, has_only, own_select
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.functions.table import AGGREGATES
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import ParsedQuery
 
 _TAIL: Final = ("with_", "limit", "offset")
 _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
@@ -38,11 +38,10 @@ def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
     return None
 
 
-def may_skip_parts(draft: QueryDraft) -> bool:
+def may_skip_parts(parsed: ParsedQuery) -> bool:
     """Return whether the statement might stop reading a table early because of a LIMIT."""
-    assert draft.parsed is not None
-    text = SplicedText(draft.parsed, ())
-    selects = filter(None, (own_select(scan.reference.node) for scan in draft.scans))
+    text = SplicedText(parsed, ())
+    selects = filter(None, (own_select(table.node) for table in parsed.tables))
     return any(is_projection(one, text) and enough_rows(one, text) is not None for one in selects)
 
 

@@ -1,17 +1,20 @@
-"""Planner pass 9: generates the executors' SQL by replacing table names with shards."""
+"""Prints the SQL for an executor that has all shards, by replacing table names with shards.
+
+The rest of the text is preserved, so that DuckDB runs what the user wrote.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.query_planner.distribute.ranges import FromShards, range_edits
-from accel_dask.query_planner.distribute.spread import SpreadQuery
-from accel_dask.query_planner.distribute.ties import Relation, first_rows_edits, tie_edits
-from accel_dask.query_planner.physical import kind_at, scan_relation, shard_ids, tokens_of
-from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft
+from accel_dask.model.ids import TenantId
+from accel_dask.query_planner.distribute.ranges import range_edits
+from accel_dask.query_planner.distribute.ties import first_rows_edits, tie_edits
+from accel_dask.query_planner.physical import scan_relation, shard_ids
+from accel_dask.query_planner.plan import Series
 from accel_dask.query_planner.series import guard_edits
 from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.scans import Scan
@@ -23,77 +26,66 @@ from accel_dask.sql.printers.duckdb import (
     restore_parameters,
     table_edit,
 )
+from accel_dask.sql.templates import SqlTemplate, marker
+from accel_dask.sql.tree import Values
 
 
-def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Replace the table names in the user's SQL text with their shards.
+class _ShardSql(NamedTuple):
+    """A piece of SQL that depends on the shards that one table reads."""
 
-    The rest of the text is preserved, so that DuckDB runs what the user wrote. If no single
-    executor has all shards, `SpreadQuery` divides the query among several executors.
-
-    Raises:
-        ScanLimit: If the query would gather more data than the tenant's limits allow.
-    """
-    if draft.spread is not None:
-        query = SpreadQuery(Names(draft), context.tenant)
-        fragment = query.fragment(draft.scans, draft.spread, draft.series, context, str)
-        reasons = (*draft.reasons, *(source.because for source in fragment.inputs))
-        return replace(draft, fragments=(fragment,), reasons=reasons)
-
-    def from_shards(scan: Scan, write: Callable[[Scan], str]) -> str:
-        return write(dataset_scans(draft)[[one is scan for one in draft.scans].index(True)])
-
-    return with_fragment(draft, statement_sql(draft, context, scan_sql, from_shards))
+    table: int
+    write: Callable[[Scan], str]
+    reads_dataset: bool
+    """Whether `write` takes the dataset's scan even if the statement reads a rollup."""
 
 
-def dataset_scans(draft: QueryDraft) -> tuple[Scan, ...]:
-    """Return the original scans of `draft`, which read datasets rather than rollups."""
-    return (draft.before_rollups or draft).scans
+class LocalSql(NamedTuple):
+    """The SQL of a compiled statement for one executor, without its values and its shards."""
+
+    template: SqlTemplate
+    """The first markers stand for the statement's literals, and the others for `pieces`."""
+    pieces: tuple[_ShardSql, ...]
+
+    def filled(self, values: Values, scans: Sequence[Scan], of_datasets: Sequence[Scan]) -> str:
+        """Return the SQL of one run. `of_datasets` has the `scans` as they were without rollups."""
+        pieces = [
+            write((of_datasets if reads_dataset else scans)[table])
+            for table, write, reads_dataset in self.pieces
+        ]
+        return self.template.fill([*values, *pieces])
 
 
-def scan_sql(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
-    """Return the FROM item that reads all shards of `scan`."""
-    named = columns() if len(scan.shards) > 1 or scan.edges else None
-    return restore_parameters(scan_relation(scan, shard_ids(scan), named))
+def local_sql(names: Names, literals: int, series: Sequence[Series], tenant: TenantId) -> LocalSql:
+    """Print the statement `names`, whose fingerprint has `literals` literals."""
+    parsed, columns = names.parsed, UsedColumns(names)
+    pieces: list[_ShardSql] = []
 
+    def piece(scan: Scan, write: Callable[[Scan], str], *, reads_dataset: bool = True) -> str:
+        table = list(names.scans).index(id(scan.reference.node))
+        pieces.append(_ShardSql(table, write, reads_dataset))
+        return marker(literals + len(pieces) - 1)
 
-def statement_sql(
-    draft: QueryDraft, context: PlanContext, relation: Relation, from_shards: FromShards
-) -> str:
-    """Return the SQL for an executor that has all shards.
+    def relation(scan: Scan, used: Callable[[], Sequence[Column]]) -> str:
+        return piece(scan, partial(_from_item, used()), reads_dataset=False)
 
-    The plan cache reuses this SQL for other shards and epochs. Any SQL that depends on a scan's
-    shards, or on its edges (the partly selected time buckets of a rollup), must therefore come from
-    the callbacks `relation` and `from_shards`.
-    """
-    assert draft.parsed is not None
-    names = Names(draft)
-    columns = UsedColumns(names)
-    edits = [
+    tables = [
         table_edit(scan.reference, relation(scan, partial(columns.of, scan)))
-        for scan in draft.scans
+        for scan in names.scans.values()
     ]
-    text = SplicedText(draft.parsed, [*draft.parsed.edits, *edits])
-    prefixes = [*names.own_prefixes(text, context.tenant)]
+    text = SplicedText(parsed, [*parsed.edits, *tables])
+    prefixes = [*names.own_prefixes(text, tenant)]
     text.edits.extend(prefixes)
-    if any(series.refusal for series in draft.series):
-        text.edits.extend(numbered_marks(draft.parsed))
-    guards = guard_edits(draft.series, text)
+    if any(one.refusal for one in series):
+        text.edits.extend(numbered_marks(parsed))
+    guards = guard_edits(series, text)
     ties = [*tie_edits(text, names)]
-    text.edits.extend([*guards, *name_preserving_edits(draft.parsed, [*prefixes, *guards, *ties])])
-    text.edits.extend([*range_edits(text, names, from_shards)])
+    text.edits.extend([*guards, *name_preserving_edits(parsed, [*prefixes, *guards, *ties])])
+    text.edits.extend([*range_edits(text, names, piece)])
     if ties:
-        first_rows = first_rows_edits(draft.parsed.tree, text, names, relation, from_shards)
-        text.edits.extend([*ties, *first_rows])
-    return text.all()
+        text.edits.extend([*ties, *first_rows_edits(parsed.tree, text, names, relation, piece)])
+    return LocalSql(SqlTemplate.parse(text.all()), tuple(pieces))
 
 
-def with_fragment(draft: QueryDraft, sql: str) -> QueryDraft:
-    """Return a copy of `draft` with a single fragment that runs `sql` on one executor."""
-    fragment = Fragment(
-        kind=kind_at(draft.candidates),
-        sql=sql,
-        tokens=tokens_of((scan.route, shard_ids(scan)) for scan in draft.scans),
-        candidates=draft.candidates,
-    )
-    return replace(draft, fragments=(fragment,))
+def _from_item(columns: Sequence[Column], scan: Scan) -> str:
+    named = columns if len(scan.shards) > 1 or scan.edges else None
+    return restore_parameters(scan_relation(scan, shard_ids(scan), named))

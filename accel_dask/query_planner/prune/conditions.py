@@ -1,4 +1,4 @@
-"""Converts a query's conditions into column predicates for shard pruning.
+"""Compiles a query's conditions into column predicates for shard pruning.
 
 An expression becomes UNKNOWN unless its meaning is certain. This module performs no I/O.
 """
@@ -37,11 +37,13 @@ from accel_dask.sql.constants import (
     TIMESTAMP_TYPES,
     Constant,
     Range,
-    constant_of,
+    constants_of,
+    evaluator,
     is_plain_type,
     ranges_for,
 )
 from accel_dask.sql.frontends.duckdb.sized_calls import called
+from accel_dask.sql.tree import Values
 
 Resolve = Callable[[exp.Column], Operand | None]
 """A function that traces a column reference to the table columns that supply its values.
@@ -69,39 +71,54 @@ _MAX_PREFIXES: Final = 100
 FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
-def predicate_of(node: exp.Expr, resolve: Resolve) -> Predicate:
-    """Convert the SQL condition `node` to a `Predicate` for testing against shard statistics."""
+Condition = Callable[[Values], Predicate]
+"""A compiled condition. It takes the values of the statement's parameters."""
+
+
+def _always(predicate: Predicate) -> Condition:
+    return lambda _: predicate
+
+
+OPAQUE: Final = _always(UNKNOWN)
+"""A condition that rules out no shard, whatever the values are."""
+
+
+def compile_condition(node: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile the SQL condition `node` for testing against shard statistics."""
     if type(node) in _MATCHES and _unfolded(node.this) is not node.this:
         return _collated_match(node, resolve)
     convert = _CONVERSIONS.get(type(node))
-    return UNKNOWN if convert is None else convert(node, resolve)
+    return OPAQUE if convert is None else convert(node, resolve)
 
 
-def _collated_match(node: exp.Expr, resolve: Resolve) -> Predicate:
-    """Convert a condition such as `lower(column) = 'a'`, which ignores case, to a `Predicate`."""
+def _collated_match(node: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile a condition such as `lower(column) = 'a'`, which ignores case."""
     operand = operand_of(_unfolded(node.this), resolve)
     is_plain = has_only(node, "this", "expression", "expressions", "low", "high")
     others = [part for part in node.iter_expressions() if part is not node.this]
     if not is_plain or operand is None or operand.kind != "text":
-        return UNKNOWN
-    has_keys = _is_sort_key(node.this)
-    if not 0 < len(others) <= _MAX_PREFIXES or any(_is_sort_key(x) != has_keys for x in others):
-        return UNKNOWN
-    starts = []
-    for other in others:
-        constant = constant_of(_unfolded(other))
-        if constant is None or constant.kind != "string":
-            return UNKNOWN
-        text = str(constant.value)[:_MAX_PREFIX]
-        starts.append(leading_weights(_WILD.split(text)[0] if isinstance(node, exp.Like) else text))
+        return OPAQUE
+    has_keys, is_like = _is_sort_key(node.this), isinstance(node, exp.Like)
     operator = _MATCHES[type(node)]
-    if operator == "=" and not (has_keys and isinstance(node, exp.Like)):
-        return CollatedMatch(operand, operator, tuple(starts))
-    if not has_keys or isinstance(node, exp.Like):
-        return UNKNOWN
+    if not others or any(_is_sort_key(other) != has_keys for other in others):
+        return OPAQUE
+    if is_like if has_keys else operator != "=":
+        return OPAQUE
     operators = [{"low": ">=", "high": "<="}.get(x.arg_key or "", operator) for x in others]
-    pairs = zip(operators, starts, strict=True)
-    return And(tuple(CollatedMatch(operand, one, (start,)) for one, start in pairs))
+    strings = [_unfolded(other) for other in others]
+
+    def predicate(values: Values) -> Predicate:
+        constants = constants_of(strings, values)
+        texts = [str(c.value)[:_MAX_PREFIX] for c in constants if c and c.kind == "string"]
+        if not len(constants) == len(texts) <= _MAX_PREFIXES:
+            return UNKNOWN
+        starts = [leading_weights(_WILD.split(text)[0] if is_like else text) for text in texts]
+        if operator == "=":
+            return CollatedMatch(operand, operator, tuple(starts))
+        pairs = zip(operators, starts, strict=True)
+        return And(tuple(CollatedMatch(operand, one, (start,)) for one, start in pairs))
+
+    return predicate
 
 
 def _is_sort_key(node: exp.Expr) -> bool:
@@ -127,75 +144,75 @@ def _starts_outside_ascii(node: exp.Expr) -> bool:
     return node.is_string and not node.name[:1].isascii()
 
 
-def _and(node: exp.Expr, resolve: Resolve) -> Predicate:
-    parts = flat(node, exp.And)
-    return UNKNOWN if parts == [node] else And(tuple(predicate_of(p, resolve) for p in parts))
+def _connective(node: exp.Expr, resolve: Resolve) -> Condition:
+    nodes = flat(node, exp.And if isinstance(node, exp.And) else exp.Or)
+    if nodes[0] is node:
+        return OPAQUE
+    parts = [compile_condition(part, resolve) for part in nodes]
+    combine = And if isinstance(node, exp.And) else Or
+    return lambda values: combine(tuple([part(values) for part in parts]))
 
 
-def _or(node: exp.Expr, resolve: Resolve) -> Predicate:
-    parts = flat(node, exp.Or)
-    return UNKNOWN if parts == [node] else Or(tuple(predicate_of(p, resolve) for p in parts))
+def _paren(node: exp.Expr, resolve: Resolve) -> Condition:
+    return compile_condition(node.this, resolve)
 
 
-def _paren(node: exp.Expr, resolve: Resolve) -> Predicate:
-    return predicate_of(node.this, resolve)
+def _not(node: exp.Expr, resolve: Resolve) -> Condition:
+    part = compile_condition(node.this, resolve)
+    return (lambda values: Not(part(values))) if has_only(node, "this") else OPAQUE
 
 
-def _not(node: exp.Expr, resolve: Resolve) -> Predicate:
-    return Not(predicate_of(node.this, resolve)) if has_only(node, "this") else UNKNOWN
+def _truth(node: exp.Expr, resolve: Resolve) -> Condition:  # noqa: ARG001 - a conversion
+    return _always(Known(NULL if isinstance(node, exp.Null) else TRUE if node.this else FALSE))
 
 
-def _boolean(node: exp.Expr, resolve: Resolve) -> Predicate:  # noqa: ARG001 - a conversion
-    return Known(TRUE if node.this else FALSE)
-
-
-def _null(node: exp.Expr, resolve: Resolve) -> Predicate:  # noqa: ARG001 - a conversion
-    return Known(NULL)
-
-
-def _column(node: exp.Expr, resolve: Resolve) -> Predicate:
+def _column(node: exp.Expr, resolve: Resolve) -> Condition:
     assert isinstance(node, exp.Column)
     operand = resolve(node)
     if operand is None or operand.kind != "boolean":
-        return UNKNOWN
-    return Comparison(operand, "=", Range(1, 1))
+        return OPAQUE
+    return _always(Comparison(operand, "=", Range(1, 1)))
 
 
-def _comparison(node: exp.Expr, resolve: Resolve) -> Predicate:
+def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
     if not has_only(node, "this", "expression"):
-        return UNKNOWN
-    operator = OPERATORS[type(node)]
-    left, right = constant_of(node.this), constant_of(node.expression)
-    if left is not None and right is not None:
-        return _constants_compared(operator, left, right)
-    if right is not None:
-        return _compared(operand_of(node.this, resolve), operator, [right])
-    if left is not None:
-        return _compared(operand_of(node.expression, resolve), FLIPPED[operator], [left])
-    return UNKNOWN
+        return OPAQUE
+    operator, left, right = OPERATORS[type(node)], node.this, node.expression
+    if right.find(exp.Column):
+        operator, left, right = FLIPPED[operator], right, left
+    if right.find(exp.Column):
+        return OPAQUE
+    constant = evaluator(right)
+    if not left.find(exp.Column):
+        other = evaluator(left)
+        return lambda values: _constants_compared(operator, other(values), constant(values))
+    if (operand := operand_of(left, resolve)) is None:
+        return OPAQUE
+    return lambda values: _compared(operand, operator, constant(values))
 
 
-def _constants_compared(operator: str, left: Constant, right: Constant) -> Predicate:
+def _constants_compared(operator: str, left: Constant | None, right: Constant | None) -> Predicate:
     """Evaluate a comparison of two constants, such as `1 = 0`.
 
     Tools send such a condition to get a table's columns without any rows.
     """
-    if left.kind != "integer" or right.kind != "integer" or operator not in {"=", "<>"}:
+    if not (left and right and left.kind == right.kind == "integer" and operator in {"=", "<>"}):
         return UNKNOWN
     return Known(TRUE if (left.value == right.value) is (operator == "=") else FALSE)
 
 
-def _compared(operand: Operand | None, operator: str, constants: list[Constant]) -> Predicate:
+def _compared(operand: Operand, operator: str, *constants: Constant | None) -> Predicate:
     """Return the predicate `operand <operator> constants[0]`.
 
-    The other elements of `constants`, such as the other end of a BETWEEN, are not compared with
-    `operand`. They only help to determine the type to which DuckDB converts both sides.
+    The other `constants`, such as the other end of a BETWEEN, are not compared with `operand`. They
+    only help to determine the type to which DuckDB converts both sides.
     """
-    if operand is None:
+    if constants[0] is None or None in constants:
         return UNKNOWN
     if constants[0].kind == "null":
         return Known(NULL)
-    ranges = ranges_for(operand.kind, operand.scale, [c for c in constants if c.kind != "null"])
+    known = [constant for constant in constants if constant and constant.kind != "null"]
+    ranges = ranges_for(operand.kind, operand.scale, known)
     if ranges is None:
         return UNKNOWN
     if operator == "<>":
@@ -203,106 +220,101 @@ def _compared(operand: Operand | None, operator: str, constants: list[Constant])
     return Comparison(operand, operator, ranges[0])
 
 
-def _between(node: exp.Expr, resolve: Resolve) -> Predicate:
+def _between(node: exp.Expr, resolve: Resolve) -> Condition:
     if not has_only(node, "this", "low", "high"):
-        return UNKNOWN
+        return OPAQUE
     # All three operands are converted to one type, so all of them must be recognized.
-    low, high = constant_of(node.args["low"]), constant_of(node.args["high"])
-    subject = constant_of(node.this)
-    if subject is not None:  # DATE '...' BETWEEN first_day AND last_day
-        if low is not None or high is not None:
-            return UNKNOWN
-        first, last = (operand_of(node.args[name], resolve) for name in ("low", "high"))
-        if first is None or last is None or first.kind != last.kind:
-            return UNKNOWN
-        return And((_compared(first, "<=", [subject]), _compared(last, ">=", [subject])))
-    operand = operand_of(node.this, resolve)
-    if low is None or high is None:
-        return UNKNOWN
-    return And((_compared(operand, ">=", [low, high]), _compared(operand, "<=", [high, low])))
+    ends = node.args["low"], node.args["high"]
+    if (operand := operand_of(node.this, resolve)) is not None:
+        lower, upper = map(evaluator, ends)
 
+        def predicate(values: Values) -> Predicate:
+            low, high = lower(values), upper(values)
+            return And((_compared(operand, ">=", low, high), _compared(operand, "<=", high, low)))
 
-def _in(node: exp.Expr, resolve: Resolve) -> Predicate:
-    if not has_only(node, "this", "expressions"):
-        return UNKNOWN
-    operand = operand_of(node.this, resolve)
-    if operand is None:
-        return UNKNOWN
-    constants: list[Constant] = []
-    for element in node.expressions:
-        constant = constant_of(element)
-        if constant is None:
-            return UNKNOWN
-        constants.append(constant)
-    values = [constant for constant in constants if constant.kind != "null"]
-    ranges = ranges_for(operand.kind, operand.scale, values)
-    if ranges is None:
-        return UNKNOWN
-    ranges.sort()
-    return Membership(
-        operand,
-        tuple(low for low, _ in ranges),
-        tuple(high for _, high in ranges),
-        has_null=len(values) < len(constants),
+        return predicate
+    first, last = (operand_of(end, resolve) for end in ends)  # DATE '...' BETWEEN first AND last
+    if first is None or last is None or first.kind != last.kind:
+        return OPAQUE
+    subject = evaluator(node.this)
+    return lambda values: And(
+        (_compared(first, "<=", subject(values)), _compared(last, ">=", subject(values)))
     )
 
 
-def _is(node: exp.Expr, resolve: Resolve) -> Predicate:
+def _in(node: exp.Expr, resolve: Resolve) -> Condition:
+    operand = operand_of(node.this, resolve)
+    if operand is None or not has_only(node, "this", "expressions"):
+        return OPAQUE
+
+    def predicate(values: Values) -> Predicate:
+        items = constants_of(node.expressions, values)
+        known = [item for item in items if item and item.kind != "null"]
+        ranges = None if None in items else ranges_for(operand.kind, operand.scale, known)
+        if ranges is None:
+            return UNKNOWN
+        ranges.sort()
+        lows, highs = tuple([low for low, _ in ranges]), tuple([high for _, high in ranges])
+        return Membership(operand, lows, highs, has_null=len(known) < len(items))
+
+    return predicate
+
+
+def _is(node: exp.Expr, resolve: Resolve) -> Condition:
     if not has_only(node, "this", "expression"):
-        return UNKNOWN
+        return OPAQUE
     match node.expression:
         case exp.Null():
             operand = operand_of(node.this, resolve)
-            return Known(TRUE | FALSE) if operand is None else IsNull(operand)
+            return _always(Known(TRUE | FALSE) if operand is None else IsNull(operand))
         case exp.Boolean():
+            part = compile_condition(node.this, resolve)
             truth = TRUE if node.expression.this else FALSE
-            return IsTruth(predicate_of(node.this, resolve), truth)
+            return lambda values: IsTruth(part(values), truth)
         case _:
+            return OPAQUE
+
+
+def _prefix_match(node: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile LIKE or `starts_with`."""
+    operand, argument = operand_of(node.this, resolve), evaluator(node.expression)
+    if not (operand and operand.kind == "text" and has_only(node, "this", "expression", "negate")):
+        return OPAQUE
+
+    def predicate(values: Values) -> Predicate:
+        constant = argument(values)
+        if constant is None or constant.kind != "string":
             return UNKNOWN
+        text = str(constant.value)
+        if not isinstance(node, exp.Like):
+            return Prefix(operand, text, is_plain_prefix=True)
+        return Not(_like(operand, text)) if node.args.get("negate") else _like(operand, text)
+
+    return predicate
 
 
-def _like(node: exp.Expr, resolve: Resolve) -> Predicate:
-    if not has_only(node, "this", "expression", "negate"):
+def _like(operand: Operand, pattern: str) -> Predicate:
+    if "\\" in pattern:
         return UNKNOWN
-    operand = operand_of(node.this, resolve)
-    pattern = constant_of(node.expression)
-    if operand is None or operand.kind != "text" or pattern is None or pattern.kind != "string":
-        return UNKNOWN
-    text = str(pattern.value)
-    if "\\" in text:
-        return UNKNOWN
-    predicate: Predicate
-    wild = min((text.index(sign) for sign in "%_" if sign in text), default=None)
+    wild = min((pattern.index(sign) for sign in "%_" if sign in pattern), default=None)
     if wild is None:
-        predicate = Comparison(operand, "=", Range(text, text))
-    else:
-        predicate = Prefix(operand, text[:wild], is_plain_prefix=text[wild:].strip("%") == "")
-    return Not(predicate) if node.args.get("negate") else predicate
+        return Comparison(operand, "=", Range(pattern, pattern))
+    return Prefix(operand, pattern[:wild], is_plain_prefix=pattern[wild:].strip("%") == "")
 
 
-def _starts_with(node: exp.Expr, resolve: Resolve) -> Predicate:
-    if not has_only(node, "this", "expression"):
-        return UNKNOWN
-    operand = operand_of(node.this, resolve)
-    start = constant_of(node.expression)
-    if operand is None or operand.kind != "text" or start is None or start.kind != "string":
-        return UNKNOWN
-    return Prefix(operand, str(start.value), is_plain_prefix=True)
-
-
-_CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Predicate]]] = {
-    exp.And: _and,
-    exp.Or: _or,
+_CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Condition]]] = {
+    exp.And: _connective,
+    exp.Or: _connective,
     exp.Not: _not,
     exp.Paren: _paren,
-    exp.Boolean: _boolean,
-    exp.Null: _null,
+    exp.Boolean: _truth,
+    exp.Null: _truth,
     exp.Column: _column,
     exp.Between: _between,
     exp.In: _in,
     exp.Is: _is,
-    exp.Like: _like,
-    exp.StartsWith: _starts_with,
+    exp.Like: _prefix_match,
+    exp.StartsWith: _prefix_match,
     **dict.fromkeys(OPERATORS, _comparison),
 }
 

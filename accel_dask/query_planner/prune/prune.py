@@ -1,54 +1,64 @@
-"""Planner pass 3: chooses the shards that a query must read."""
+"""Chooses the shards that a query must read."""
 
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
+from collections.abc import Sequence
 
 from accel_dask.errors import EpochRetired, InvalidQuery
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.shard_ref import ShardRef
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.query_planner.prune.shards import RemainingShards, prune_shards
+from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.tree import TableReference, Values
 
 
-def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Choose the shards that each scan must read.
+def prune(
+    pruning: Pruning,
+    references: Sequence[TableReference],
+    routes: Sequence[DatasetRoute],
+    values: Values,
+    only: ShardRef | None = None,
+) -> tuple[list[Scan], list[str]]:
+    """Return a scan for each of a statement's table `references`, and notes for EXPLAIN.
 
     A shard is chosen if any of its rows may satisfy the query's conditions. If the caller requested
-    a single shard of a dataset, only that shard is chosen.
+    `only` one shard of a dataset, that shard is chosen.
 
     Raises:
         EpochRetired: If the requested shard's epoch is no longer served.
         InvalidQuery: If the requested shard does not exist, or the query does not read its dataset.
     """
-    assert draft.parsed is not None
-    if context.only is not None:
-        return _narrowed(draft, context.only)
-    tables = [(scan.reference.node, scan.route) for scan in draft.scans]
-    filtered = prune_shards(draft.parsed.tree, tables, facts=draft.parsed.facts)
-    scans = tuple(
-        replace(scan, shards=remaining.shards or _fencing_shard(scan.route))
-        for scan, remaining in zip(draft.scans, filtered, strict=True)
-    )
-    notes = (_reason(scan, remaining) for scan, remaining in zip(scans, filtered, strict=True))
-    reasons = dict.fromkeys(reason for reason in notes if reason)
-    return replace(draft, scans=scans, reasons=(*draft.reasons, *reasons))
+    if only is not None:
+        return _narrowed(references, routes, only), [f"narrowed to the shard {only}"]
+    scans, notes = [], []
+    for reference, route, kept in zip(
+        references, routes, pruning.shards(routes, values), strict=True
+    ):
+        shards = kept.shards or _fencing_shard(route)
+        scans.append(Scan(reference=reference, route=route, shards=shards))
+        if len(kept.shards) < len(route.shards):
+            note = f"pruned {reference.table} to {len(kept.shards)} of {len(route.shards)} shards"
+            if kept.columns:
+                note += f" by {', '.join(sorted([route.columns[n].name for n in kept.columns]))}"
+            if note not in notes:
+                notes.append(note)
+    return scans, notes
 
 
-def _narrowed(draft: QueryDraft, only: ShardRef) -> QueryDraft:
-    if not any(scan.route.dataset_id.name == only.dataset for scan in draft.scans):
+def _narrowed(
+    references: Sequence[TableReference], routes: Sequence[DatasetRoute], only: ShardRef
+) -> list[Scan]:
+    if not any(route.dataset_id.name == only.dataset for route in routes):
         raise InvalidQuery(
             f"A shard of {only.dataset} was requested, but the query does not read that dataset."
         )
-    scans = tuple(
-        replace(scan, shards=(_index_of(scan.route, only),))
-        if scan.route.dataset_id.name == only.dataset
-        else replace(scan, shards=tuple(range(len(scan.route.shards))))
-        for scan in draft.scans
-    )
-    return replace(draft, scans=scans, reasons=(*draft.reasons, f"narrowed to the shard {only}"))
+    return [
+        Scan(reference=reference, route=route, shards=(_index_of(route, only),))
+        if route.dataset_id.name == only.dataset
+        else Scan(reference=reference, route=route, shards=tuple(range(len(route.shards))))
+        for reference, route in zip(references, routes, strict=True)
+    ]
 
 
 def _index_of(route: DatasetRoute, only: ShardRef) -> int:
@@ -86,11 +96,3 @@ def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
     )
     best = min(ranked, default=None)
     return () if best is None else (best[2],)
-
-
-def _reason(scan: Scan, remaining: RemainingShards) -> str:
-    total = len(scan.route.shards)
-    if len(remaining.shards) == total:
-        return ""
-    by = f" by {', '.join(remaining.columns)}" if remaining.columns else ""
-    return f"pruned {scan.reference.table} to {len(remaining.shards)} of {total} shards{by}"

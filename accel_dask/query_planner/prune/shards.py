@@ -7,71 +7,117 @@ never dropped. This module performs no I/O.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Iterable, Sequence, Set
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import BoundsCache, TableShards
-from accel_dask.query_planner.prune.filters import TableInstance, table_instances
-from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, TRUE, Bound, operands
-from accel_dask.sql.bind.binder import bind, datasets_of
+from accel_dask.query_planner.prune.bounds import BoundsCache, NullRow, TableShards
+from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
+from accel_dask.query_planner.prune.predicates import (
+    HIGHEST,
+    LOWEST,
+    TRUE,
+    Bound,
+    Predicate,
+    operands,
+)
+from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
 from accel_dask.sql.bind.sources import Link, kind_of
 from accel_dask.sql.log_privacy import without_text
-from accel_dask.sql.tree import FormFacts
+from accel_dask.sql.tree import Values
 
 logger = logging.getLogger(__name__)
 
 BOUNDS: Final = BoundsCache()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RemainingShards:
+class RemainingShards(NamedTuple):
     """The result of pruning one table reference: the shards that must still be read."""
 
     shards: tuple[int, ...]
     """The indexes of the shards in `DatasetRoute.shards`, in ascending order."""
-    columns: tuple[str, ...] = ()
-    """The columns whose bounds were used for pruning."""
+    columns: Set[int] = frozenset()
+    """The indexes of the columns whose bounds were used for pruning."""
+
+
+class Pruning:
+    """The conditions of one statement, compiled to select shards. Thread-safe."""
+
+    def __init__(self, bindings: Bindings, tables: Sequence[exp.Table]) -> None:
+        """Compile the conditions in `bindings`. `tables` lists every reference to a dataset."""
+        numbers = {id(node): number for number, node in enumerate(tables)}
+        self._links = bindings.links
+        self._instances = [numbers[id(node)] for node in bindings.nodes]
+        """The index in `tables` of each use of a dataset. Each reference to a CTE is a use."""
+        self._conditions: list[tuple[Condition, Filter]] = []
+        try:
+            for found in bindings.filters if bindings.is_complete else ():
+                self._add(found)
+        except RecursionError:
+            self._conditions = []
+        if not bindings.is_complete:
+            self._instances = []
+
+    def _add(self, found: Filter) -> None:
+        condition = compile_condition(found.expression, found.resolver.operand)
+        if condition is not OPAQUE:
+            self._conditions.append((condition, found))
+
+    def shards(
+        self, routes: Sequence[DatasetRoute], values: Values, cache: BoundsCache = BOUNDS
+    ) -> list[RemainingShards]:
+        """Return the shards to read of each table, given the route of each table."""
+        found: dict[int, RemainingShards] = {}
+        try:
+            found = self._remaining([routes[table] for table in self._instances], values, cache)
+        except RecursionError:
+            pass
+        except Exception as error:
+            logger.exception(
+                "Shard pruning failed for a query on %s, so all shards are read.",
+                datasets_of(routes),
+                exc_info=without_text(error),
+            )
+        return [
+            found.get(table) or RemainingShards(tuple(range(len(route.shards))))
+            for table, route in enumerate(routes)
+        ]
+
+    def _remaining(
+        self, routes: Sequence[DatasetRoute], values: Values, cache: BoundsCache
+    ) -> dict[int, RemainingShards]:
+        matching = [[i for i, shard in enumerate(r.shards) if shard.rows != 0] for r in routes]
+        columns = [set[int]() for _ in routes]
+        for condition, found in self._conditions:
+            predicate = condition(values)
+            places = [place for operand in operands(predicate) for place in operand.places]
+            for instance in _filtered(found, predicate, {place.table for place in places}):
+                truths = predicate.truths(TableShards(instance, routes[instance], cache))
+                matching[instance] = [i for i in matching[instance] if truths[i] & TRUE]
+                columns[instance].update([p.column for p in places if p.table == instance])
+        remaining: dict[int, RemainingShards] = {}
+        for instance, table in enumerate(self._instances):
+            shards, used = matching[instance], columns[instance]
+            for link in self._links[instance]:
+                shards = _joinable(shards, routes[instance], link, routes, matching, cache)
+                used.add(link.column)
+            if other := remaining.get(table):  # A CTE must read what any of its references needs.
+                shards, used = sorted({*shards, *other.shards}), {*used, *other.columns}
+            remaining[table] = RemainingShards(tuple(shards), used)
+        return remaining
 
 
 def prune_shards(
-    tree: exp.Expr,
-    tables: Sequence[tuple[exp.Table, DatasetRoute]],
-    cache: BoundsCache = BOUNDS,
-    facts: FormFacts | None = None,
-) -> tuple[RemainingShards, ...]:
-    """Return the shards to read for each table in `tables`.
+    tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], cache: BoundsCache = BOUNDS
+) -> list[RemainingShards]:
+    """Return the shards to read for each of `tables`, for a `tree` that has no parameters.
 
-    `tables` must list every dataset reference in `tree`, but no CTE references. `facts` caches the
-    result of name resolution.
+    `tables` must list every dataset reference in `tree`, but no CTE references.
     """
-    try:
-        instances = table_instances(bind(tree, tables, facts or FormFacts()), tables)
-        remaining = [_matching(instance, cache) for instance in instances]
-        remaining = [
-            _linked(instance, instances, remaining, cache)
-            if instance.links
-            else remaining[instance.number]
-            for instance in instances
-        ]
-    except RecursionError:
-        return tuple(_all_shards(route) for _, route in tables)
-    except Exception as error:
-        logger.exception(
-            "Shard pruning failed for a query on %s, so all shards are read.",
-            datasets_of(tables),
-            exc_info=without_text(error),
-        )
-        return tuple(_all_shards(route) for _, route in tables)
-    found: dict[int, RemainingShards] = {}
-    for instance, shards in zip(instances, remaining, strict=True):
-        before = found.get(id(instance.node))
-        here = RemainingShards(shards=tuple(shards), columns=_columns(instance))
-        found[id(instance.node)] = here if before is None else _union(before, here)
-    return tuple(found.get(id(node)) or _all_shards(route) for node, route in tables)
+    pruning = Pruning(bind(tree, tables), [node for node, _ in tables])
+    return pruning.shards([route for _, route in tables], (), cache)
 
 
 def value_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> tuple[int, int] | None:
@@ -82,80 +128,40 @@ def value_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> tupl
     return (min(known), max(known)) if known and len(known) == len(bounds) else None
 
 
-def _all_shards(route: DatasetRoute) -> RemainingShards:
-    return RemainingShards(shards=tuple(range(len(route.shards))))
+def _filtered(condition: Filter, predicate: Predicate, used: Set[int]) -> Set[int]:
+    """Return the table instances whose shards can be pruned with `predicate`.
 
-
-def _union(one: RemainingShards, other: RemainingShards) -> RemainingShards:
-    """Return the union of two pruning results for the same table.
-
-    A table inside a CTE is pruned separately for each reference to the CTE. The CTE must then read
-    every shard that any reference needs.
+    `predicate` was compiled from `condition`, and reads columns of the instances in `used`.
     """
-    return RemainingShards(
-        shards=tuple(sorted({*one.shards, *other.shards})),
-        columns=tuple(sorted({*one.columns, *other.columns})),
-    )
+    if not used and not predicate.truths(NullRow(-1))[0] & TRUE:  # for example, WHERE false
+        used = condition.tables
+    nullable = condition.resolver.nullable
+    if nullable.isdisjoint(used):
+        return used
+    return {t for t in used if t not in nullable or not predicate.truths(NullRow(t))[0] & TRUE}
 
 
-def _columns(instance: TableInstance) -> tuple[str, ...]:
-    places = {
-        place.column
-        for condition in instance.conditions
-        for operand in operands(condition)
-        for place in operand.places
-        if place.table == instance.number
-    }
-    places |= {link.column for link in instance.links}
-    return tuple(sorted(instance.route.columns[place].name for place in places))
-
-
-def _matching(instance: TableInstance, cache: BoundsCache) -> list[int]:
-    """Return the shards that may contain a row that satisfies the conditions."""
-    shards = instance.route.shards
-    remaining = [index for index, shard in enumerate(shards) if shard.rows != 0]
-    table = TableShards(instance.number, instance.route, cache)
-    for condition in instance.conditions:
-        truths = condition.truths(table)
-        remaining = [index for index in remaining if truths[index] & TRUE]
-    return remaining
-
-
-def _linked(
-    instance: TableInstance,
-    instances: Sequence[TableInstance],
-    remaining: Sequence[list[int]],
+def _joinable(
+    shards: list[int],
+    route: DatasetRoute,
+    link: Link,
+    routes: Sequence[DatasetRoute],
+    matching: Sequence[list[int]],
     cache: BoundsCache,
 ) -> list[int]:
-    """Use the join conditions of a table to prune more of its shards.
+    """Return those `shards` of `route` that can satisfy the join condition `link`.
 
-    For example, take the condition `a.x = b.y`. The remaining shards of `b` give a range of `y`
+    For example, take the condition `a.x = b.y`. The `matching` shards of `b` give a range of `y`
     values. A shard of `a` is dropped if all of its `x` values are outside that range.
     """
-    found = remaining[instance.number]
-    for link in instance.links:
-        if kind_of(instance.route.columns[link.column].type)[0] == "float":
-            continue  # FLOAT bounds may be stored with fewer digits than the values
-        lowest, highest = _joined_range(link, instances, remaining, cache)
-        bounds = cache.bounds(instance.route, link.column)
-        lowers, uppers = bounds.lowers, bounds.uppers
-        # The bounds of two columns of the same type are comparable.
-        found = [i for i in found if lowers[i] <= highest and uppers[i] >= lowest]  # type: ignore[operator]
-    return found
-
-
-def _joined_range(
-    link: Link,
-    instances: Sequence[TableInstance],
-    remaining: Sequence[list[int]],
-    cache: BoundsCache,
-) -> tuple[Bound, Bound]:
+    if kind_of(route.columns[link.column].type)[0] == "float":
+        return shards  # FLOAT bounds may be stored with fewer digits than the values
     lowest: Bound = HIGHEST
     highest: Bound = LOWEST
-    for table, column in link.others:
-        bounds = cache.bounds(instances[table].route, column)
-        for index in remaining[table]:
-            lower, upper = bounds.lowers[index], bounds.uppers[index]
-            lowest = min(lowest, lower)
-            highest = max(highest, upper)
-    return lowest, highest
+    for instance, column in link.others:
+        lowers, uppers, _ = cache.bounds(routes[instance], column)
+        for index in matching[instance]:
+            lowest, highest = min(lowest, lowers[index]), max(highest, uppers[index])
+    lowers, uppers, _ = cache.bounds(route, link.column)
+    # The bounds of two columns of the same type are comparable.
+    return [i for i in shards if lowers[i] <= highest and uppers[i] >= lowest]  # type: ignore[operator]

@@ -35,8 +35,8 @@ from accel_dask.sql.constants import (
     constant_of,
     is_plain_type,
 )
-from accel_dask.sql.frontends.duckdb.places import is_value
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import parameter_of
 
 TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
 SECOND: Final = 1_000_000
@@ -301,13 +301,11 @@ class BucketProof:
         The result is then constant too. Its exact value is computed only for the kinds of node that
         occur in divisors and CASE conditions.
         """
-        # Ignore the values of literals in conditions, because a cached plan is reused when they
-        # change.
-        if isinstance(node, exp.Literal) and not node.is_string and not is_value(node):
+        if isinstance(node, exp.Literal) and not node.is_string and parameter_of(node) is None:
             return _Constant(_whole(node.name), node.name.isdigit())
         operands = list(node.iter_expressions())
         first, *others = [self._number(one) for one in operands] or [_CONSTANT]
-        if isinstance(node, exp.Cast) and not is_value(node.this):
+        if isinstance(node, exp.Cast) and parameter_of(node.this) is None:
             number = _whole(node.this.name) if node.this.is_string else first.number
             if node.to.this in {*_INTEGER_TYPES, exp.DType.DOUBLE, exp.DType.DECIMAL}:
                 return _Constant(number, node.to.this in _INTEGER_TYPES)
@@ -486,7 +484,7 @@ def _interval(node: exp.Expr) -> tuple[int, int] | None:
     if isinstance(node, exp.Cast) and node.to.this is exp.DType.INTERVAL:
         node = node.this
     literal, unit = (node.this, node.text("unit")) if isinstance(node, exp.Interval) else (node, "")
-    if not isinstance(literal, exp.Literal) or is_value(literal):
+    if not isinstance(literal, exp.Literal) or parameter_of(literal) is not None:
         return None
     match = _INTERVAL.fullmatch(f"{literal.name} {unit}")
     unit = match[2].lower() if match else ""

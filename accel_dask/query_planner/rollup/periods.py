@@ -11,7 +11,6 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
-from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -19,7 +18,7 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
-from accel_dask.query_planner.plan import Limit, Period
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import truncated
 from accel_dask.query_planner.prune.shards import BOUNDS, value_range
 from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
@@ -29,11 +28,13 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
-    Constant,
-    constant_of,
+    Evaluator,
+    evaluator,
     ranges_for,
 )
-from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
+from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.tree import Values
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
@@ -61,6 +62,44 @@ None of these words reads table data or the current time, so such an expression 
 """
 
 
+class _Operand(NamedTuple):
+    """A constant expression, compiled to compute its value and to print its SQL."""
+
+    value: Evaluator
+    sql: SqlTemplate
+
+
+class Limit(NamedTuple):
+    """A constant expression that a time column is compared with."""
+
+    is_after: bool
+    """Whether the comparison changes its result just after the constant, rather than at it.
+
+    For a column `t` and a constant `c`, this is True for `t <= c` and `t > c`. It is False for `t <
+    c` and `t >= c`.
+    """
+    is_lower: bool | None
+    """True if the constant is the start of the query's time range, and False if it is the end.
+
+    It is None unless the comparison is the WHERE clause or one of its AND terms. Elsewhere, such as
+    under OR, the comparison does not restrict the rows that the query reads.
+    """
+    operands: tuple[_Operand, ...]
+    """The constant, followed by the other end of a BETWEEN, whose type affects the comparison."""
+
+
+class Period(NamedTuple):
+    """The comparisons in one SELECT between a rollup's time dimension and constants."""
+
+    route: DatasetRoute
+    column: int
+    """The index of the time column in `route.columns`."""
+    shards: tuple[int, ...]
+    """The indexes of the shards that the SELECT reads."""
+    grain: str
+    limits: tuple[Limit, ...]
+
+
 class Edge(NamedTuple):
     """A time bucket that a query's period covers only in part.
 
@@ -85,16 +124,7 @@ class Cut(NamedTuple):
     is_short: bool
     """Whether the period contains no whole bucket. If so, the rollup is of no use."""
     share: float
-    """The estimated fraction of the scanned shards' rows that are inside the period.
-
-    Queries can share a plan template only if this value is equal. The fraction is therefore rounded
-    to one of a few values: 0, 1, 1/2, 1/8, 1/32 and so on.
-    """
-
-
-Evaluate = Callable[[exp.Expr], Constant | None]
-Spell = Callable[[exp.Expr], str]
-"""A function that returns the SQL text for a period's start or end."""
+    """The estimated fraction of the scanned shards' rows that are inside the period."""
 
 
 class TimeUses:
@@ -108,20 +138,6 @@ class TimeUses:
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
-        self._column_limits: dict[str, tuple[Limit, ...]] = {}
-        self._ranges: dict[int, TimeRange | None] = {}
-        """Maps each column index to the time range that `BucketProof` assumed for the column."""
-
-    def adopt(self, scan: Scan) -> bool:
-        """Reuse this analysis for the shards of `scan` if possible, and return True on success.
-
-        This is possible if each analyzed time column has the same rounded range in those shards as
-        before; see `_era`.
-        """
-        if any(_era(scan, column) != known for column, known in self._ranges.items()):
-            return False
-        self._scan = scan
-        return True
 
     def allows(self, column: exp.Column, grain: str) -> bool:
         """Return whether `column` can be truncated to `grain` here without changing the result."""
@@ -131,17 +147,14 @@ class TimeUses:
         """Return whether `column` is compared with the start or end of a period."""
         return bool(self._limits_of(column)) or _is_aligned_with_today(column, "day")
 
-    def period(self, name: str, grain: str) -> Period:
-        """Return the `Period` that the SELECT's comparisons define for the time column `name`."""
-        if name not in self._column_limits:
-            self._column_limits[name] = tuple(
-                limit
-                for node in own_nodes(self._select)
-                if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
-                for limit in self._limits_of(node) or ()
-            )
-        limits = self._column_limits[name]
-        return Period(self._scan.route, self._index(name), self._scan.shards, grain, limits)
+    def limits(self, name: str) -> tuple[Limit, ...]:
+        """Return the constants that the SELECT compares the time column `name` with."""
+        return tuple(
+            limit
+            for node in own_nodes(self._select)
+            if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
+            for limit in self._limits_of(node) or ()
+        )
 
     def _limits_of(self, column: exp.Column) -> tuple[Limit, ...] | None:
         if id(column) not in self._limits:
@@ -151,8 +164,7 @@ class TimeUses:
     def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
         key = folded(column.name), grain
         if key not in self._proofs:
-            index = self._index(column.name)
-            times = self._ranges[index] = _era(self._scan, index)
+            times = era(self._scan, self._index(column.name))
             is_column = partial(self._is_column, column.name)
             self._proofs[key] = BucketProof(grain, self._text, is_column, times)
         return _is_aligned_with_today(column, grain) or self._proofs[key].covers(column)
@@ -167,18 +179,17 @@ class TimeUses:
         return folded(self._scan.reference.node.alias_or_name), folded(name)
 
 
-def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cut:
+def cut_of(period: Period, values: Values) -> Cut:
     """Return the time buckets that `period` covers only in part.
 
-    `evaluate` computes the start and end of the period. If it cannot compute one of them (a
-    parameter, for example), DuckDB finds that bucket at run time. The bucket's rows can then be in
-    any shard.
+    `values` has the statement's literals. If the start or the end of the period cannot be computed
+    from them, DuckDB finds that bucket at run time. The bucket's rows can then be in any shard.
     """
     edges: dict[str, Edge] = {}
     starts, ends, lowers, uppers = [], [], [], []
     for limit in period.limits:
         try:
-            first = _first_beyond(period, limit, evaluate)
+            first = _first_beyond(period, limit, values)
             start, end = _bucket(first, period.grain)
             if first != start:
                 shards = _overlapping(period, start, end)
@@ -187,7 +198,7 @@ def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cu
                 )
                 edges[edge.start] = edge
         except (ValueError, OverflowError):
-            edge = _computed(period, limit, spell)
+            edge = _computed(period, limit, values)
             edges[edge.start] = edge
             continue
         if limit.is_lower:
@@ -223,11 +234,10 @@ def _share(period: Period, starts: list[int], ends: list[int]) -> float:
             selected += rows * max(0, min(last + 1, end) - max(first, start)) / (last + 1 - first)
         else:
             selected += rows
-    share = selected / total if total else 1.0
-    return 2 * 4.0 ** math.floor(math.log(share, 4)) if 0 < share < 1 else share
+    return selected / total if total else 1.0
 
 
-def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:
+def _first_beyond(period: Period, limit: Limit, values: Values) -> int:
     """Return the earliest time at which the comparison with `limit` changes its result.
 
     For example, on a DATE column, this is March 1 for `d < '2025-03-01'`, and March 2 for `d <=
@@ -237,7 +247,7 @@ def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:
         ValueError: If the limit is not recognized.
     """
     kind, _ = kind_of(period.route.columns[period.column].type)
-    constants = [evaluate(node) for node in (limit.node, limit.partner) if node is not None]
+    constants = [operand.value(values) for operand in limit.operands]
     known = [constant for constant in constants if constant is not None]
     ranges = ranges_for(kind, 0, known)
     if not ranges or len(known) < len(constants):
@@ -254,12 +264,12 @@ def _overlapping(period: Period, start: int, end: int) -> tuple[int, ...]:
     return tuple(i for i in period.shards if lowers[i] < end and uppers[i] >= start)  # type: ignore[operator]
 
 
-def _computed(period: Period, limit: Limit, spell: Spell) -> Edge:
+def _computed(period: Period, limit: Limit, values: Values) -> Edge:
     """Return the time bucket that contains `limit`, the start or end of the query's time range.
 
     The bucket's bounds are SQL expressions that DuckDB evaluates at run time.
     """
-    value, *partner = (spell(node) for node in (limit.node, limit.partner) if node is not None)
+    value, *partner = (operand.sql.fill(values) for operand in limit.operands)
     kind = period.route.columns[period.column].type
     if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
         value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
@@ -276,28 +286,29 @@ def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | Non
     while isinstance(node.parent, exp.Paren):
         node = node.parent
     comparison = node.parent
+    ends: list[tuple[bool, bool, tuple[exp.Expr, ...]]]
     if isinstance(comparison, exp.Between) and has_only(comparison, "this", "low", "high"):
         low, high = comparison.args["low"], comparison.args["high"]
-        limits = [
-            Limit(low, is_after=False, is_lower=True, partner=high),
-            Limit(high, is_after=True, is_lower=False, partner=low),
-        ]
+        ends = [(False, True, (low, high)), (True, False, (high, low))]
     elif type(comparison) in _IS_LOWER_AND_AFTER:
         assert comparison is not None
         is_lower, is_after = _IS_LOWER_AND_AFTER[type(comparison)]
         if comparison.this is node:
-            limits = [Limit(comparison.expression, is_after, is_lower)]
+            ends = [(is_after, is_lower, (comparison.expression,))]
         else:
-            limits = [Limit(comparison.this, not is_after, not is_lower)]
+            ends = [(not is_after, not is_lower, (comparison.this,))]
     else:
         return None
-    if not all(_is_constant(limit.node, text) for limit in limits):
+    if not all(_is_constant(nodes[0], text) for _, _, nodes in ends):
         return None
     select = column.find_ancestor(exp.Select)
     where = select.args.get("where") if select is not None else None
-    if where is None or not any(part is comparison for part in conjuncts_of(where.this)):
-        return tuple(limit._replace(is_lower=None) for limit in limits)
-    return tuple(limits)
+    filters = where is not None and any(part is comparison for part in conjuncts_of(where.this))
+    printer = SplicedText(text.parsed, parameter_edits(text.parsed))
+    return tuple(
+        Limit(is_after, is_lower if filters else None, tuple(_operand(n, printer) for n in nodes))
+        for is_after, is_lower, nodes in ends
+    )
 
 
 def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
@@ -317,14 +328,13 @@ def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
     return grain in UNIFORM_GRAINS and isinstance(limit, exp.CurrentDate) and has_only(limit)
 
 
-def limit_sql(text: SplicedText, node: exp.Expr) -> str:
-    """Return the SQL of `node`, the start or end of a time range, with the edits in `text`."""
+def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
     span = text.operand_span(node)
     assert span is not None
-    return text.cut(*span)
+    return _Operand(evaluator(node), SqlTemplate.parse(text.cut(*span)))
 
 
-def _era(scan: Scan, column: int) -> TimeRange | None:
+def era(scan: Scan, column: int) -> TimeRange | None:
     """Return the range of a time column in the scan's shards, widened to four-year boundaries.
 
     Because of the rounding, statements that read different shards can share one analysis. A scan
@@ -338,7 +348,7 @@ def _is_days(node: exp.Expr) -> bool:
     if isinstance(node, exp.Interval):
         is_whole = node.text("unit").upper() in {"DAY", "DAYS", "WEEK", "WEEKS"}
         return is_whole and isinstance(node.this, exp.Literal) and node.this.name.isdigit()
-    return isinstance(node, exp.Literal) and not node.is_string and node.name.isdigit()
+    return isinstance(node, exp.Literal) and not node.is_string  # DuckDB adds only whole days.
 
 
 def _is_constant(node: exp.Expr, text: SplicedText) -> bool:

@@ -2,62 +2,73 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.epoch import ShardSummary
-from accel_dask.model.datasets.rollup import RollupTable, rollup_key
+from accel_dask.model.datasets.rollup import RollupTable, rollup_key, rollup_table
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
-from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql.bind.scans import Scan
 
-_MAX_VALUE_BYTES = 16
-
-
-def is_resident(scan: Scan, context: PlanContext) -> bool:
-    """Return whether every shard of the scan is in memory on some executor.
-
-    For a scan of a rollup, only the rollup's files must be in memory. The dataset's own shards can
-    be cold. Executors that are unreachable or in `context.avoid` do not count.
-    """
-    return _is_attached(scan.route, scan.shards, context.avoid)
+_MAX_VALUE_BYTES: Final = 16
+_table = lru_cache(maxsize=1000)(rollup_table)
 
 
-def _is_attached(route: DatasetRoute, indexes: tuple[int, ...], avoid: frozenset[str]) -> bool:
-    name, epoch, shards = route.dataset_id.name, route.epoch, route.shards
-    # A plain tuple equals the `Attachment` with the same fields, and is much cheaper to create.
-    missing = {(name, epoch, shards[index].shard_id) for index in indexes}
-    for executor in route.executors:
-        if not (executor.is_cold or executor.is_unreachable or executor.address in avoid):
-            missing = missing - executor.attachments
-    return not missing
+class RollupFiles(NamedTuple):
+    """One rollup in one epoch of its dataset."""
 
-
-def rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """Return a `DatasetRoute` through which a rollup can be read as if it were a dataset.
+    table: RollupTable
+    key: str
+    """A hash of the rollup's name and contents. It is the same in every epoch."""
+    route: DatasetRoute
+    """A route through which the rollup can be read as if it were a dataset.
 
     Each file of the rollup appears as a shard, in the same order as the dataset's shards.
-
-    `number` is the rollup's position in `scan.route.rollups`. Return None if a required file is not
-    on any executor, or if the rollup is not smaller than the table.
     """
-    base = scan.route
-    if len(base.rollup_rows) != len(base.shards):
-        return None
-    route = base.rollup_routes.get(number)
-    if route is None:
-        route = base.rollup_routes[number] = _route(base, table, number)
-    counts = [route.shards[index].rows for index in scan.shards]
-    known = [base.shards[index].rows for index in scan.shards]
-    if None in counts or not _is_attached(route, scan.shards, frozenset()):
-        return None
-    is_smaller = None in known or sum(filter(None, counts)) < sum(filter(None, known))
-    return route if is_smaller else None
+    loaded: frozenset[int]
+    """The indexes of the shards whose file is in memory on a reachable executor."""
+    row_sql: Mapping[str, str]
+    """See `Edges.measures`."""
+
+    def rows(self, shards: Sequence[int]) -> int:
+        """Return the number of rows in the files of `shards`."""
+        files = self.route.shards
+        return sum([files[index].rows or 0 for index in shards])
+
+    def is_resident(self, shards: Sequence[int], avoid: Set[str]) -> bool:
+        """Return whether the files of `shards` are in memory on executors outside `avoid`."""
+        return (_loaded(self.route, avoid) if avoid else self.loaded).issuperset(shards)
 
 
-def _route(base: DatasetRoute, table: RollupTable, number: int) -> DatasetRoute:
+class Rollups(NamedTuple):
+    """The rollups of one epoch of a dataset."""
+
+    files: tuple[RollupFiles, ...]
+    keys: tuple[str, ...]
+    time_columns: tuple[int, ...]
+    """The indexes of the dataset's columns that some rollup truncates to a time grain."""
+
+
+def rollups_of(route: DatasetRoute) -> Rollups:
+    """Return the rollups of `route`, in the order of `route.rollups`."""
+    found: Rollups | None = route.derived.get(Rollups)
+    if found is None:
+        files = tuple(_files(route, number) for number in range(len(route.rollups)))
+        truncated = {c.name for one in files for found, c in one.table.dimensions if found.grain}
+        columns = tuple(n for n, column in enumerate(route.columns) if column.name in truncated)
+        found = route.derived[Rollups] = Rollups(files, tuple(one.key for one in files), columns)
+    return found
+
+
+def _files(base: DatasetRoute, number: int) -> RollupFiles:
+    table = _table(base.dataset_id, base.rollups[number], base.columns)
     key, width = rollup_key(table), _MAX_VALUE_BYTES * len(table.columns)
-    counts = (rows[number] if rows else None for rows in base.rollup_rows)
+    counts = [rows[number] if rows else None for rows in base.rollup_rows]
+    if len(counts) != len(base.shards):
+        counts = [None] * len(base.shards)
     shards = tuple(
         ShardSummary(
             shard_id=rollup_shard_id(shard.shard_id, key),
@@ -66,4 +77,20 @@ def _route(base: DatasetRoute, table: RollupTable, number: int) -> DatasetRoute:
         )
         for shard, rows in zip(base.shards, counts, strict=True)
     )
-    return replace(base, columns=table.columns, shards=shards, table=table.table)
+    route = replace(base, columns=table.columns, shards=shards, table=table.table)
+    row_sql = {column.name: measure.row_sql for measure, column in table.measures}
+    return RollupFiles(table, key, route, _loaded(route, frozenset()), row_sql)
+
+
+def _loaded(route: DatasetRoute, avoid: Set[str]) -> frozenset[int]:
+    usable = [
+        executor.attachments
+        for executor in route.executors
+        if not (executor.is_cold or executor.is_unreachable or executor.address in avoid)
+    ]
+    files = (Attachment(route.dataset_id.name, route.epoch, one.shard_id) for one in route.shards)
+    return frozenset(
+        index
+        for index, file in enumerate(files)
+        if route.shards[index].rows is not None and any(file in attached for attached in usable)
+    )

@@ -23,18 +23,15 @@ from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_needs import Need, content_of
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.query_planner.prune.prune import prune
+from accel_dask.query_planner.binding import bound_statement
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 from accel_dask.sql.bind.nodes import own_select
-from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.rewrites.enum_order import keep_enum_order
-from accel_dask.sql.rewrites.session import replace_session_values
 from accel_dask.sql.types import Type
 
 
@@ -53,18 +50,19 @@ def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
     The result is empty if the statement is no longer valid, for example because its dataset was
     dropped.
     """
-    draft = QueryDraft(sql=sql)
     try:
-        for step in (parse, resolve, keep_enum_order, prune, replace_session_values):
-            draft = step(draft, context)
+        names, routes = bound_statement(sql, DUCKDB.fingerprint(sql), context)
     except AccelError:
         return ()
-    assert draft.parsed is not None
-    text, names = SplicedText(draft.parsed, numbered_marks(draft.parsed)), Names(draft)
+    text = SplicedText(names.parsed, numbered_marks(names.parsed))
+    scans = [
+        Scan(reference=reference, route=route, shards=())
+        for reference, route in zip(names.parsed.tables, routes, strict=True)
+    ]
     # Pruning is ignored, because the result must also apply to other time ranges.
-    rows = [max(1, sum(shard.rows or 0 for shard in scan.route.shards)) for scan in draft.scans]
+    rows = [max(1, sum(shard.rows or 0 for shard in scan.route.shards)) for scan in scans]
     found = []
-    for scan, own_rows in zip(draft.scans, rows, strict=True):
+    for scan, own_rows in zip(scans, rows, strict=True):
         select, dataset = own_select(scan.reference.node), scan.route.dataset_id
         if select is None:
             continue

@@ -16,13 +16,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.nodes import (
@@ -62,7 +61,6 @@ from accel_dask.sql.bind.sources import (
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.log_privacy import without_text
-from accel_dask.sql.tree import FormFacts
 
 logger = logging.getLogger(__name__)
 
@@ -183,47 +181,25 @@ def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]
     )
 
 
-@dataclass(slots=True)
-class CachedBindings:
-    """The cached result of name resolution, shared by statements that differ only in literals.
-
-    The result is valid as long as the tables still have the columns in `bound_columns`.
-    """
-
-    bindings: Bindings | None = None
-    bound_columns: tuple[tuple[Column, ...], ...] = ()
-
-
-def bind(
-    tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], facts: FormFacts
-) -> Bindings:
-    """Resolve the names in `tree` with `bindings_of`, and cache the result in `facts`.
+def bind(tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]]) -> Bindings:
+    """Resolve the names in `tree` with `bindings_of`.
 
     If name resolution fails, the error is logged and empty bindings are returned.
     """
-    cached = facts.of(CachedBindings)
-    # A new epoch has new column objects, even if the columns are equal. Cache the new objects, so
-    # that the next comparison is a fast test of identity.
-    before, cached.bound_columns = cached.bound_columns, tuple(route.columns for _, route in tables)
-    if cached.bindings is not None and before == cached.bound_columns:
-        return cached.bindings
-    cached.bindings = None
     try:
-        bindings = bindings_of(tree, tables)
+        return bindings_of(tree, tables)
     except Exception as error:
         logger.exception(
             "Name resolution failed for a query on %s, so all shards are read.",
-            datasets_of(tables),
+            datasets_of(route for _, route in tables),
             exc_info=without_text(error),
         )
-        bindings = Bindings()
-    cached.bindings = bindings
-    return bindings
+        return Bindings()
 
 
-def datasets_of(tables: Sequence[tuple[exp.Table, DatasetRoute]]) -> str:
-    """Return the datasets and epochs of `tables`, formatted for a log message."""
-    return ", ".join(sorted({f"{route.dataset_id}@{route.epoch}" for _, route in tables}))
+def datasets_of(routes: Iterable[DatasetRoute]) -> str:
+    """Return the datasets and epochs of `routes`, formatted for a log message."""
+    return ", ".join(sorted({f"{route.dataset_id}@{route.epoch}" for route in routes}))
 
 
 class _Binder:

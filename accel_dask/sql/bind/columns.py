@@ -11,7 +11,6 @@ from typing import Final
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -22,14 +21,6 @@ _UNRESOLVED, _IGNORED = 0, 1
 """Values that stand in for the ID of a table's node."""
 _MAX_MISSPELLED: Final = 3
 """The number of unknown names for which similar columns are kept. Comparing names is slow."""
-
-
-class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Column, ...]]]):
-    """A cache of the columns that a query uses from each table.
-
-    The key is (ID of the table node, physical table name). The value is (all columns, used
-    columns).
-    """
 
 
 class UsedColumns:
@@ -77,18 +68,6 @@ class UsedColumns:
 
         If the query uses no columns, as in `count(*)`, return the narrowest column.
         """
-        if self._without:
-            return self._find_used(scan)
-        # Literal values were ignored, so the result can be cached for the whole statement form.
-        columns, key = scan.route.columns, (id(scan.reference.node), scan.route.table)
-        known = self._parsed.facts.of(_CachedColumns).get(key)
-        if known is not None and (known[0] is columns or known[0] == columns):
-            return known[1]
-        used = self._find_used(scan)
-        self._parsed.facts.of(_CachedColumns)[key] = columns, used
-        return used
-
-    def _find_used(self, scan: Scan) -> tuple[Column, ...]:
         columns, node = scan.route.columns, scan.reference.node
         if scan.route.table != DATA_TABLE:
             # A statement that reads a rollup names each column that it uses.
@@ -116,15 +95,15 @@ class UsedColumns:
         return self._parsed.words[name] > references.total() or references[table] > 0
 
 
-def may_read(draft: QueryDraft, context: PlanContext, test: Callable[[str], bool]) -> bool:
+def may_read(names: Names, test: Callable[[str], bool]) -> bool:
     """Return whether the statement might read a column whose type passes `test`.
 
     If the tables can have hidden columns, the result does not depend on the names and types of
     those columns. Unlike `UsedColumns`, this function then never matches a column by its name.
     """
-    if not context.has_definitions:
-        return any(test(column.type) for scan in draft.scans for column in scan.route.columns)
-    names = Names(draft)
+    if not names.has_definitions:
+        scans = names.scans.values()
+        return any(test(column.type) for scan in scans for column in scan.route.columns)
     bindings = names.bindings
     types = {joined.type_of(column) for column, joined in bindings.columns.values()}
     unresolved = {folded(c.name) for c, joined in bindings.columns.values() if not joined.find(c)}

@@ -8,7 +8,6 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.plan import QueryDraft
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.bind.scopes import Names
 
@@ -28,12 +27,8 @@ class Lineage:
     """The dataset that a plain `SELECT ... FROM dataset [WHERE ...]` reads. Otherwise None."""
 
 
-def lineage_of(draft: QueryDraft) -> Lineage:
-    """Trace each result column of `draft` to the dataset columns that it is copied from.
-
-    The `resolve` pass must already have run on `draft`.
-    """
-    names = Names(draft)
+def lineage_of(names: Names) -> Lineage:
+    """Trace each result column of a statement to the dataset columns that it is copied from."""
     query = names.parsed.tree.unnest()
     routes = [names.scans[id(node)].route for node in names.bindings.nodes]
     columns = tuple(

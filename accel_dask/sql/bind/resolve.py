@@ -1,9 +1,8 @@
-"""Planner pass 2: resolves each table name to one epoch of one of the tenant's datasets."""
+"""Resolves each table name to one of the tenant's datasets, and checks the bound statement."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import replace
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from sqlglot import exp
@@ -11,51 +10,53 @@ from sqlglot import exp
 from accel_dask.errors import InvalidQuery, NotResident, UnknownTable
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import did_you_mean, folded
-from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.frontends.duckdb.statement import check_complexity
 from accel_dask.sql.printers.duckdb import placeholders
-from accel_dask.sql.tree import CATALOG, TableReference
+from accel_dask.sql.tree import CATALOG, ParsedQuery, TableReference
 
 _ROW_ID: Final = "rowid"
 _LAMBDA: Final = "lambda"
 
 
-def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Find the dataset that each table name refers to.
+def resolve(
+    parsed: ParsedQuery, tenant: TenantId, routing: RoutingTable
+) -> tuple[DatasetRoute, ...]:
+    """Return the route of the dataset that each of `parsed.tables` refers to.
 
     Raises:
-        InvalidQuery: If two dataset names differ only in case, the query uses `rowid`, or a lambda
-            parameter has the name of a column.
+        InvalidQuery: If two dataset names differ only in case.
         UnknownTable: If the tenant has no such dataset. Other tenants' datasets are not revealed.
         NotResident: If the dataset exists but has no READY epoch yet.
-        TextLimit: If the statement exceeds the tenant's limit on joins or set operations.
     """
-    parsed = draft.parsed
-    assert parsed is not None
-    # The statement may have been checked and cached when the tenant's limits were higher.
-    check_complexity(parsed.joins, parsed.set_operations, context.quota)
-    own = {
-        folded(route.dataset_id.name): route
-        for route in context.routing.datasets_of(context.tenant)
-    }
-    scans = tuple(
-        Scan(reference=reference, route=_route_of(reference, own, context), shards=())
-        for reference in parsed.tables
+    own = routing.routes_of(tenant).by_name
+    return tuple([_route_of(reference, own, tenant, routing) for reference in parsed.tables])
+
+
+def bound(
+    parsed: ParsedQuery, routes: Iterable[DatasetRoute], *, has_definitions: bool = False
+) -> Names:
+    """Bind `parsed` to the columns of `routes`. The result has neither shards nor statistics.
+
+    Raises:
+        InvalidQuery: If the query uses `rowid`, or a lambda parameter has the name of a column.
+    """
+    scans = (
+        Scan(reference=reference, route=route.schema_only(), shards=())
+        for reference, route in zip(parsed.tables, routes, strict=True)
     )
-    draft = replace(draft, scans=scans)
+    names = Names(parsed, scans, has_definitions=has_definitions)
     text = parsed.text.lower()
     if _ROW_ID in text:
-        _check_row_ids(Names(draft).bindings)
+        _check_row_ids(names.bindings)
     if _LAMBDA in text:
-        _check_lambdas(parsed.tree, Names(draft).bindings)
-    return replace(draft, parameters=_parameters(Names(draft))) if parsed.marks else draft
+        _check_lambdas(parsed.tree, names.bindings)
+    return names
 
 
-def _parameters(names: Names) -> tuple[str, ...]:
+def parameter_types(names: Names) -> tuple[str, ...]:
     """Return a type for each parameter, or '' where the type is unknown.
 
     A parameter that is compared with a column gets that column's type.
@@ -117,33 +118,34 @@ def own_name(reference: TableReference, tenant: TenantId) -> str | None:
 
 
 def _route_of(
-    reference: TableReference, own: dict[str, DatasetRoute], context: PlanContext
+    reference: TableReference,
+    own: Mapping[str, DatasetRoute],
+    tenant: TenantId,
+    routing: RoutingTable,
 ) -> DatasetRoute:
-    name = own_name(reference, context.tenant)
+    name = own_name(reference, tenant)
     route = own.get(name) if name is not None else None
     if route is not None:
-        _check_unambiguous(route, context)
+        _check_unambiguous(route, tenant, routing)
         return route
-    declared = {
-        folded(dataset.name): dataset for dataset in context.routing.declared.of(context.tenant)
-    }
+    declared = {folded(dataset.name): dataset for dataset in routing.declared.of(tenant)}
     dataset = declared.get(name) if name is not None else None
     if dataset is not None:
-        failure = context.routing.failures.get(dataset)
+        failure = routing.failures.get(dataset)
         why = f"its last publish failed ({failure})" if failure else "it has no READY epoch yet"
         raise NotResident(
             f"Dataset {dataset} is not in memory because {why}. It can be queried as soon as a "
             "publish has finished loading."
         )
-    raise unknown_table(reference, own, context.tenant)
+    raise unknown_table(reference, own, tenant)
 
 
-def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
+def _check_unambiguous(route: DatasetRoute, tenant: TenantId, routing: RoutingTable) -> None:
     """Reject a table name that matches several datasets when case is ignored."""
-    alike = context.routing.alike.get((context.tenant, folded(route.dataset_id.name)))
+    alike = routing.alike.get((tenant, folded(route.dataset_id.name)))
     if alike:
         raise InvalidQuery(
-            f"The table name is ambiguous. Tenant {context.tenant} has the datasets "
+            f"The table name is ambiguous. Tenant {tenant} has the datasets "
             f"{', '.join(alike)}, whose names differ only in case. Declare one of them under "
             "another name."
         )

@@ -24,7 +24,7 @@ class EdgeBucket:
     """The exclusive end of the bucket.
 
     `start` and `end` are SQL expressions. Their parameters are written as temporary markers; see
-    `physical.parameter_edits`.
+    `parameter_edits`.
     """
     shards: tuple[int, ...]
     """The indexes of the shards that might have rows in the bucket."""
@@ -35,8 +35,6 @@ class EdgeBucket:
     False means that the range ends here, so the clause excludes all later buckets. None means that
     neither is known.
     """
-    number: int
-    """The index of this bucket among all edge buckets of `QueryDraft.periods`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,3 +78,26 @@ class Scan:
         shards = [self.route.shards[index] for index in self.shards]
         shards += self.edges.shards if self.edges else ()
         return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
+
+    @property
+    def summaries(self) -> list[ShardSummary]:
+        """One shard for each of `shards`, whose size is an upper bound on what the scan reads.
+
+        If a rollup's file is read together with an edge, this is the dataset's own shard.
+        """
+        shards, edges = self.route.shards, self.edges
+        if edges is None:
+            return [shards[index] for index in self.shards]
+        partial = {index for bucket in edges.buckets for index in bucket.shards}
+        return [(edges.route.shards if i in partial else shards)[i] for i in self.shards]
+
+    @property
+    def rows(self) -> int | None:
+        """The most rows that the scan reads, or None if the source provides no row count."""
+        counts = [shard.rows for shard in self.summaries]
+        return None if None in counts else sum(filter(None, counts))
+
+    @property
+    def source_bytes(self) -> int:
+        """The total size of the source files of the scan's shards."""
+        return sum([shard.source_bytes for shard in self.summaries])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from copy import copy
+from dataclasses import replace
 
 from sqlglot import exp
 
@@ -10,14 +12,13 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
-from accel_dask.query_planner.plan import QueryDraft
 from accel_dask.sql.bind.binder import bind
 from accel_dask.sql.bind.nodes import column_at, is_joined_list, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import CATALOG, Edit
+from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
 
 Key = tuple[str, str]
 """The identity of a column: the pair (table name or alias, column name), in lowercase.
@@ -29,15 +30,29 @@ field `t.address.city` has the table name `t` and the names `address` and `city`
 
 
 class Names:
-    """The resolved names of one statement."""
+    """A bound statement: its tree, its tables, and what each of its names refers to."""
 
-    def __init__(self, draft: QueryDraft) -> None:
-        assert draft.parsed is not None
-        self.parsed = draft.parsed
-        self.scans = {id(scan.reference.node): scan for scan in draft.scans}
-        """The scans, by the ID of their table node."""
-        tables = [(scan.reference.node, scan.route) for scan in draft.scans]
-        self.bindings = bind(draft.parsed.tree, tables, draft.parsed.facts)
+    def __init__(
+        self, parsed: ParsedQuery, scans: Iterable[Scan], *, has_definitions: bool = False
+    ) -> None:
+        """Bind `parsed`. `scans` has one scan for each of `parsed.tables`."""
+        self.parsed = parsed
+        self.scans = {id(scan.reference.node): scan for scan in scans}
+        """The scans in the order of the SQL text, by the ID of their table node."""
+        self.has_definitions = has_definitions
+        """Whether views or grants have been expanded into the statement.
+
+        The statement's tables can then have columns that the user must not see, so no pass may
+        infer anything from a column that the statement does not read. See `columns.may_read`.
+        """
+        tables = [(scan.reference.node, scan.route) for scan in self.scans.values()]
+        self.bindings = bind(parsed.tree, tables)
+
+    def with_edits(self, edits: Iterable[Edit]) -> Names:
+        """Return the same statement with more edits to apply when it is printed."""
+        names = copy(self)
+        names.parsed = replace(self.parsed, edits=(*self.parsed.edits, *edits))
+        return names
 
     def columns_of(self, query: exp.Expr) -> Output:
         """Return the output columns of a SELECT or set operation."""

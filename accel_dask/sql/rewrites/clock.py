@@ -25,11 +25,11 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
-from accel_dask.sql.frontends.duckdb.places import is_value
+from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
-from accel_dask.sql.printers.templates import SqlTemplate, marker
+from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery
 
 _DATE, _TIMESTAMP, _TIMESTAMPTZ = "DATE", "TIMESTAMP", "TIMESTAMPTZ"
@@ -172,7 +172,7 @@ def clock_form(form: Fingerprint, parsed: ParsedQuery, template: ClockTemplate) 
     """
     if parsed.text != form.text:
         return None
-    moments, places = template.moments, {place.number for place in parsed.places}
+    moments, places = template.moments, {literal.number for literal in parsed.literals}
     shifts = [step for moment in moments for step in moment.steps if isinstance(step, _Shift)]
     numbered = enumerate(moments, len(form.literals))
     edits = [Edit(start=m.start, end=m.end, replacement=marker(n)) for n, m in numbered]

@@ -18,20 +18,21 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import DatasetId, EpochNumber
+from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded
-from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.query_planner.rewrite import rewritten
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.nodes import bare, column_at
+from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, OutputColumn
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
+from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks, placeholders
-from accel_dask.sql.tree import SPAN, Edit
+from accel_dask.sql.tree import SPAN, Edit, ParsedQuery
 from accel_dask.sql.types import Type, enum_of
 
 _OTHER: Final = ""
@@ -94,7 +95,7 @@ def enum_casts(names: Names) -> EnumCasts:
     """Return the casts that a statement needs. The only types used are those of `names.scans`.
 
     Raises:
-        InvalidQuery, UnsupportedQuery: See `keep_enum_order`.
+        InvalidQuery, UnsupportedQuery: See `with_enum_order`.
     """
     has_cast = any(kind.this is exp.DType.ENUM for kind in names.parsed.find_all(exp.DataType))
     if not has_cast and not _has_enum(names.scans.values()):
@@ -108,14 +109,16 @@ def _has_enum(scans: Iterable[Scan]) -> bool:
     return any("ENUM(" in column.type for scan in scans for column in scan.route.columns)
 
 
-def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
+def with_enum_order(
+    parsed: ParsedQuery, routes: Sequence[DatasetRoute], tenant: TenantId, quota: Quota
+) -> ParsedQuery | None:
     """Cast the string literals and parameters that are used with an ENUM to the ENUM's type.
 
     This applies to comparisons such as `priority < 'high'`. It also applies to expressions that
     choose between values, such as `coalesce(priority, 'low')`.
 
-    A statement with views or grants is left unchanged. `accel_dask.access` has added its casts,
-    using only the types that the user can see.
+    Return None if the statement needs no cast, whatever the values of its literals are. `routes`
+    has the route of each of `parsed.tables`.
 
     Raises:
         InvalidQuery: If `<`, `>` or a similar operator compares an ENUM with a value of a different
@@ -123,15 +126,14 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         UnsupportedQuery: If a label is compared with a value whose type cannot be determined.
         TextLimit: If the casts make the statement too long.
     """
-    assert draft.parsed is not None
-    if context.has_definitions or not _has_enum(draft.scans):
-        return draft
-    casts = enum_casts(Names(draft))
+    if not any("ENUM(" in column.type for route in routes for column in route.columns):
+        return None
+    casts = enum_casts(bound(parsed, routes))
     if not casts.depends_on_values:
-        return draft
-    edits = casts.added_to(numbered_marks(draft.parsed))
+        return None
+    edits = casts.added_to(numbered_marks(parsed))
     try:
-        return rewritten(draft, [*edits, *name_preserving_edits(draft.parsed, edits)], context)
+        return rewritten(parsed, [*edits, *name_preserving_edits(parsed, edits)], tenant, quota)
     except TextLimit as error:
         raise TextLimit(
             f"{error} The planner made the query longer by adding ENUM casts. It casts each "
@@ -141,17 +143,15 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequence[Column]) -> str:
-    """Return a dataset's row filter with ENUM casts added, as in `keep_enum_order`.
+    """Return a dataset's row filter with ENUM casts added, as in `with_enum_order`.
 
     Raises:
-        QueryError: If the filter is invalid, is not allowed, or is rejected by `keep_enum_order`.
+        QueryError: If the filter is invalid, is not allowed, or is rejected by `with_enum_order`.
     """
     names = (folded(column.name) for column in columns if "ENUM(" in column.type)
     if not (any(name in folded(row_filter) for name in names) and _MAY_ORDER.search(row_filter)):
         return row_filter
-    context = PlanContext(tenant=dataset.tenant, routing=RoutingTable(0, {}, {}, {}, b""))
-    parsed = parse(QueryDraft(sql=_FILTER_QUERY + row_filter), context).parsed
-    assert parsed is not None
+    parsed = parse(_FILTER_QUERY + row_filter, dataset.tenant, Quota())
     route = DatasetRoute(
         dataset_id=dataset,
         epoch=EpochNumber(0),
@@ -161,7 +161,7 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
         executors=(),
     )
     scans = (Scan(reference=parsed.tables[0], route=route, shards=()),)
-    edits = enum_casts(Names(QueryDraft(sql=parsed.text, parsed=parsed, scans=scans))).added_to()
+    edits = enum_casts(Names(parsed, scans)).added_to()
     return apply_edits(parsed.text, edits, len(_FILTER_QUERY)) if edits else row_filter
 
 

@@ -1,4 +1,4 @@
-"""Planner pass 4: replaces `current_user` and similar words with the client session's values.
+"""Replaces `current_user` and similar words with the client session's values.
 
 DuckDB would otherwise return the values of its own internal session. A word is replaced only if no
 column has that name.
@@ -12,9 +12,8 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.sql.bind.nodes import column_at
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
@@ -28,22 +27,19 @@ _WORDS: Final = frozenset([
 _ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(_WORDS)})\b", re.IGNORECASE)
 
 
-def replace_session_values(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Replace words such as `current_user` and `current_schema` with the session's values."""
-    parsed = draft.parsed
-    assert parsed is not None
+def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
+    """Return edits that replace words such as `current_user` with the session's values."""
+    parsed = names.parsed
     if _ANY_WORD.search(parsed.text) is None:
-        return draft
+        return []
     text = SplicedText(parsed, ())
     edits = []
-    for column in _session_references(parsed.tree, Names(draft)):
+    for column in _session_references(parsed.tree, names):
         span = text.span(column)
         if span is not None:
-            value = session_value(folded(column.name), context.tenant)
+            value = session_value(folded(column.name), tenant)
             edits.append(Edit(start=span[0], end=span[1], replacement=value))
-    if not edits:
-        return draft
-    return rewritten(draft, [*edits, *name_preserving_edits(parsed, edits)], context)
+    return [*edits, *name_preserving_edits(parsed, edits)]
 
 
 def _session_references(tree: exp.Expr, names: Names) -> Iterator[exp.Column]:

@@ -15,7 +15,6 @@ from typing import Final
 from accel_dask.errors import AccelError, QueryCancelled, ResourceExhausted
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.cache.plans import PlanCache
 from flightsql_gateway.pipeline.result_cache.entries import CachedResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.upkeep.background import (
@@ -79,15 +78,12 @@ class Warmer:
 
     def begin(self, deferral: Deferral) -> None:
         """Warm the caches on a new thread. End the deferral when warming ends or times out."""
-        # Keep the new plans in a separate cache until the switch, because they would displace the
-        # plans in use.
-        plans = self._queries.planner.draft_cache(deferral.tenant)
         # The timer has its own thread, so that the time limit holds even if warming is blocked.
-        timer = threading.Timer(self._seconds, self._switch, (deferral, plans))
+        timer = threading.Timer(self._seconds, self._routing.end_deferral, (deferral,))
         timer.daemon = True
         timer.start()
         thread = threading.Thread(
-            target=self._run, args=(deferral, plans, timer), name="warm", daemon=True
+            target=self._run, args=(deferral, timer), name="warm", daemon=True
         )
         self._running.add(deferral)
         try:
@@ -102,15 +98,11 @@ class Warmer:
         entries = self._results.popular(tenant, MAX_RESULTS)
         return [entry for entry in entries if entry.hits and can_rerun(entry)]
 
-    def _switch(self, deferral: Deferral, plans: PlanCache) -> None:
-        self._routing.end_deferral(deferral)
-        self._queries.planner.adopt(deferral.tenant, plans)
-
-    def _run(self, deferral: Deferral, plans: PlanCache, timer: threading.Timer) -> None:
+    def _run(self, deferral: Deferral, timer: threading.Timer) -> None:
         tenant = deferral.tenant
         started = time.monotonic()
         try:
-            self.counts[tenant].update(outcomes := self._warm_all(deferral, plans))
+            self.counts[tenant].update(outcomes := self._warm_all(deferral))
             log.info(
                 "Warmed the results of tenant %s in %.0f ms: %s.",
                 tenant,
@@ -120,11 +112,11 @@ class Warmer:
         except Exception:  # Without warming, queries are merely slower.
             log.exception("Failed to warm the caches of tenant %s.", tenant)
         finally:
-            self._switch(deferral, plans)
+            self._routing.end_deferral(deferral)
             timer.cancel()
             self._running.discard(deferral)
 
-    def _warm_all(self, deferral: Deferral, plans: PlanCache) -> Counter[str]:
+    def _warm_all(self, deferral: Deferral) -> Counter[str]:
         """Warm the popular results, and return a count for each outcome."""
         tenant = deferral.tenant
         entries, budget = self._popular(tenant), self._budgets[tenant]
@@ -134,7 +126,7 @@ class Warmer:
                 break
             try:
                 with budget.charging_thread():
-                    outcomes.append(self._warm(entries[len(outcomes)], table, plans))
+                    outcomes.append(self._warm(entries[len(outcomes)], table))
             except (ResourceExhausted, QueryCancelled):  # Clients' queries need the slots.
                 deferral.ended.wait(_RETRY_SECONDS)
             except AccelError as error:
@@ -145,9 +137,9 @@ class Warmer:
                 table, outcomes = latest, []
         return Counter(outcomes) + Counter(skipped=len(entries) - len(outcomes))
 
-    def _warm(self, entry: CachedResult, table: RoutingTable, plans: PlanCache) -> str:
+    def _warm(self, entry: CachedResult, table: RoutingTable) -> str:
         query, queries = entry.query, self._queries
-        plan = queries.planner.plan_aside(query, table, plans)
+        plan = queries.planner.plan_aside(query, table)
         time.sleep(0)  # Planning holds the GIL, which clients' queries may be waiting for.
         if self._results.find(query, plan) is not None:
             return "unchanged"

@@ -11,9 +11,9 @@ from cut_site import Site, cut_site
 from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
+from accel_dask.sql.cache import StatementCache
 
 ROWS = 48_000
 # Two rows share each time, and there are no rows for 200 days in the middle of the last shard.
@@ -160,11 +160,11 @@ def test_probe_reads_only_the_newest_shard(site: Site) -> None:
     ],
 )
 def test_cached_plans_use_the_ranges_of_their_own_shards(site: Site, form: str) -> None:
-    cache = PlanCache()
+    cache = StatementCache()
     for context in (_with_route(site, shards=site.route.shards[:3]), site.context):
         for day in ("2022-02-01", "2022-02-02", "2022-12-01", "2024-01-01", "2024-01-02"):
             sql = form.format(day)
-            assert cache.plan(sql, context).fragments == plan_query(sql, context).fragments
+            assert plan_query(sql, context, cache).fragments == plan_query(sql, context).fragments
 
 
 def _with_route(site: Site, **changes: object) -> PlanContext:

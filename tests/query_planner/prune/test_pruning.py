@@ -17,7 +17,7 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.sql.bind import binder
@@ -275,7 +275,7 @@ def test_single_day_selects_one_shard_and_reports_column() -> None:
     assert node is not None
     (found,) = prune_shards(tree, [(node, FLIGHTS)])
     assert found.shards == (181,)
-    assert found.columns == ("at", "day")
+    assert {FLIGHTS.columns[index].name for index in found.columns} == {"at", "day"}
 
 
 def test_a_shard_without_rows_is_never_read() -> None:
@@ -597,7 +597,7 @@ def test_bounds_are_cached_per_epoch() -> None:
 def test_the_gate_and_pruning_read_one_tree() -> None:
     context = PlanContext(tenant=TenantId("acme"), routing=RoutingTable(1, {}, {}, {}, b""))
     sql = "SELECT f.number FROM acme.flights f, days WHERE f.day = days.day AND month = 2"
-    parsed = parse(QueryDraft(sql=sql), context).parsed
+    parsed = parse(sql, context.tenant, context.quota)
     assert parsed is not None
     tables = [(named.node, DATASETS[named.table]) for named in parsed.tables]
     flights, days = prune_shards(parsed.tree, tables)

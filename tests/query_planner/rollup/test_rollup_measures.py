@@ -21,8 +21,9 @@ from accel_dask.model.datasets.rollup import parse_rollup, rollup_key, rollup_ta
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
-from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
@@ -182,10 +183,10 @@ def test_cached_plan_is_not_reused_for_other_constants_in_a_measure(
         "from sales where store < {}"
     )
     for world in worlds:
-        cache = PlanCache()
+        cache = StatementCache()
         cases = [(3, "paid", 1), (3, "paid", 2), (3, "paid", 3), (4, "paid", 3), (3, "open", 3)]
         for values in cases:
-            plan = cache.plan(sql.format(*values), world.context)
+            plan = plan_query(sql.format(*values), world.context, cache)
             assert bool(plan.datasets[0].rollup) == (values[0] == 3)
             assert world.run(plan) == world.expected(sql.format(*values))
 

@@ -8,6 +8,7 @@ import os
 import random
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import pairwise, product
 from typing import Final
@@ -22,10 +23,11 @@ from accel_dask.model.datasets.time_grains import GRAINS, bucket_start
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.cache import known_form
-from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
@@ -274,7 +276,7 @@ def test_moving_period_of_a_session_outside_utc(worlds: list[SpreadWorld]) -> No
     world = worlds[0]
     sql = "SELECT sum(x) FROM events WHERE tz >= now() - INTERVAL '5 days' AND tz < now()"
     translated = _translated(world, "Europe/Berlin", sql)
-    template = clock_template(PlanCache().statement(translated, world.context))
+    template = clock_template(parse(translated, world.context.tenant, world.context.quota))
     assert template is not None
     plan = world.plan(template.fill(FIRST + dt.timedelta(days=6, seconds=1234.5)))
     assert plan.datasets[0].rollup
@@ -312,26 +314,25 @@ def test_period_without_a_whole_bucket_reads_the_rows(worlds: list[SpreadWorld])
         "SELECT count(*) FROM events WHERE ts >= '{0}' AND x < {2}",
     ],
 )
-def test_templates_give_the_planners_plans(
-    worlds: list[SpreadWorld], form: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    planned, drafted = [], known_form.drafted  # type: ignore[attr-defined]
-    monkeypatch.setattr(known_form, "drafted", lambda *args: planned.append(1) or drafted(*args))  # type: ignore[func-returns-value]
+def test_compilation_serves_other_periods(worlds: list[SpreadWorld], form: str) -> None:
+    compiling = list[None]()
     draw = random.Random(form)
     for world in worlds if "GROUP BY" in form else worlds[:1]:
-        cache, planned[:] = PlanCache(), []
+        cache, compiling[:] = StatementCache(), []
         for number in range(ROUNDS):
             start = FIRST + dt.timedelta(seconds=draw.randrange(86_400, 2 * 86_400))
             end = start + dt.timedelta(days=7, minutes=draw.randrange(600))
             if number % 6 == 5:
                 start = draw.choice([start.replace(minute=0, second=0), end, _instant(draw)])
             sql = form.format(start, end, number)
-            plan = cache.plan(sql, world.context)
+            plan = plan_query(
+                sql, world.context, cache, lambda: nullcontext(compiling.append(None))
+            )
             assert plan == world.plan(sql)
             if number % 12 == 0:
                 assert bool(plan.datasets[0].rollup) == ("x <" not in form)
                 _check(world, plan)
-        assert len(planned) < ROUNDS * (0.3 if world is worlds[0] else 1)
+        assert len(compiling) < ROUNDS * 0.3
 
 
 def test_cached_match_is_not_reused_for_shards_of_another_era(grains: SpreadWorld) -> None:
@@ -339,9 +340,9 @@ def test_cached_match_is_not_reused_for_shards_of_another_era(grains: SpreadWorl
     stats = (ColumnStats(name="ts", lower="1960-01-01 00:00:00", upper="2025-03-31 00:00:00"),)
     world = _with_route(grains, shards=(replace(shards[0], stats=stats), *shards[1:]))
     form = "SELECT epoch_us(ts) // 3600000000 AS k, count(*) AS n FROM events WHERE ts >= '{}' GROUP BY 1"
-    cache = PlanCache()
+    cache = StatementCache()
     for day, rollup in ("2025-04-02", "r3"), ("1950-01-01", ""), ("2025-04-03", "r3"):
-        assert cache.plan(form.format(day), world.context).datasets[0].rollup == rollup
+        assert plan_query(form.format(day), world.context, cache).datasets[0].rollup == rollup
 
 
 @pytest.mark.parametrize("grain", GRAINS)

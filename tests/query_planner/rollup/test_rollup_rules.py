@@ -13,9 +13,9 @@ from accel_dask.errors import ScanLimit
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import explain, plan_query
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.cache import StatementCache
 
 pytestmark = pytest.mark.property
 
@@ -248,17 +248,17 @@ def test_bounds_are_those_of_the_rollup(worlds: tuple[SpreadWorld, ...]) -> None
 
 def test_dropping_rollup_invalidates_cached_plan(worlds: tuple[SpreadWorld, ...]) -> None:
     world, sql = worlds[0], "select carrier, count(*) from flights group by 1"
-    cache = PlanCache()
-    first = cache.plan(sql, world.context)
+    cache = StatementCache()
+    first = plan_query(sql, world.context, cache)
     assert used(first) == "daily"
-    assert cache.plan(sql, replace(world.context, routing=_same(world, 9))) is first
+    assert plan_query(sql, replace(world.context, routing=_same(world, 9)), cache) == first
     changed = with_route(world, rollups=(), rollup_rows=(), snapshot_id=None)
     routing = changed.context.routing
     key = DatasetId(ACME, "flights")
     newer = replace(routing.datasets[key], shards=routing.datasets[key].shards[:1])
     datasets = {**routing.datasets, key: newer}
     context = replace(world.context, routing=RoutingTable(10, datasets, {}, {}, b""))
-    assert not used(cache.plan(sql, context))
+    assert not used(plan_query(sql, context, cache))
 
 
 def _same(world: SpreadWorld, revision: int) -> RoutingTable:
@@ -273,7 +273,7 @@ def test_rollup_choice_depends_on_current_literals(
         "where \"at\" >= '{}' and \"at\" < '2013-01-02' and carrier <> {} group by all"
     )
     for world in worlds:
-        cache = PlanCache()
+        cache = StatementCache()
         for number, (day, rollup) in enumerate(
             [
                 ("2013-01-01", "daily"),
@@ -284,7 +284,7 @@ def test_rollup_choice_depends_on_current_literals(
             ]
         ):
             asked = sql.format(day, number)
-            plan = cache.plan(asked, world.context)
+            plan = plan_query(asked, world.context, cache)
             assert used(plan) == rollup
             assert plan.fragments == plan_query(asked, world.context).fragments
             expected, found = world.expected(asked), world.run(plan)
@@ -300,7 +300,9 @@ def test_cached_form_with_lists_and_strings_of_other_lengths(
         "select sum(c) from n join airlines using (carrier) where label <> '{}'"
     )
     for world in worlds[:2]:
-        cache = PlanCache()
+        cache = StatementCache()
         for items, label in ("1", "a"), ("1, 2, 30", ""), ("2,3", 'it""s long'), ("100", "b"):
             statement = sql.format(items, label)
-            assert cache.plan(statement, world.context) == plan_query(statement, world.context)
+            assert plan_query(statement, world.context, cache) == plan_query(
+                statement, world.context
+            )

@@ -12,9 +12,8 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.sql.bind.resolve import resolve
-from accel_dask.sql.bind.scopes import Names
+from accel_dask.query_planner.plan import PlanContext
+from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.sources import Output
 from accel_dask.sql.frontends.duckdb.parse import parse
 
@@ -47,9 +46,8 @@ def known(plain: duckdb.DuckDBPyConnection, sql: str) -> Output:
             executors=(executor_route(()),),
         )
     context = PlanContext(tenant=ACME, routing=RoutingTable(1, datasets, {}, {}, b""))
-    draft = resolve(parse(QueryDraft(sql=sql), context), context)
-    assert draft.parsed is not None
-    return Names(draft).columns_of(draft.parsed.tree)
+    parsed = parse(sql, ACME, context.quota)
+    return bound(parsed, resolve(parsed, ACME, context.routing)).columns_of(parsed.tree)
 
 
 # One query per line.

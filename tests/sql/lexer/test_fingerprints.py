@@ -9,7 +9,7 @@ import pytest
 
 from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_LENGTH, MYSQL, POSTGRES, Lexicon
 from accel_dask.sql.lexer.tokens import tokens
-from accel_dask.sql.printers.templates import SqlTemplate, marker
+from accel_dask.sql.templates import SqlTemplate, marker
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,10 @@ import duckdb
 import pytest
 from cut_site import Site, cut_site
 
-from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
+from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_form, clock_template, may_read_clock
 
@@ -56,7 +59,7 @@ def site() -> Iterator[Site]:
 
 def as_of(site: Site, sql: str, now: dt.datetime = NOW) -> str | None:
     assert may_read_clock(sql)
-    template = clock_template(PlanCache().statement(sql, site.context))
+    template = clock_template(parse(sql, site.context.tenant, site.context.quota))
     return template and template.fill(now)
 
 
@@ -86,7 +89,7 @@ def test_other_literals_give_the_constants_of_a_parsed_statement(site: Site) -> 
         for inner in "current_date", "(now() - INTERVAL '{n} days')":
             expression = wrapper.replace("{x}", inner)
             first = DUCKDB.fingerprint(start.format(0) + expression.format(n=3, unit="day"))
-            parsed = PlanCache().statement(first.text, site.context)
+            parsed = parse_fingerprint(first.text, first, site.context.tenant, site.context.quota)
             template = clock_template(parsed)
             known = template and clock_form(first, parsed, template)
             for form in (DUCKDB.fingerprint(statement(expression)) for _ in range(3)):
@@ -172,7 +175,7 @@ def test_coarse_values_repeat(site: Site, item: str) -> None:
     ],
 )
 def test_constants_prune_without_parsing(site: Site, condition: str) -> None:
-    cache, turns = PlanCache(), []
+    cache, turns = StatementCache(), []
 
     def turn() -> AbstractContextManager[None]:
         turns.append(1)
@@ -183,7 +186,7 @@ def test_constants_prune_without_parsing(site: Site, condition: str) -> None:
         sql = as_of(site, f"SELECT count(*) FROM events WHERE {condition}", now)
         assert sql is not None
         assert not re.search("now|current|local", sql)
-        (used,) = cache.plan(sql, site.context, turn).datasets
+        (used,) = plan_query(sql, site.context, cache, turn).datasets
         assert 0 < used.shards < used.total_shards
     assert len(turns) <= 2
 

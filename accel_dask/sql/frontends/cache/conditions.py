@@ -16,7 +16,7 @@ from accel_dask.model.names import quoted_text
 from accel_dask.sql.cache import BoundedCache
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
 from accel_dask.sql.lexer.fingerprint import LiteralType
-from accel_dask.sql.printers.templates import SqlTemplate, marker
+from accel_dask.sql.templates import SqlTemplate, marker
 
 _C = TypeVar("_C")
 _C_contra = TypeVar("_C_contra", contravariant=True)

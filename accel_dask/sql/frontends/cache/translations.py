@@ -39,7 +39,7 @@ from accel_dask.sql.frontends.cache.conditions import (
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.log_privacy import without_text
-from accel_dask.sql.printers.templates import SqlTemplate, marker
+from accel_dask.sql.templates import SqlTemplate, marker
 
 log = logging.getLogger(__name__)
 

@@ -115,11 +115,6 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
             f"The SQL text has {size:,} bytes, which exceeds the limit of {MAX_TEXT_BYTES:,}. "
             "Shorten the statement, for example by passing long values as parameters."
         )
-    if "\0" in sql:
-        raise InvalidQuery(
-            "The SQL text contains a NUL character. Remove it, or use chr(0) in a string "
-            "expression."
-        )
     try:
         tokens = plain_tokens(sql) or _DIALECT.tokenize(sql)
     except TokenError as error:

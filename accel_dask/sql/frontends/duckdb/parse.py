@@ -1,4 +1,4 @@
-"""Planner pass 1, the gate: parses one read-only statement and locates its table names."""
+"""The gate: parses one read-only statement and locates its table names."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sqlglot import exp
 from accel_dask.errors import InvalidQuery, QueryError, UnsupportedQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded, quoted_text
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
 from accel_dask.sql.frontends.duckdb.grammar import LACKS_FROM
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
@@ -32,8 +32,10 @@ from accel_dask.sql.tree import CATALOG, Edit, ParameterMark, ParsedQuery, Table
 _NAMED: Final = (exp.Table, exp.TableAlias, exp.Anonymous)
 
 
-def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Parse the statement and check that it is allowed.
+def parse(sql: str, tenant: TenantId, quota: Quota, *, has_markers: bool = False) -> ParsedQuery:
+    """Parse a statement of `tenant`, and check that it is allowed.
+
+    Set `has_markers` only for SQL that was printed from a statement with parameters.
 
     Raises:
         InvalidQuery: If it has a syntax error.
@@ -42,17 +44,22 @@ def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         TextLimit: If it exceeds a limit on size or complexity.
     """
     try:
-        return replace(draft, parsed=_parse(draft.sql, context))
+        if "\0" in sql and not has_markers:
+            raise InvalidQuery(
+                "The SQL text contains a NUL character. Remove it, or use chr(0) in a string "
+                "expression."
+            )
+        return _parse(sql, tenant, quota)
     except QueryError as error:
-        error.parsed_text = draft.sql
+        error.parsed_text = sql
         raise
 
 
-def _parse(sql: str, context: PlanContext) -> ParsedQuery:
+def _parse(sql: str, tenant: TenantId, quota: Quota) -> ParsedQuery:
     tokens, all_lexemes, first_lexemes = tokenize(sql)
     tree, lexemes = parse_statement(sql, tokens, all_lexemes)
     nodes = nodes_of(tree)
-    joins, set_operations = check_tree(nodes, lexemes, context.quota)
+    joins, set_operations = check_tree(nodes, lexemes, quota)
     if "with" in sql.lower():  # avoid the cost of walking the tree
         find_ctes(tree)
     text, offsets = render(lexemes)
@@ -80,7 +87,7 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
         joins=joins,
         set_operations=set_operations,
         series=tuple(series),
-        edits=(*names.session_calls(context.tenant), *froms),
+        edits=(*names.session_calls(tenant), *froms),
         marks=tuple(
             ParameterMark(
                 start=offsets[index],

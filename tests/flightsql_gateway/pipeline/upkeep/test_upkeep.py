@@ -33,7 +33,7 @@ from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.rollups import EpochRollups, RollupFile, StoredRollup, rollups_path
 from accel_dask.model.serving.ticket import Ticket, shard_database, shard_relation
 from accel_dask.model.tenant import Quota, Tenant
-from accel_dask.query_planner.cache import known_form
+from accel_dask.query_planner import pipeline as planner
 from accel_dask.scheduler_plugin.round import gateways_behind
 from accel_dask.scheduler_plugin.status.health import problems
 from flightsql_gateway.app import GatewayApp
@@ -235,12 +235,12 @@ def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
     [("administrator", True), *((name, False) for name in VIEWERS)],
     indirect=["site"],
 )
-def test_first_query_after_a_switch_is_a_hit_that_needs_no_planning(
+def test_first_query_after_a_switch_is_a_hit_that_needs_no_compilation(
     site: Site, is_retained: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.run("SELECT min(x) FROM t")  # A result that was used only once is not warmed.
     executor = site.begin_slow_switch("t", is_retained=is_retained)
-    monkeypatch.setattr(known_form, "drafted", None)
+    monkeypatch.setattr(planner, "compile_query", None)
     value, receipt = site.run(TOTAL)
     assert (value, receipt.reuse, receipt.datasets[0].epoch) == (1, "hit", 1)
     site.wait_warm()

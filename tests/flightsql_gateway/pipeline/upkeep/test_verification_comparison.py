@@ -14,7 +14,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.parse import parse
 from flightsql_gateway.pipeline.upkeep.comparison import difference
 from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
@@ -96,7 +96,7 @@ def engines() -> Iterator[Engines]:
 
 def compare(sql: str, found: pa.Table, engine: duckdb.DuckDBPyConnection) -> str | None:
     context = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
-    parsed = parse(QueryDraft(sql=sql), context).parsed
+    parsed = parse(sql, context.tenant, context.quota)
     assert parsed is not None
     columns = [Column(name=row[0], type=row[1]) for row in engine.sql("DESCRIBE t").fetchall()]
     expected = expectation_of(parsed, columns, found.column_names)

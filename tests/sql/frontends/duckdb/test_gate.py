@@ -15,7 +15,7 @@ from accel_dask.errors import (
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.lexemes import (
     MAX_NESTING,
     MAX_SUBSCRIPT_RUN,
@@ -34,7 +34,7 @@ CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView
 
 
 def gate(sql: str) -> ParsedQuery:
-    parsed = parse(QueryDraft(sql=sql), CONTEXT).parsed
+    parsed = parse(sql, CONTEXT.tenant, CONTEXT.quota)
     assert parsed is not None
     return parsed
 

@@ -26,7 +26,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.pipeline import plan_query
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.keywords import (
     KEYWORDS_BEFORE_PARENTHESIS,
     TYPES_WITH_ARGUMENTS,
@@ -285,7 +285,7 @@ def test_syntax_tree_keeps_every_column_that_is_passed_to_a_function() -> None:
         columns = [f"c{position}" for position in range(count)]
         sql = f"SELECT {name}({', '.join(columns)}) FROM flights"
         try:
-            parsed = parse(QueryDraft(sql=sql), CONTEXT).parsed
+            parsed = parse(sql, CONTEXT.tenant, CONTEXT.quota)
         except AccelError:
             continue
         assert parsed is not None

@@ -12,7 +12,7 @@ from accel_dask.errors import InvalidQuery, QueryError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.plan import PlanContext, QueryDraft
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.parse import parse
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
@@ -58,7 +58,7 @@ def words() -> list[str]:
 
 def is_accepted(sql: str) -> bool:
     try:
-        parse(QueryDraft(sql=sql), CONTEXT)
+        parse(sql, CONTEXT.tenant, CONTEXT.quota)
     except QueryError:
         return False
     return True
@@ -126,7 +126,7 @@ def test_a_word_of_sql_as_a_name_is_told_with_its_place_and_the_remedy(
     sql: str, place: str, remedy: str
 ) -> None:
     with pytest.raises(InvalidQuery, match=f"{place}, .*{remedy}"):
-        parse(QueryDraft(sql=sql), CONTEXT)
+        parse(sql, CONTEXT.tenant, CONTEXT.quota)
 
 
 def test_any_word_is_a_name_after_dot_or_as() -> None:
@@ -142,13 +142,13 @@ def test_any_word_is_a_name_after_dot_or_as() -> None:
 )
 def test_syntax_error_suggests_quoting_keyword(sql: str, word: str) -> None:
     with pytest.raises(InvalidQuery, match=f'"{word}"'):
-        parse(QueryDraft(sql=sql), CONTEXT)
+        parse(sql, CONTEXT.tenant, CONTEXT.quota)
     assert is_accepted(sql.replace(word, f'"{word}"'))
 
 
 def test_name_that_uppercases_to_keyword_is_rejected() -> None:
     with pytest.raises(QueryError, match="quotes"):
-        parse(QueryDraft(sql="SELECT x aſc FROM t"), CONTEXT)
+        parse("SELECT x aſc FROM t", CONTEXT.tenant, CONTEXT.quota)
     assert is_accepted('SELECT x "aſc", É, größe FROM t')
 
 
@@ -167,7 +167,7 @@ def test_range_frame_is_not_a_column(frame: str) -> None:
 def test_window_can_consist_of_only_a_frame(unit: str, window: str) -> None:
     for bounds in ("BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", "UNBOUNDED PRECEDING"):
         sql = "SELECT sum(x) OVER " + window.format(f"{unit} {bounds}")
-        parsed = parse(QueryDraft(sql=sql), CONTEXT).parsed
+        parsed = parse(sql, CONTEXT.tenant, CONTEXT.quota)
         assert parsed is not None
         assert [frame.text("kind") for frame in parsed.tree.find_all(exp.WindowSpec)] == [unit]
 

@@ -20,6 +20,11 @@ def marker(slot: int) -> str:
     return f"'\0#{slot}\"''\0'"
 
 
+def marker_index(value: str) -> int | None:
+    """Return the number of the marker whose string value is `value`, or None for another value."""
+    return int(value[2:-3]) if value[:1] == "\0" else None
+
+
 class SqlTemplate(NamedTuple):
     """SQL text with numbered slots."""
 

@@ -1,4 +1,4 @@
-"""Cached plans equal uncached plans, for any values and after any change of routing or quota."""
+"""A compilation gives the same plans as a fresh one, for any values, routing and quota."""
 
 # ruff: noqa: E501 - a statement is easier to read in one line
 
@@ -6,10 +6,13 @@ from __future__ import annotations
 
 import random
 import re
+import sys
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from dataclasses import replace
+from typing import Any
 
 import duckdb
 import pytest
@@ -19,17 +22,17 @@ from literal_mutations import commented, mutated
 from routes import executor_route
 from test_pruning_property import DAYS, NAMES, World, conditions, make_world, of
 
-from accel_dask.errors import AccelError
+from accel_dask.errors import AccelError, TextLimit
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment, ExecutorKind
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.cache import form_plans, known_form
-from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.pipeline import drafted, plan_query
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql.cache import CacheBudget
+from accel_dask.query_planner.compiled import compile_query
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from accel_dask.sql.cache import CacheBudget, StatementCache
+from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 
 pytestmark = pytest.mark.property
@@ -45,20 +48,11 @@ def worlds() -> Iterator[list[World]]:
         yield [make_world(engine, seed) for seed in range(WORLDS)]
 
 
-class Strict:
-    """A logger that fails the test, because the cache only logs its own bugs."""
-
-    def error(self, message: str, *args: object) -> None:
-        raise AssertionError(message % args)
-
-    exception = error
-
-
-@pytest.fixture(autouse=True, scope="module")
-def _fail_on_logged_errors() -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(form_plans, "log", Strict())
-        yield
+@pytest.fixture(autouse=True)
+def _fail_on_logged_errors(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """Fail the test if the planner logs an error, because it only logs some of its own bugs."""
+    yield
+    assert not caplog.get_records("call")
 
 
 def executors(rng: random.Random, routes: dict[str, DatasetRoute]) -> tuple[ExecutorRoute, ...]:
@@ -173,12 +167,11 @@ def statements(draw: st.DrawFn) -> str:
     return draw(st.sampled_from(STATEMENTS)).format(plain, ours, both)
 
 
-def planned(make: object, sql: str, context: PlanContext) -> QueryPlan | str:
+def planned(sql: str, context: PlanContext, cache: StatementCache | None = None) -> QueryPlan | str:
     try:
-        plan: QueryPlan = make(sql, context)  # type: ignore[operator]
+        return plan_query(sql, context, cache)
     except AccelError as error:
         return f"{type(error).__name__}: {error}"
-    return plan
 
 
 @settings(
@@ -190,12 +183,11 @@ def planned(make: object, sql: str, context: PlanContext) -> QueryPlan | str:
 @given(seed=st.integers(0, 10**6), form=statements())
 def test_cached_plan_equals_uncached_plan(worlds: list[World], seed: int, form: str) -> None:
     rng = random.Random(seed)
-    world, cache = worlds[seed % WORLDS], PlanCache()
+    world, cache = worlds[seed % WORLDS], StatementCache()
     quotas = [Quota(), Quota(max_result_rows=7), Quota(max_scan_rows=2)]
     context = PlanContext(tenant=ACME, routing=routing(rng, world, 1), quota=quotas[0])
     if rng.random() < 0.5:
         context = replace(context, seed="same")
-    sent: set[str] = set()
     for _ in range(12):
         chance = rng.random()
         if chance < 0.1:
@@ -205,10 +197,7 @@ def test_cached_plan_equals_uncached_plan(worlds: list[World], seed: int, form: 
         elif chance < 0.3:
             context = replace(context, quota=rng.choice(quotas))
         sql = with_other_values(rng, form) if seed % 2 else mutated(rng, DUCKDB, form, 0.3)
-        if sql in sent:  # It would hit the cache of exact statements.
-            continue
-        sent.add(sql)
-        assert planned(cache.plan, sql, context) == planned(plan_query, sql, context)
+        assert planned(sql, context, cache) == planned(sql, context)
 
 
 PARTED = (
@@ -234,27 +223,23 @@ def test_cached_distributed_plan_equals_uncached_plan(
     worlds: list[World], seed: int, form: str, hosts: int
 ) -> None:
     rng = random.Random(seed)
-    cache, table = PlanCache(), distributed(worlds[seed % WORLDS], hosts)
+    cache, table = StatementCache(), distributed(worlds[seed % WORLDS], hosts)
     for number in range(40):
         context = PlanContext(tenant=ACME, routing=table, seed=rng.choice("ab"))
         sql = re.sub(r"(?<=[<>] )\d\b", lambda _: rng.choice("05"), form)
-        sql = sql.replace("77", str(number + 10))  # Avoid the cache of exact statements.
-        expected = planned(plan_query, sql, context)
-        assert planned(cache.plan, sql, context) == expected
+        sql = sql.replace("77", str(number + 10))
+        expected = planned(sql, context)
+        assert planned(sql, context, cache) == expected
 
 
-def test_most_statements_of_a_known_form_are_not_planned_again(
-    worlds: list[World], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    seen = Counter[str]()
+def test_other_values_need_no_parsing(worlds: list[World], monkeypatch: pytest.MonkeyPatch) -> None:
+    seen, parse = Counter[str](), Parser.parse
 
-    def counted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-        done = drafted(draft, context)
-        seen["planned"] += 1
-        seen["planned spread"] += done.spread is not None
-        return done
+    def counted(*arguments: Any) -> object:
+        seen["parsed"] += 1
+        return parse(*arguments)
 
-    monkeypatch.setattr(known_form, "drafted", counted)
+    monkeypatch.setattr(Parser, "parse", counted)
     rng = random.Random(5)
     tables = [distributed(worlds[0], hosts) for hosts in (1, 2)]
     forms = [
@@ -265,18 +250,16 @@ def test_most_statements_of_a_known_form_are_not_planned_again(
         )
         for number in range(11)
     ]
+    forms = [form.replace("BY 1", "BY ALL").replace(" LIMIT 10", "") for form in forms]
     for context in (PlanContext(tenant=ACME, routing=one) for one in tables):
-        cache = PlanCache()
+        cache = StatementCache()
         for form in forms:
-            for _ in range(60):
-                found = planned(cache.plan, with_other_values(rng, form), context)
+            for _ in range(20):
+                found = planned(with_other_values(rng, form), context, cache)
                 assert isinstance(found, QueryPlan), found
-                seen["all"] += 1
                 seen["spread"] += bool(found.fragments[0].inputs)
-    assert seen["planned"] < seen["all"] // 2
-    # The number of distributed plans depends on the random rows, so compare a ratio.
-    assert seen["spread"] > 100
-    assert seen["planned spread"] < seen["spread"] * 3 // 4
+    assert seen["parsed"] == len(tables) * len(forms)
+    assert seen["spread"] > 30
 
 
 LOOKUPS = (
@@ -293,32 +276,74 @@ LOOKUPS = (
 def test_cached_plan_equals_uncached_plan_for_hostile_values_and_comments(
     worlds: list[World], form: str, hosts: int
 ) -> None:
-    rng, cache = random.Random(1), PlanCache()
+    rng, cache = random.Random(1), StatementCache()
     context = PlanContext(tenant=ACME, routing=distributed(worlds[1], hosts), seed="same")
     for _ in range(40):
         sql = commented(rng, mutated(rng, DUCKDB, form).replace("trunc('", "trunc( '"))
-        assert planned(cache.plan, sql, context) == planned(plan_query, sql, context)
+        assert planned(sql, context, cache) == planned(sql, context)
 
 
-def test_hits_do_not_take_a_turn(worlds: list[World]) -> None:
-    cache, turns = PlanCache(), list[str]()
+def test_hits_do_not_take_the_compile_lock(worlds: list[World]) -> None:
+    cache, turns = StatementCache(), list[str]()
     context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
     for number in range(1, 12):
         items = ", ".join(map(str, range(10**6, 10**6 + number)))
         sql = f"/* {number} */ SELECT i FROM t WHERE s <> '{'é' * number}' AND i IN ({items})"
-        cache.plan(sql, context, lambda sql=sql: nullcontext(turns.append(sql)))
-    assert len(turns) == 2
+        plan_query(sql, context, cache, lambda sql=sql: nullcontext(turns.append(sql)))
+    assert len(set(turns)) == 1
 
 
 def test_error_position_includes_comments(worlds: list[World]) -> None:
     context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
-    assert "line 3" in str(planned(PlanCache().plan, "/*\n\n*/ SELECT i,, s FROM t", context))
+    assert "line 3" in str(planned("/*\n\n*/ SELECT i,, s FROM t", context))
 
 
 def test_huge_statements_do_not_evict_others(worlds: list[World]) -> None:
-    cache = PlanCache(CacheBudget(entries=100, bytes=2**20))
+    cache = StatementCache(CacheBudget(entries=100, bytes=2**20))
     context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
-    small = cache.plan("SELECT i FROM t", context)
+    plan_query("SELECT i FROM t", context, cache)
     for number in range(10):
-        cache.plan(f"SELECT '{'x' * 20_000}', {number} FROM t", context)
-    assert cache.plan("SELECT i FROM t", context) is small
+        plan_query(f"SELECT '{'x' * 20_000}', {number} FROM t", context, cache)
+    plan_query("SELECT i FROM t", context, cache, pytest.fail)
+
+
+@pytest.mark.parametrize(
+    ("setting", "sql"),
+    [
+        ("max_joins", "SELECT i FROM u" + "".join(f" JOIN u h{n} USING (i)" for n in range(17))),
+        ("max_set_operations", "SELECT 1" + " UNION ALL SELECT 1" * 65),
+    ],
+    ids=["joins", "set_operations"],
+)
+def test_cached_statement_follows_the_quota(worlds: list[World], setting: str, sql: str) -> None:
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
+    cache, limit = StatementCache(), getattr(Quota(), setting)
+    for _ in ("not cached", "cached"):
+        with pytest.raises(TextLimit, match=rf"{limit + 1}.*{limit}.*{setting}"):
+            plan_query(sql, context, cache)
+        plan_query(sql, replace(context, quota=Quota(**{setting: limit + 1})), cache)
+
+
+def test_compiled_statement_holds_no_value_and_no_statistic(worlds: list[World]) -> None:
+    sql = "SELECT i FROM t WHERE s IN ('secret', 'other') AND i > 4711 AND day < DATE '2013-02-01'"
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
+    names = compile_query(sql, DUCKDB.fingerprint(sql), context).names
+    assert not re.search("secret|other|4711|2013", f"{names.parsed.text} {names.parsed.tree!r}")
+    assert [scan.route.shards for scan in names.scans.values()] == [()]
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_threads_share_a_compilation_without_seeing_each_others_values(
+    worlds: list[World], hosts: int
+) -> None:
+    rng, cache = random.Random(2), StatementCache()
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[1], hosts))
+    statements = [with_other_values(rng, form) for form in LOOKUPS for _ in range(12)]
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    try:
+        with ThreadPoolExecutor(6) as pool:
+            found = list(pool.map(lambda sql: planned(sql, context, cache), statements))
+    finally:
+        sys.setswitchinterval(interval)
+    assert found == [planned(sql, context) for sql in statements]

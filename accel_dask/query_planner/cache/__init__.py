@@ -1,1 +1,0 @@
-"""Caches plans by statement and by statement form. Start reading at `plans.PlanCache`."""

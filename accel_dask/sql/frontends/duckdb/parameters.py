@@ -1,0 +1,186 @@
+"""Turns the literals of a statement's conditions into parameters.
+
+The value of a literal in a WHERE or ON condition affects neither parsing nor validation, so one
+compiled statement serves all values. The other literals are *fixed*: two statements share a
+compilation only if their fixed literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is
+a parameter and 10 is fixed.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import accumulate
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import QueryError
+from accel_dask.model.ids import TenantId
+from accel_dask.model.tenant import Quota
+from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
+from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
+from accel_dask.sql.templates import marker
+from accel_dask.sql.tree import Edit, LiteralParameter, ParsedQuery, parameter_of
+
+_CONDITIONS: Final = (
+    exp.And, exp.Or, exp.Not, exp.Paren, exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE,
+    exp.Between, exp.In, exp.Like, exp.ILike, exp.Add, exp.Sub, exp.Neg, exp.Where,
+)  # fmt: skip
+_AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
+_CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
+"""The SELECT clauses in which literals can be replaced without parsing again.
+
+In other clauses, a literal may determine a column name, or its value may need to be validated.
+"""
+_TIME_TYPES: Final = frozenset(
+    [exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ, exp.DType.TIMESTAMPTZ]
+)
+_CAST_TYPES: Final = _TIME_TYPES | {exp.DType.BIGINT, exp.DType.DOUBLE, exp.DType.UUID}
+_TIME_FUNCTIONS: Final = (exp.AtTimeZone, exp.Case, exp.DateTrunc, exp.If, exp.TimestampTrunc)
+
+
+def parse_fingerprint(
+    sql: str, fingerprint: Fingerprint, tenant: TenantId, quota: Quota
+) -> ParsedQuery:
+    """Parse `sql`, and find out which literals of its `fingerprint` can be parameters.
+
+    The tree still has the values of those literals; `parameterized` removes them.
+
+    Raises:
+        QueryError: If the gate rejects the statement.
+    """
+    try:
+        parsed = parse(fingerprint.text, tenant, quota)
+    except QueryError:
+        if fingerprint.text != sql:  # Report the line and column in the text with its comments.
+            parse(sql, tenant, quota)
+        raise
+    nodes = {n.meta["start"]: n for n in parsed.find_all(exp.Literal) if "start" in n.meta}
+    literals, fixed = [], []
+    for number, offset in enumerate(fingerprint.offsets):
+        node = nodes.get(offset)
+        if node and is_value(node) and (found := _located(parsed, fingerprint, number, node)):
+            literals.append(found)
+        else:
+            fixed.append(number)
+    return replace(parsed, literals=tuple(literals), fixed=tuple(fixed))
+
+
+def parameterized(parsed: ParsedQuery) -> ParsedQuery:
+    """Return `parsed` with a marker in place of each of `parsed.literals`, in the tree and text.
+
+    No later pass can therefore depend on those values, or copy them into SQL that is reused for
+    another statement. The result takes over the tree, so `parsed` must not be used again.
+    """
+    if not parsed.literals:
+        return parsed
+    edits, removed = [], set[int]()
+    for literal in parsed.literals:
+        node, sql = literal.node, marker(literal.number)
+        if isinstance(node, exp.In):
+            first, *others = node.expressions
+            removed.update(map(id, others))
+            node.set("expressions", [first])
+            node = first
+        node.set("this", DUCKDB.value(sql))
+        edits.append(Edit(start=literal.start, end=literal.end, replacement=sql))
+    ends = [edit.end for edit in edits]
+    shifts = [0, *accumulate(len(edit.replacement) - (edit.end - edit.start) for edit in edits)]
+
+    def moved(offset: int) -> int:
+        return offset + shifts[bisect_right(ends, offset)]
+
+    return replace(
+        parsed,
+        text=apply_edits(parsed.text, edits),
+        nodes=tuple(node for node in parsed.nodes if id(node) not in removed),
+        tables=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.tables),
+        edits=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.edits),
+        marks=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.marks),
+        token_spans=tuple((moved(start), moved(end)) for start, end in parsed.token_spans),
+        literals=(),
+    )
+
+
+def rewritten(
+    parsed: ParsedQuery, edits: Iterable[Edit], tenant: TenantId, quota: Quota
+) -> ParsedQuery:
+    """Return the statement that results from applying `edits`. It keeps its parameters.
+
+    Raises:
+        QueryError: If the gate rejects the new statement.
+    """
+    names = [edit for edit in parsed.edits if edit.replacement.startswith(" AS ")]
+    edits = list(edits)
+    replaced = {(edit.start, edit.end) for edit in edits}
+    marks = [mark for mark in numbered_marks(parsed) if (mark.start, mark.end) not in replaced]
+    sql = SplicedText(parsed, [*marks, *edits, *names]).all()
+    result = parse(sql, tenant, quota, has_markers=True)
+    # Every marker is written as a string, also if it stands for a number.
+    numbers = {n.this for n in parsed.find_all(exp.Literal) if not n.is_string}
+    for node in result.find_all(exp.Literal):
+        if parameter_of(node) is not None and node.this in numbers:
+            node.set("is_string", False)
+    return result
+
+
+def _located(
+    parsed: ParsedQuery, fingerprint: Fingerprint, number: int, first: exp.Literal
+) -> LiteralParameter | None:
+    """Locate `fingerprint.literals[number]` in the text and the tree of `parsed`.
+
+    `first` is the literal's node. For an IN list, it is the node of the first element. Return None
+    if the fingerprint, which is made without a parser, disagrees with the parser.
+    """
+    written = fingerprint.literals[number]
+    node: exp.Literal | exp.In = first
+    nodes, values = [first], (DUCKDB.value(written),)
+    if fingerprint.types[number] in (LiteralType.NUMBER_LIST, LiteralType.STRING_LIST):
+        if not isinstance(first.parent, exp.In) or first.arg_key != "expressions":
+            return None
+        node, nodes = first.parent, first.parent.expressions
+    if tuple(item.name for item in nodes) != (values if node is first else DUCKDB.items(written)):
+        return None
+    offset = fingerprint.offsets[number]
+    start, end = (bisect_left(parsed.token_starts, at) for at in (offset, offset + len(written)))
+    if end - start != 2 * len(nodes) - 1 or parsed.token_starts[start] != offset:
+        return None
+    spans = parsed.token_spans
+    return LiteralParameter(number=number, start=spans[start][0], end=spans[end - 1][1], node=node)
+
+
+def is_value(literal: exp.Expr) -> bool:
+    """Return whether the value of `literal` can be changed without parsing the statement again.
+
+    A literal can be changed if it is an operand of a condition, as in `x > 5`. A date or timestamp
+    in a condition can also be the argument of a time function such as `date_trunc`. The arguments
+    of other functions cannot be changed, because their values could affect parsing or validation.
+    """
+    node: exp.Expr = literal
+    cast = literal.parent
+    is_time = isinstance(cast, exp.Cast) and cast.to.this in _TIME_TYPES
+    is_time = is_time or not isinstance(literal, exp.Literal)  # such as a call of now()
+    has_condition = False
+    while (parent := node.parent) is not None:
+        if isinstance(parent, exp.Select):
+            if node.arg_key not in _CLAUSES:
+                return False
+        elif isinstance(parent, exp.Cast):
+            if node is not literal or parent.to.this not in _CAST_TYPES:
+                return False
+        elif isinstance(parent, _CONDITIONS):
+            has_condition = True
+        elif is_time and _is_time_function(parent):
+            pass
+        elif not isinstance(parent, _AROUND_SELECTS) or not has_condition:
+            return False
+        node = parent
+    return has_condition
+
+
+def _is_time_function(node: exp.Expr) -> bool:
+    is_zone = isinstance(node, exp.Anonymous) and node.name.lower() == "timezone"
+    return is_zone or isinstance(node, _TIME_FUNCTIONS)
