@@ -16,9 +16,9 @@ from accel_dask.errors import TextLimit, UnsupportedQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.query_planner.plan import Series
 from accel_dask.sql.constants import constant_of, least_length
-from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LIST, called
+from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LIST
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit
+from accel_dask.sql.tree import Edit, called
 
 MAX_OPEN_SERIES: Final = 1_000_000
 """The maximum row count of a series in a FROM clause when its bounds are not constant."""

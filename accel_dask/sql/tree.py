@@ -18,13 +18,35 @@ CATALOG = "accel"
 
 SPAN: Final = "span"
 """The `meta` key that stores the indexes of a syntax node's first and last token."""
-OPERAND_SPAN: Final = "operand_span"
-"""The `meta` key that stores the first and last token of an operand of a comparison or BETWEEN."""
+CALLED: Final = "called"
+"""The `meta` key that stores the lowercase name of a call's function, as it was written."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
 """The `meta` key that stores the index of a SELECT node's first token.
 
 That token is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
 """
+
+
+def tokens_of(node: exp.Expr | None) -> tuple[int, int] | None:
+    """Return the indexes of the first and last token of `node`, or None if it has no text."""
+    while node is not None:
+        span: tuple[int, int] | None = node.meta_get(SPAN)
+        if span is not None or not isinstance(node, exp.Paren):
+            return span
+        node = node.this  # sqlglot adds parentheses that are not in the text
+    return None
+
+
+def called(node: object) -> str:
+    """Return the lowercase name of the function that `node` calls, or '' if it is not a call.
+
+    The name is the one in the SQL text, whereas sqlglot's node classes merge and rename functions.
+    Keywords such as `current_date` count as calls, and operators do not. In `x.lower()`, the call
+    is the right operand of the `exp.Dot`, and its arguments do not include `x`.
+    """
+    if isinstance(node, exp.Anonymous):
+        return node.name.lower()
+    return node.meta_get(CALLED, "") if isinstance(node, exp.Expr) else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

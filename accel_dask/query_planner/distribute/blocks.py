@@ -50,6 +50,7 @@ from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.functions.table import AGGREGATES, UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import called
 
 _CLAUSE_LIST: Final = """
 distinct expressions from_ group having joins limit offset order qualify where
@@ -283,11 +284,9 @@ class BlockReader:
                 raise NotMergeable(f"the query uses {type(node).__name__.upper()}")
             if isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
                 raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
-            if isinstance(node, exp.Func) and not is_aggregate(node) and not is_grouping(node):
-                span = self._text.span(node)
-                name = call_name(self._text.text[slice(*span)]) if span else ""
-                if name in AGGREGATES or (span is None and isinstance(node, exp.Anonymous)):
-                    raise NotMergeable(f"{name or 'a function'} needs all rows at once")
+            is_scalar = isinstance(node, exp.Func) and not (is_aggregate(node) or is_grouping(node))
+            if is_scalar and called(node) in AGGREGATES:
+                raise NotMergeable(f"{called(node)} needs all rows at once")
 
     def _check_subqueries(self, parts: list[exp.Expr]) -> None:
         """Check that the subqueries are deterministic. Every executor must get the same results."""
@@ -302,8 +301,7 @@ class BlockReader:
                 ):
                     raise NotMergeable("the result of a subquery depends on the row order")
                 for node in query.find_all(exp.Func):
-                    span = self._text.span(node)
-                    name = call_name(self._text.text[slice(*span)]) if span else ""
+                    name = called(node)
                     if (
                         is_aggregate(node) or name in AGGREGATES
                     ) and name not in _ORDER_INDEPENDENT:
@@ -415,7 +413,7 @@ def partitioning_columns(table: exp.Table, scope: SelectScope) -> list[set[str]]
 
 
 def _has_sets(group: exp.Expr | None) -> bool:
-    return group is not None and any(isinstance(element, _SETS) for element in group.expressions)
+    return group is not None and any(map(_is_set, group.expressions))
 
 
 def _group_keys(group: exp.Expr, scope: SelectScope) -> list[exp.Expr]:
@@ -524,12 +522,17 @@ def value_parts(select: exp.Select) -> list[exp.Expr]:
     return [*select.expressions, *clauses]
 
 
+def _is_set(element: exp.Expr) -> bool:
+    """Return whether a GROUP BY element lists keys. DuckDB reads `row(a, b)` as `(a, b)`."""
+    return isinstance(element, _SETS) or called(element) == "row"
+
+
 def group_elements(group: exp.Expr) -> Iterator[exp.Expr]:
     """Yield the elements of GROUP BY, including those inside grouping sets."""
     pending = list(group.expressions)
     while pending:
         element = pending.pop(0)
-        if isinstance(element, _SETS):
+        if _is_set(element):
             pending = [*element.expressions, *pending]
         elif isinstance(element, exp.Paren) and IS_PLUS not in element.meta:
             pending.insert(0, element.this)

@@ -75,7 +75,7 @@ class Probe(NamedTuple):
         )
         table, kind = quoted(self.scan.reference.node.alias_or_name), self.column.type
         key = f"{table}.{quoted(self.column.name)}"
-        spans = (text.operand_span(node) for node, is_upper in self._limits() if is_upper)
+        spans = (text.span(node) for node, is_upper in self._limits() if is_upper)
         ends = [latest, *(text.cut(*span) for span in spans if span)]
         end = f"least({', '.join(f'TRY_CAST({end} AS {kind})' for end in ends)})"
         span = text.span(self.where) if self.where is not None else None

@@ -491,6 +491,11 @@ class _Writer:
             node = unparenthesized(node)
             if not is_windowed and is_aggregate(node):
                 continue
+            if isinstance(node, exp.Literal | exp.Null | exp.Boolean):
+                # Such a node can be part of the syntax, as in `IS NULL` or `DECIMAL(9, 2)`.
+                if self._block.has_sets and node in map(unparenthesized, self._block.keys):
+                    raise NotMergeable("a grouping set contains a constant")
+                continue
             if isinstance(node, exp.Query):
                 if not self._names.is_closed(node):
                     raise NotMergeable("a subquery refers to the grouping columns")

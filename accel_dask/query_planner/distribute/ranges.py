@@ -165,7 +165,7 @@ def _editable_span(call: exp.Expr, text: SplicedText) -> Sequence[int] | None:
 
     For example, a replacement could rename a result column or overlap another edit.
     """
-    span = text.span(call) or text.operand_span(call)
+    span = text.span(call)
     if span is None or isinstance(call.parent, exp.Dot) or is_part_of_name(call):
         return None
     return None if any(e.start < span[1] and e.end > span[0] for e in text.edits) else span

@@ -42,8 +42,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
     ranges_for,
 )
-from accel_dask.sql.frontends.duckdb.sized_calls import called
-from accel_dask.sql.tree import Values
+from accel_dask.sql.tree import Values, called
 
 Resolve = Callable[[exp.Column], Operand | None]
 """A function that traces a column reference to the table columns that supply its values.

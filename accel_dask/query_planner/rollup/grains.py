@@ -25,7 +25,6 @@ from typing import Final, Literal
 from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
-from accel_dask.query_planner.distribute.aggregates import call_name
 from accel_dask.query_planner.rollup.zones import is_zone_aligned
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.constants import (
@@ -36,7 +35,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import parameter_of
+from accel_dask.sql.tree import called, parameter_of
 
 TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
 SECOND: Final = 1_000_000
@@ -211,11 +210,10 @@ class BucketProof:
         Both are read from the SQL text, because sqlglot uses one node type for some different
         functions.
         """
-        is_call = isinstance(node, exp.Func) and not isinstance(node, exp.Binary)
-        span = self._text.span(node) if is_call else None
+        span = self._text.span(node) if called(node) else None
         call = self._text.text[slice(*span)] if span else ""
         unit = _UNIT_ARGUMENT.match(call)
-        return call_name(call), (unit[1] or unit[2]).lower() if unit else ""
+        return called(node), (unit[1] or unit[2]).lower() if unit else ""
 
     def _call(self, node: exp.Expr) -> _Value:
         name, unit = self._name(node)

@@ -37,7 +37,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unn
 from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.functions.table import AGGREGATES
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit
+from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import FLOATS
 
 _CLAUSES: Final = frozenset(
@@ -193,11 +193,9 @@ class RollupMatch:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
             raise NoMatch("the query uses dot syntax, as in x.lower() or f(x).field")
-        if isinstance(node, exp.Func) and not is_aggregate(node) and not is_grouping(node):
-            span = self._text.span(node)
-            name = call_name(self._text.text[slice(*span)]) if span else ""
-            if name in AGGREGATES or (span is None and isinstance(node, exp.Anonymous)):
-                raise NoMatch(f"{name or 'a function'} needs the individual rows")
+        is_scalar = isinstance(node, exp.Func) and not (is_aggregate(node) or is_grouping(node))
+        if is_scalar and called(node) in AGGREGATES:
+            raise NoMatch(f"{called(node)} needs the individual rows")
 
     def _parts(self) -> list[exp.Expr]:
         """Return the select list and all clauses that read rows or groups, excluding WITH."""

@@ -329,7 +329,7 @@ def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
 
 
 def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
-    span = text.operand_span(node)
+    span = text.span(node)
     assert span is not None
     return _Operand(evaluator(node), SqlTemplate.parse(text.cut(*span)))
 
@@ -353,7 +353,7 @@ def _is_days(node: exp.Expr) -> bool:
 
 def _is_constant(node: exp.Expr, text: SplicedText) -> bool:
     """Return whether `node` has the same value wherever and whenever it is evaluated."""
-    span = text.operand_span(node)
+    span = text.span(node)
     if span is None or node.find(exp.Identifier, exp.Query):
         return False
     words = _WORD.findall(_STRING.sub("", text.text[slice(*span)]))

@@ -10,7 +10,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import unparenthesized
 from accel_dask.sql.bind.scopes import SelectScope
-from accel_dask.sql.frontends.duckdb.sized_calls import called
+from accel_dask.sql.tree import called
 
 Identity = tuple[Hashable, ...]
 

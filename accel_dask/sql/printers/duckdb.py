@@ -13,9 +13,10 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import quoted
-from accel_dask.sql.tree import FIRST_TOKEN, OPERAND_SPAN, SPAN, Edit, ParsedQuery, TableReference
+from accel_dask.sql.tree import FIRST_TOKEN, SPAN, Edit, ParsedQuery, TableReference, tokens_of
 
 _MARK: Final = re.compile("\0([0-9]+)\0")
+_MERGING: Final = re.compile(r"""[\w$\0]{2}|""|''|--""")
 
 
 class SplicedText:
@@ -26,20 +27,8 @@ class SplicedText:
         self.edits: Final = list(edits)
 
     def span(self, node: exp.Expr) -> tuple[int, int] | None:
-        """Return the start and end of `node`, or None if the parser did not record them."""
-        tokens = node.meta.get(SPAN)
-        spans = self.parsed.token_spans
-        if tokens is not None and tokens[0] <= tokens[1] < len(spans):
-            return spans[tokens[0]][0], spans[tokens[1]][1]
-        if isinstance(node, exp.Column) and isinstance(node.this, exp.Identifier):
-            first, last = (self.name_span(part) for part in (node.parts[0], node.parts[-1]))
-            if first is not None and last is not None:
-                return first[0], last[1]
-        return None
-
-    def operand_span(self, node: exp.Expr) -> tuple[int, int] | None:
-        """Return the start and end of an operand of a comparison, or None if they are unknown."""
-        first, last = node.meta.get(OPERAND_SPAN, (0, -1))
+        """Return the start and end of `node`, or None if no text corresponds to it."""
+        first, last = tokens_of(node) or (0, -1)
         spans = self.parsed.token_spans
         return (spans[first][0], spans[last][1]) if first <= last < len(spans) else None
 
@@ -98,13 +87,17 @@ def _is_inside(edit: Edit, outer: Edit) -> bool:
 def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
     """Apply `edits` to `text`, and return the result from offset `at` onward.
 
-    Several insertions at the same offset are applied in the order given.
+    Several insertions at the same offset are applied in the order given. A space is added where
+    two tokens would otherwise merge, as when `(x)` is replaced with `y` in `NOT(x)IS NULL`.
     """
     pieces: list[str] = []
     for edit in sorted(edits, key=lambda edit: (edit.start, edit.end)):
         pieces += (text[at : edit.start], edit.replacement)
         at = max(at, edit.end)
-    return "".join((*pieces, text[at:]))
+    result = ""
+    for piece in (*pieces, text[at:]):
+        result += f" {piece}" if _MERGING.fullmatch(result[-1:] + piece[:1]) else piece
+    return result
 
 
 def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:

@@ -32,7 +32,7 @@ from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks, placeholders
-from accel_dask.sql.tree import SPAN, Edit, ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery
 from accel_dask.sql.types import Type, enum_of
 
 _OTHER: Final = ""
@@ -411,7 +411,7 @@ def _unwrapped(node: exp.Expr) -> exp.Expr:
 def _is_untyped(node: exp.Expr) -> bool:
     """Return whether `node` is a string literal, a parameter, or a NULL of type VARCHAR."""
     if isinstance(node, exp.Cast):  # the dialect translators write NULL this way next to a string
-        return isinstance(node.this, exp.Null) and node.to.is_type("text") and SPAN in node.meta
+        return isinstance(node.this, exp.Null) and node.to.is_type("text")
     return isinstance(node, exp.Placeholder) or node.is_string
 
 

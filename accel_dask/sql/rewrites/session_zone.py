@@ -333,7 +333,7 @@ class _Rewrite:
 
     def _function_name(self, node: exp.Func) -> str:
         """Return the name as it was written, because sqlglot has one node for several functions."""
-        span = self._text.span(node) or self._text.operand_span(node)
+        span = self._text.span(node)
         if span and (call := _CALL.fullmatch(self._text.text[slice(*span)])):
             return folded(call[1])
         if isinstance(node, exp.UnixToTime):
@@ -389,7 +389,7 @@ class _Rewrite:
         self._wrappers.append((*self._span(node), before, after))
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
-        span = self._text.span(node) or self._text.operand_span(node)
+        span = self._text.span(node)
         if span is None:
             raise not_in_zone(f"{node.sql('duckdb')[:80]} without parentheses", self._zone)
         return span

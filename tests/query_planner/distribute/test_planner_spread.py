@@ -550,3 +550,33 @@ def test_complete_groups_are_computed_on_executors(worlds: list[SpreadWorld], sq
             assert has_stats or not is_complete
             kinds.add(is_complete)
     assert kinds == {True, False}
+
+
+@pytest.mark.parametrize(
+    "key",
+    ["carrier NOT IN (1, 2)", "(gap IS NULL)", "row(carrier, name)", "NULL", "(1)", "'2013-01-01'"],
+)
+def test_grouping_key_can_be_any_expression(worlds: list[SpreadWorld], key: str) -> None:
+    for sql in (
+        f"SELECT {key}, DATE '2013-01-01', count(*) FROM flights GROUP BY 1 HAVING({key})IS NULL",
+        f"SELECT {key} AS k, count(*) FROM flights GROUP BY ROLLUP (1, flag) HAVING count(*) > 1",
+        f"SELECT count(DISTINCT x) FROM flights GROUP BY CUBE ({key}, carrier = 1)",
+        f"SELECT({key})IS NULL AS k, count(*) FROM flights GROUP BY GROUPING SETS ({key}, x > 9)",
+    ):
+        check(worlds[0], sql, is_random=True)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT sum(x)::DOUBLE AS s FROM flights GROUP BY carrier",
+        "SELECT carrier FROM flights GROUP BY carrier HAVING sum(x) > 5 AND count(*) > 1",
+    ],
+)
+def test_operators_on_aggregates_keep_rollup_and_partial_aggregation(sql: str) -> None:
+    rollups: dict[str, tuple[str, ...]] = {"flights": ("by_carrier: carrier; count(*), sum(x)",)}
+    world = spread_world(1, plain_database(), hosts=3, rollups=rollups)
+    parts = [part for one in world.plan(sql).fragments[0].inputs for part in one.parts]
+    assert parts
+    assert all("rollup_" in part.sql and "GROUP BY" in part.sql for part in parts)
+    check(world, sql)

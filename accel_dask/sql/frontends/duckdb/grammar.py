@@ -1,4 +1,4 @@
-"""Extends sqlglot's parser to record source positions and to normalize every query to a SELECT.
+"""Extends sqlglot's parser to record the spans of clauses and to normalize every query to a SELECT.
 
 `VALUES`, `PIVOT`, `UNPIVOT` and `SUMMARIZE` statements become `SELECT * FROM ...`, as they do in
 DuckDB. The added `SELECT * FROM` exists only in the syntax tree and has no position in the SQL
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from sqlglot import exp
 from sqlglot.parsers.duckdb import DuckDBParser
@@ -17,13 +17,9 @@ from sqlglot.tokenizer_core import TokenType
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
-from accel_dask.sql.frontends.duckdb.lookahead import (
-    ENDS_OF_EXPRESSION,
-    ENDS_OF_OPERAND,
-    LookaheadParser,
-)
+from accel_dask.sql.frontends.duckdb.spans import SpanParser
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import FIRST_TOKEN, OPERAND_SPAN, SPAN
+from accel_dask.sql.tree import FIRST_TOKEN
 
 IS_PLUS: Final = "is_plus"
 """The key in a syntax node's `meta` dictionary that marks a unary plus.
@@ -36,8 +32,6 @@ LACKS_FROM: Final = "lacks_from"
 The planner replaces `t` with a subquery over shards. DuckDB requires the keyword FROM between
 SUMMARIZE and that subquery, so the planner must insert the keyword too.
 """
-
-_Node = TypeVar("_Node", bound=exp.Expr | None)
 
 _UNIT_POSITIONS: Final = {
     "DATE_DIFF": 0, "DATE_TRUNC": 0, "DATEDIFF": 0, "DATETRUNC": 0, "TIME_BUCKET": 2,
@@ -64,11 +58,11 @@ def _keeping_column(
     )
 
 
-class Parser(LookaheadParser):
-    """A parser that records the first and last token of every expression and clause."""
+class Parser(SpanParser):
+    """A parser that records the first and last token of every clause."""
 
     UNARY_PARSERS: ClassVar = {
-        **DuckDBParser.UNARY_PARSERS,
+        **SpanParser.UNARY_PARSERS,
         TokenType.PLUS: lambda self: self._parse_plus(),
     }
 
@@ -95,38 +89,6 @@ class Parser(LookaheadParser):
         node.meta[IS_PLUS] = True
         return node
 
-    def _with_span(self, first: int, node: _Node) -> _Node:
-        if node is not None:
-            node.meta[SPAN] = (first, self._index - 1)
-        return node
-
-    def _parse_expression(self) -> exp.Expr | None:
-        return self._with_span(self._index, super()._parse_expression())
-
-    def _parse_disjunction(self) -> exp.Expr | None:
-        first = self._index
-        if (node := self._sole_operand(ENDS_OF_EXPRESSION)) is None:
-            return self._with_span(first, super()._parse_disjunction())
-        meta = node.meta
-        meta[SPAN] = meta[OPERAND_SPAN] = (first, self._index - 1)
-        return node
-
-    def _parse_equality(self, parse_is: bool = True) -> exp.Expr | None:
-        return self._with_span(self._index, super()._parse_equality(parse_is))
-
-    def _parse_bitwise(self) -> exp.Expr | None:
-        first = self._index
-        node = self._sole_operand(ENDS_OF_OPERAND) or super()._parse_bitwise()
-        if node is not None:
-            node.meta[OPERAND_SPAN] = (first, self._index - 1)
-        return node
-
-    def _parse_function(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
-        return self._with_span(self._index, super()._parse_function(*args, **kwargs))
-
-    def _parse_placeholder(self) -> exp.Expr | None:
-        return self._with_span(self._index, super()._parse_placeholder())
-
     def _parse_from(self, *args: Any, **kwargs: Any) -> exp.From | None:
         return self._with_span(self._index, super()._parse_from(*args, **kwargs))
 
@@ -138,6 +100,17 @@ class Parser(LookaheadParser):
 
     def _parse_group(self, *args: Any, **kwargs: Any) -> exp.Group | None:
         return self._with_span(self._index, super()._parse_group(*args, **kwargs))
+
+    def _parse_cube_or_rollup(self, with_prefix: bool = False) -> exp.Cube | exp.Rollup | None:
+        """Parse CUBE or ROLLUP with any expressions. sqlglot would reject `ROLLUP (x > 1)`."""
+        node = super()._parse_cube_or_rollup(with_prefix=True)
+        if node is not None and not with_prefix:
+            node.set("expressions", self._parse_wrapped_csv(self._parse_disjunction))
+        return node
+
+    def _parse_grouping_set(self) -> exp.Expr | None:
+        sets = self._parse_grouping_sets() or self._parse_cube_or_rollup()
+        return sets or self._parse_disjunction()
 
     def _parse_having(self, *args: Any, **kwargs: Any) -> exp.Having | None:
         return self._with_span(self._index, super()._parse_having(*args, **kwargs))

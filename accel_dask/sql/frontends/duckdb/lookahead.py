@@ -15,11 +15,13 @@ from sqlglot.tokenizer_core import TokenType
 
 _T = TokenType
 _ENDS_OF_ITEM: Final = frozenset([_T.COMMA, _T.R_PAREN])
-ENDS_OF_EXPRESSION: Final = _ENDS_OF_ITEM | {
+_ENDS_OF_EXPRESSION: Final = _ENDS_OF_ITEM | {
     _T.ALIAS, _T.ELSE, _T.END, _T.FROM, _T.GROUP_BY, _T.ORDER_BY, _T.SENTINEL, _T.THEN, _T.WHERE,
 }  # fmt: skip
 """Common tokens that cannot continue an expression."""
-ENDS_OF_OPERAND: Final = ENDS_OF_EXPRESSION | {_T.AND, _T.EQ, _T.GTE, _T.IN, _T.LTE, _T.NEQ, _T.OR}
+_ENDS_OF_OPERAND: Final = _ENDS_OF_EXPRESSION | {
+    _T.AND, _T.EQ, _T.GTE, _T.IN, _T.LTE, _T.NEQ, _T.OR,
+}  # fmt: skip
 """Common tokens that mark the end of an operand in a comparison.
 
 `<` and `>` are omitted, because they could be the start of `<<` or `>>`.
@@ -48,6 +50,12 @@ class LookaheadParser(DuckDBParser):
         self._index = first  # No rule examines a token on the way down to `_parse_unary`.
         return None
 
+    def _parse_disjunction(self) -> exp.Expr | None:
+        return self._sole_operand(_ENDS_OF_EXPRESSION) or super()._parse_disjunction()
+
+    def _parse_bitwise(self) -> exp.Expr | None:
+        return self._sole_operand(_ENDS_OF_OPERAND) or super()._parse_bitwise()
+
     def _parse_unary(self) -> exp.Expr | None:
         if self._ahead is not None:
             (self._index, node), self._ahead = self._ahead, None
@@ -65,7 +73,7 @@ class LookaheadParser(DuckDBParser):
             return atom
         else:
             return super()._parse_unary()
-        return node if self._curr.token_type in ENDS_OF_OPERAND else self._parse_column_ops(node)
+        return node if self._curr.token_type in _ENDS_OF_OPERAND else self._parse_column_ops(node)
 
     def _parse_select(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         if self._curr.token_type in _NEVER_QUERIES:

@@ -24,10 +24,10 @@ from accel_dask.sql.frontends.duckdb.lexemes import (
     render,
     tokenize,
 )
-from accel_dask.sql.frontends.duckdb.sized_calls import called, is_generated, is_series
+from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.statement import check_tree, nodes_of, parse_statement
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import CATALOG, Edit, ParameterMark, ParsedQuery, TableReference
+from accel_dask.sql.tree import CATALOG, Edit, ParameterMark, ParsedQuery, TableReference, called
 
 _NAMED: Final = (exp.Table, exp.TableAlias, exp.Anonymous)
 

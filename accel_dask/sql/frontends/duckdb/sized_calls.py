@@ -14,6 +14,7 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.sql.functions.table import SIZED
+from accel_dask.sql.tree import called
 
 SERIES: Final = frozenset(["generate_series", "range"])
 MAX_WIDTH: Final = 1000
@@ -43,11 +44,6 @@ _VARYING: Final = (
     exp.Window, exp.AggFunc, exp.Rand, exp.Uuid,
 )  # fmt: skip
 _VARYING_CALLS: Final = SERIES | {"gen_random_uuid", "uuidv4", "uuidv7"}
-
-
-def called(node: object) -> str:
-    """Return the lowercase function name if `node` is a generic call (`exp.Anonymous`), else ''."""
-    return node.name.lower() if isinstance(node, exp.Anonymous) else ""
 
 
 def is_series(node: object) -> bool:

@@ -44,7 +44,7 @@ CASE WHEN {0} THEN {1} ELSE {0} END | CASE {0} WHEN 1 THEN {1} END | INTERVAL {0
 """.strip().replace("\n", " | ").split(" | ")  # fmt: skip
 
 
-class _WithoutShortcuts(Parser):
+class _SqlglotsRules(LookaheadParser):
     _parse_unary = DuckDBParser._parse_unary
     _parse_select = DuckDBParser._parse_select
     _parse_window = DuckDBParser._parse_window
@@ -52,6 +52,10 @@ class _WithoutShortcuts(Parser):
 
     def _sole_operand(self, ends: object) -> None:
         return None
+
+
+class _WithoutShortcuts(Parser, _SqlglotsRules):
+    pass
 
 
 def _fields(tokens: list[Token]) -> list[list[object]]:

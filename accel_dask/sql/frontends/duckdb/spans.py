@@ -1,0 +1,152 @@
+"""Records the source span of every expression, and the name of every call as it was written.
+
+An expression is either an operand or an operator with its operands. The span of an operand is
+recorded by the grammar rule that parses it. An infix or postfix operator starts where its left
+operand starts, and ends at the last token that was consumed when its node is created.
+
+A node has no span only if no text corresponds to it. For example, sqlglot represents
+`x NOT IN (1)` as `NOT x IN (1)`, and the inner node does not appear in the text.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, Final, TypeVar
+
+from sqlglot import exp
+from sqlglot.helper import subclasses
+from sqlglot.parsers.duckdb import DuckDBParser
+from sqlglot.tokenizer_core import Token, TokenType
+
+from accel_dask.sql.frontends.duckdb.lookahead import LookaheadParser
+from accel_dask.sql.tree import CALLED, SPAN, tokens_of
+
+_Node = TypeVar("_Node", bound=exp.Expr | None)
+_Expression = TypeVar("_Expression", bound=exp.Expr)
+
+_MODIFIERS: Final = frozenset([exp.IgnoreNulls, exp.Not, exp.RespectNulls])
+"""Operators whose keyword can stand inside their operand, as in `first(x IGNORE NULLS)`."""
+_OPERATORS: Final = _MODIFIERS | {
+    *subclasses(exp.__name__, exp.Binary, exclude={exp.Dot, exp.PropertyEQ}),
+    exp.AtTimeZone, exp.Between, exp.Filter, exp.Window, exp.WithinGroup,
+}  # fmt: skip
+"""The nodes whose text starts with their operand `this`."""
+_BITWISE: Final = frozenset(
+    [exp.BitwiseAnd, exp.BitwiseOr, exp.BitwiseLeftShift, exp.BitwiseRightShift]
+)
+"""DuckDB reads `a || b & c` as `a || (b & c)`, so sqlglot's `a || b` must not have a span."""
+_KEYWORDS: Final = frozenset([exp.Boolean, exp.Null])
+
+
+class SpanParser(LookaheadParser):
+    """A parser that records the first and last token of every expression."""
+
+    UNARY_PARSERS: ClassVar = {
+        **DuckDBParser.UNARY_PARSERS,
+        # These do not call `expression`, which would take NOT for a postfix operator.
+        TokenType.NOT: lambda self: self.validate_expression(exp.Not(this=self._parse_equality())),
+        # In DuckDB, `~a + b` is `~(a + b)`.
+        TokenType.TILDE: lambda self: self.expression(exp.BitwiseNot(this=self._parse_term())),
+    }
+
+    _chain: int | None = None
+    """The first token of the chain of casts, subscripts and dots that is being parsed."""
+    _after_type = -1
+    """The token that follows the most recent type name."""
+
+    def _with_span(self, first: int | None, node: _Node) -> _Node:
+        if node is not None and first is not None:
+            node.meta[SPAN] = (first, self._index - 1)
+        return node
+
+    def expression(
+        self,
+        instance: _Expression,
+        token: Token | None = None,
+        comments: list[str] | None = None,  # noqa: ARG002 - the tree keeps no comments
+    ) -> _Expression:
+        """Validate a new node, and record its span if it is a single token or an operator."""
+        kind, last = type(instance), self._index - 1
+        if token:
+            instance.update_positions(token)
+        if token is self._prev or kind in _KEYWORDS:
+            instance.meta[SPAN] = (last, last)
+        elif kind in _OPERATORS and (left := tokens_of(instance.this)):
+            # sqlglot creates the node of FILTER before it consumes the closing parenthesis.
+            instance.meta[SPAN] = (left[0], last + (kind is exp.Filter))
+            is_regrouped = kind in _BITWISE and type(instance.this) is exp.DPipe
+            if is_regrouped or (left[1] == last and kind in _MODIFIERS):
+                instance.this.meta.pop(SPAN, None)
+        return instance if instance.is_primitive else self.validate_expression(instance)
+
+    def _parse_expression(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_expression())
+
+    def _parse_unary(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_unary())
+
+    def _parse_paren(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_paren())
+
+    def _parse_column_reference(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_column_reference())
+
+    def _parse_column_parts_fast(self) -> exp.Column | exp.Dot | None:
+        return self._with_span(self._index, super()._parse_column_parts_fast())
+
+    def _parse_interval(self, *args: Any, **kwargs: Any) -> exp.Add | exp.Interval | None:
+        return self._with_span(self._index, super()._parse_interval(*args, **kwargs))
+
+    def _parse_placeholder(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_placeholder())
+
+    def _parse_in(self, this: exp.Expr | None, alias: bool = False) -> exp.In:
+        left = tokens_of(this)
+        return self._with_span(left[0] if left else None, super()._parse_in(this, alias))
+
+    def _parse_function(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        first, name, has_arguments = self._index, self._curr, self._next
+        call = self._with_span(first, super()._parse_function(*args, **kwargs))
+        if call is None or isinstance(call, exp.Case):
+            return call
+        if has_arguments.token_type is TokenType.L_PAREN or self._index == first + 1:
+            # The node of `any_value(x)` is `IgnoreNulls(AnyValue(x))`.
+            named = self._with_span(first, call.this) if isinstance(call, exp.IgnoreNulls) else call
+            call.meta[CALLED] = named.meta[CALLED] = name.text.lower()
+        return super()._parse_window(call)
+
+    def _parse_window(self, this: exp.Expr | None, alias: bool = False) -> exp.Expr | None:
+        # `_parse_function` parses FILTER and OVER after it has recorded the span of the call.
+        return super()._parse_window(this, alias) if alias else this
+
+    def _parse_types(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        node = super()._parse_types(*args, **kwargs)
+        if node is not None and self._curr.token_type is TokenType.STRING:
+            self._after_type = self._index
+        return node
+
+    def _parse_type(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        first = self._index
+        node = super()._parse_type(*args, **kwargs)
+        if first < self._after_type == self._index - 1:
+            return self._parse_column_ops(self._with_span(first, node))
+        return node
+
+    def _parse_column_ops(self, this: exp.Expr | None) -> exp.Expr | None:
+        # sqlglot would read `DATE '...'::TEXT` as `DATE ('...'::TEXT)`. See `_parse_type`.
+        if self._after_type == self._index - 1 and isinstance(this, exp.Literal):
+            return this
+        outer, self._chain = self._chain, span[0] if (span := tokens_of(this)) else None
+        try:
+            return super()._parse_column_ops(this)
+        finally:
+            self._chain = outer
+
+    def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
+        if this is not None:  # sqlglot looks for a subscript after each link of a chain
+            self._with_span(self._chain, this)
+            return self._with_span(self._chain, super()._parse_bracket(this))
+        outer, self._chain = self._chain, self._index
+        try:
+            return super()._parse_bracket()
+        finally:
+            self._chain = outer
