@@ -48,6 +48,13 @@ class RouteTokens:
         return token
 
 
+def is_repeatable(record: QueryRecord) -> bool:
+    """Return whether a finished query was a cache hit, and its translation is repeatable."""
+    return isinstance(record.stream, HitStream) and not (
+        record.fallback or record.query.reads_clock
+    )
+
+
 class Shortcut:
     """The encoded response to one request. Thread-safe.
 
@@ -59,16 +66,20 @@ class Shortcut:
     def __init__(
         self,
         response: bytes,
+        prepared: object,
         routes: object,
-        hit: HitStream,
         record: QueryRecord,
         comment: str,
         observations: Observations,
     ) -> None:
+        hit = record.stream
+        assert isinstance(hit, HitStream)
         self.response: Final = response
+        self.prepared: Final = prepared
+        """The statement that the request prepares. A session that gets `response` must keep it."""
         self.routes: Final = routes
         """The response is valid only while the routes have this token; see `RouteTokens`."""
-        self._entry = hit.entry
+        self.entry: Final = hit.entry
         self._reads = [used.reads for used in hit.plan.datasets if used.reads is not None]
         self._receipt = record.receipt()
         self._text = record.query.text.removeprefix(comment)
@@ -84,7 +95,7 @@ class Shortcut:
 
     def record_hit(self, seconds: float, comment: str) -> None:
         """Count a cache hit that took `seconds`. `comment` is the query's leading SQL comment."""
-        self._entry.hits += 1
+        self.entry.hits += 1
         with self._lock:
             count, total, _ = self._pending.get(comment, (0, 0.0, 0.0))
             self._pending[comment] = count + 1, total + seconds, time.time()

@@ -28,7 +28,6 @@ from flightsql_gateway.pipeline.result_cache.lookup import (
 )
 from flightsql_gateway.pipeline.result_cache.shortcuts import SHORTCUT_BYTES, RouteTokens, Shortcut
 from flightsql_gateway.pipeline.result_cache.store import ResultStore
-from flightsql_gateway.pipeline.result_cache.streams import HitStream
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
@@ -140,35 +139,30 @@ class ResultCache:
 
     def add_shortcut(
         self,
-        key: tuple[bytes, bytes],
+        key: tuple[bytes, ...],
         comment: str,
         table: RoutingTable,
         record: QueryRecord,
-        response: bytes | bytearray,
+        response: bytes,
+        prepared: object,
     ) -> None:
         """Store a protocol's encoded `response` to a finished query.
-
-        The response is stored only if the query was a cache hit and its translation is repeatable.
 
         Args:
             key: A digest of the session's principal and state, and the request without `comment`.
             comment: The comment in front of the statement, or an empty string.
             table: The routing table that was current before the statement was translated.
-            record: The record of the query.
+            record: The record of the query. `is_repeatable` must accept it.
             response: The encoded response.
+            prepared: The statement that the request prepares, or None.
         """
-        hit, query = record.stream, record.query
-        if not isinstance(hit, HitStream) or record.fallback or query.reads_clock:
-            return
-        response = bytes(response)
-        principal, request = query.principal, key[1]
-        cache = self._caches[principal.tenant]
-        shortcut = Shortcut(
-            response, cache.routes.of(table), hit, record, comment, self._observations
-        )
-        size = SHORTCUT_BYTES + 3 * len(request) + len(response)
-        budget = hit.plan.limits.result_cache_bytes
-        cache.results.add_shortcut(hit.entry, key, shortcut, size, budget)
+        tenant = record.query.principal.tenant
+        cache = self._caches[tenant]
+        routes = cache.routes.of(table)
+        shortcut = Shortcut(response, prepared, routes, record, comment, self._observations)
+        size = SHORTCUT_BYTES + 3 * sum(map(len, key)) + len(response)
+        budget = table.quota_of(tenant).result_cache_bytes
+        cache.results.add_shortcut(shortcut.entry, key, shortcut, size, budget)
 
     # Upkeep
 

@@ -26,6 +26,7 @@ from flightsql_gateway.protocols.http.messages import Statement
 from flightsql_gateway.protocols.http.positions import locating_errors
 from flightsql_gateway.protocols.http.problems import problem_of
 from flightsql_gateway.protocols.http.provenance import headers_of, provenance_of
+from flightsql_gateway.protocols.sessions.shortcuts import RequestKey
 
 CHUNK_BYTES: Final = 256 * 1024
 """A result is streamed if its encoding exceeds this size."""
@@ -60,12 +61,12 @@ async def query(call: HttpCall) -> ASGIApp:
     scope, shortcuts = call.request.scope, call.caller.shortcuts
     body = await call.body() if scope["method"] == "POST" else scope["query_string"]
     headers = [b"%s:%s" % pair for pair in scope["headers"] if pair[0].startswith(_REQUEST_HEADERS)]
-    key = b"\n".join([scope["method"].encode(), *headers, b"", body])
+    key = RequestKey(b"\n".join([scope["method"].encode(), *headers, b"", body]))
     table = call.parts.routing.current()
     # A named or traced request needs a receipt of its own.
     is_repeatable = not (call.options.name or call.options.traceparent)
     if is_repeatable and (stored := shortcuts.find(key, None, table)) is not None:
-        return _decode_stored(stored)
+        return _decode_stored(stored.response)
     result, response = await call.in_thread(_run, call, body)
     if isinstance(response, _Complete) and is_repeatable:
         shortcuts.add(key, None, table, result.record, msgspec.msgpack.encode(response))

@@ -14,13 +14,14 @@ from mysql_mimic.types import Commands, ServerStatus, uint_len
 from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, QueryCancelled
 from accel_dask.sql.frontends.mysql.column_types import MySqlType, definition, mysql_type
 from accel_dask.sql.frontends.mysql.parse import refused
-from flightsql_gateway.pipeline.translation.mysql import returns_rows
+from accel_dask.sql.frontends.mysql.values import Constant
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
 from flightsql_gateway.protocols.mysql.prepared import PreparedStatements
 from flightsql_gateway.protocols.mysql.processes import Process
 from flightsql_gateway.protocols.mysql.result_rows import binary_rows, text_rows
 from flightsql_gateway.protocols.mysql.statements import Columns, Result, Statements
 from flightsql_gateway.protocols.rows.cells import slices
+from flightsql_gateway.protocols.sessions.shortcuts import RequestKey
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +52,20 @@ class Responder:
         self._sql = ""
         """The SQL text that the current command refers to."""
 
+    def repeat(self, packet: bytes) -> bytes | None:
+        """Return the stored response to the command in `packet`, or None if there is none."""
+        session, request = self._session, None
+        if (state := session.state) is not None:
+            fields = Fields(packet)
+            command = fields.integer(1)
+            if command == Commands.COM_QUERY:
+                request = RequestKey(fields.rest())
+            # Binding consumes long data, so the packet could not be bound again after a miss.
+            elif command == Commands.COM_STMT_EXECUTE and not self._prepared.has_long_data(packet):
+                request = _execution_key(*self._prepared.bind(fields))
+        stored = session.shortcuts.find(request, state, session.routing.current())
+        return None if stored is None else stored.response
+
     def handle(self, packet: bytes) -> None:
         """Run one command and send its response.
 
@@ -62,10 +77,10 @@ class Responder:
         """
         fields, self._sql = Fields(packet), ""
         try:
-            if (command := fields.integer(1)) == Commands.COM_QUERY:
-                self._query(fields, packet)
+            if self._channel.response is not None and (stored := self.repeat(packet)) is not None:
+                self._channel.send_response(stored)
             else:
-                self._dispatch(command, fields)
+                self._dispatch(fields.integer(1), fields)
         except AccelError as error:
             if self._sql:
                 self._session.record_error(self._sql, error)
@@ -80,12 +95,15 @@ class Responder:
 
     def _dispatch(self, command: int, fields: Fields) -> None:
         match command:
+            case Commands.COM_QUERY:
+                text = fields.rest()
+                found = self._statements(text, allows_several=self._allows_multi_statements)
+                self._run(RequestKey(text), found, (), text_rows)
             case Commands.COM_STMT_PREPARE:
                 self._prepare(fields)
             case Commands.COM_STMT_EXECUTE:
                 self._sql, values = self._prepared.bind(fields)
-                with self._session.run(self._sql, values) as result:
-                    self._send(result, binary_rows, self._session.status)
+                self._run(_execution_key(self._sql, values), [self._sql], values, binary_rows)
             case Commands.COM_STMT_CLOSE:
                 with suppress(InvalidQuery):  # This command has no response, even on error.
                     self._prepared.close(fields)
@@ -113,27 +131,25 @@ class Responder:
             name = next((known.name for known in Commands if known == command), command)
             raise refused(f"the protocol command {name}", "send SQL, or open a new connection")
 
-    def _query(self, fields: Fields, packet: bytes) -> None:
-        session, channel = self._session, self._channel
-        table = session.routing.current()
-        state = session.state if channel.response is not None else None
-        if state and (stored := session.shortcuts.find(packet, state, table)) is not None:
-            channel.send_response(stored)
-            return
-        found = self._statements(fields, allows_multi_statements=self._allows_multi_statements)
+    def _run(
+        self, request: RequestKey, found: list[str], values: Sequence[Constant], encode: _Encoder
+    ) -> None:
+        """Run the statements `found`, and store the response if `request` can be repeated."""
+        session = self._session
+        state, table = session.state, session.routing.current()
         for number, statement in enumerate(found, 1):
             self._flush_and_check_killed()
             more = ServerStatus.SERVER_MORE_RESULTS_EXISTS if number < len(found) else 0
-            with self._session.run(statement) as result:
-                self._send(result, text_rows, self._session.status | more)
+            with session.run(statement, values) as result:
+                self._send(result, encode, session.status | more)
         record, session.last_query = session.last_query, None
-        is_repeatable = len(found) == 1 and returns_rows(found[0]) and session.state == state
-        if state and record and is_repeatable and (response := channel.response):
-            session.shortcuts.add(packet, state, table, record, response)
+        is_repeatable = len(found) == 1 and result is not None and session.state == state
+        if state and record and is_repeatable and (response := self._channel.response):
+            session.shortcuts.add(request, state, table, record, response)
 
     def _prepare(self, fields: Fields) -> None:
         number = self._prepared.next_id()
-        (statement,) = self._statements(fields, allows_multi_statements=False)
+        (statement,) = self._statements(fields.rest(), allows_several=False)
         count, columns = self._session.describe(statement)
         self._prepared.add(number, statement, count)
         self._channel.send(struct.pack("<xIHH3x", number, len(columns), count))
@@ -163,11 +179,15 @@ class Responder:
         if self._process.is_killed:
             raise QueryCancelled("The query was canceled by KILL.")
 
-    def _statements(self, fields: Fields, *, allows_multi_statements: bool) -> list[str]:
-        self._sql = decoded(fields.rest())
+    def _statements(self, text: bytes, *, allows_several: bool) -> list[str]:
+        self._sql = decoded(text)
         found = self._session.split(self._sql)
         if not found:
             raise InvalidQuery("The SQL text contains no statement.")
-        if len(found) > 1 and not allows_multi_statements:
+        if len(found) > 1 and not allows_several:
             raise InvalidQuery("The SQL text contains several statements. Send one at a time.")
         return found
+
+
+def _execution_key(sql: str, values: Sequence[Constant]) -> RequestKey:
+    return RequestKey(sql.encode(), repr(values).encode())

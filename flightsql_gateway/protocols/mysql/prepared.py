@@ -105,6 +105,11 @@ class PreparedStatements:
         statement.long_data_bytes += size
         statement.long_data[index] = statement.long_data.get(index, b"") + fields.rest()
 
+    def has_long_data(self, packet: bytes) -> bool:
+        """Return whether the statement that `packet` refers to has received long data."""
+        statement = self._statements[self._id(Fields(packet[1:5]))]
+        return bool(statement.long_data) or statement.has_overflowed
+
     def bind(self, fields: Fields) -> tuple[str, list[Constant]]:
         """Return the SQL text and the parameter values of a COM_STMT_EXECUTE packet."""
         number = self._id(fields)

@@ -114,12 +114,11 @@ class _Server:
 
             def stored_response(data: bytes) -> bytes | None:
                 # The header is a three-byte length, followed by the sequence number 0.
-                if int.from_bytes(data[:4], "little") != len(data) - 4 or not statements.state:
+                if int.from_bytes(data[:4], "little") != len(data) - 4:
                     return None
                 session.refresh()
                 renew_deadline()
-                table = self._parts.routing.current()
-                return statements.shortcuts.find(data[4:], statements.state, table)
+                return responder.repeat(data[4:])
 
             channel.send_ok(statements.status)
             while True:

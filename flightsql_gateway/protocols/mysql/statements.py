@@ -79,7 +79,7 @@ class Statements:
         self.variables = Variables()
         self._session = session
         self.routing: Final = session.pipeline.routing
-        self.shortcuts: Final = Shortcuts(session, "mysql", text_offset=1)
+        self.shortcuts: Final = Shortcuts(session, "mysql")
         self.last_query: QueryRecord | None = None
         """The record of the most recent query."""
         self._process = process

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from contextlib import closing
-from dataclasses import replace
 from typing import Final
+
+from msgspec import structs
 
 from accel_dask.errors import (
     AccelError,
@@ -19,18 +19,19 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.settings import REPORTED, Settings
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
-from accel_dask.sql.frontends.postgres.syntax.tree import Copy, QueryText
+from accel_dask.sql.frontends.postgres.syntax.tree import Copy, QueryText, Statement
 from accel_dask.sql.frontends.postgres.translate.context import Parameters
-from accel_dask.sql.frontends.postgres.types import PgType
+from accel_dask.sql.frontends.postgres.types import Field, PgType
 from flightsql_gateway.protocols.postgres import messages
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
-from flightsql_gateway.protocols.postgres.messages import Body
+from flightsql_gateway.protocols.postgres.messages import Body, Message
 from flightsql_gateway.protocols.postgres.portals import Batches, Portal, Prepared, Rows
+from flightsql_gateway.protocols.postgres.request_keys import request_key
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.values.copy_data import CopyEncoder
 from flightsql_gateway.protocols.postgres.values.data_rows import data_rows
 from flightsql_gateway.protocols.postgres.values.parameters import text_of_binary
-from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts
+from flightsql_gateway.protocols.sessions.shortcuts import RequestKey, Shortcuts
 
 log = logging.getLogger(__name__)
 
@@ -53,39 +54,55 @@ class Backend:
         self._is_at_rest = True
         """Whether the session is between queries and has no open transaction."""
         self._is_repeatable = False
-        """Whether the response to the current Query message can be stored for repeated requests."""
+        """Whether the response to the current messages can be stored for repeated requests."""
+        self._described: tuple[Prepared, Portal] | None = None
+        """The query without parameters that the previous message prepared, and its portal."""
 
-    def repeat(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytes | None:
+    def repeat(self, received: Sequence[Message], table: RoutingTable) -> bytes | None:
         """Return the stored response to the messages in `received`, or None if there is none.
 
         A response is stored only after its query has been served from the result cache.
         """
-        if not self._is_simple_query(received):
-            self.shortcuts.skip()
+        return self._repeat(received, self._key_of(received), table)
+
+    def _key_of(self, received: Sequence[Message]) -> RequestKey | None:
+        return request_key(received, self._runner.statements) if self._is_at_rest else None
+
+    def _repeat(
+        self, received: Sequence[Message], request: RequestKey | None, table: RoutingTable
+    ) -> bytes | None:
+        stored = self.shortcuts.find(request, self._transaction.settings, table)
+        if stored is None:
             return None
-        response = self.shortcuts.find(received[0][1], self._transaction.settings, table)
-        if response is not None:
+        kind, data = received[0]
+        if kind != b"B":  # Query and Parse messages replace the unnamed statement.
             self._runner.statements.discard("")
-        return response
+        if isinstance(shared := stored.prepared, Prepared):
+            sql = Body(data[1:]).text()  # It can have another comment than the stored statement.
+            self._prepare("", Prepared(sql, shared.parameters, shared.columns))
+        return stored.response
 
-    def _is_simple_query(self, received: Sequence[tuple[bytes, bytes]]) -> bool:
-        return self._is_at_rest and len(received) == 1 and received[0][0] == b"Q"
-
-    def handle(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytearray:
+    def handle(self, received: Sequence[Message], table: RoutingTable) -> bytes | bytearray:
         """Handle the messages in `received`, and return the output that remains to be sent.
 
-        Each message is a (type, body) pair. Large results are written to the client as they are
-        produced. `table` is the routing table that was current when the messages arrived.
+        Large results are written to the client as they are produced. `table` is the routing table
+        that was current when the messages arrived. Call `Runner.refresh` first.
 
         Raises:
             OSError: If the client has disconnected.
         """
-        self._is_repeatable = self._is_simple_query(received)
-        for kind, data in received:
+        request = self._key_of(received)
+        if (stored := self._repeat(received, request, table)) is not None:
+            return stored
+        self._is_repeatable = True
+        for index, (kind, data) in enumerate(received):
             if self._awaits_sync and kind != b"S":
                 continue
             try:
-                with self._key.busy():
+                # Permissions can have changed while the earlier messages were handled.
+                if index and kind in b"QPB" and (kind != b"B" or self._described is None):
+                    self._runner.refresh()
+                with self._key:
                     self._dispatch(kind, Body(data))
             except OSError:
                 raise
@@ -105,8 +122,10 @@ class Backend:
         )
         output, self._output = self._output, bytearray()
         record, self._runner.last_query = self._runner.last_query, None
-        if self._is_repeatable and record is not None:
-            self.shortcuts.add(received[0][1], self._transaction.settings, table, record, output)
+        self._described = None
+        if request is not None and self._is_repeatable and record is not None:
+            prepared = self._runner.statements.get("") if received[0][0] == b"P" else None
+            self.shortcuts.add(request, self._transaction.settings, table, record, output, prepared)
         return output
 
     def ready(self) -> bytes:
@@ -129,13 +148,14 @@ class Backend:
         return b"".join(changes) + messages.READY[self._transaction.status]
 
     def _dispatch(self, kind: bytes, body: Body) -> None:
+        described, self._described = self._described, None
         match kind:
             case b"Q":
                 self._query(body)
             case b"P":
                 self._parse(body)
             case b"B":
-                self._bind(body)
+                self._bind(body, described)
             case b"D":
                 self._describe(body)
             case b"E":
@@ -160,12 +180,16 @@ class Backend:
         statements, as_of = self._runner.split(sql)
         self._is_repeatable &= len(statements) == 1 and isinstance(statements[0], QueryText)
         for number, statement in enumerate(statements, 1):
+            if number > 1:
+                self._runner.refresh()
             is_last = number == len(statements)
             portal = self._runner.bind(statement, Parameters([], ()), as_of if is_last else "")
-            with closing(portal):
+            try:
                 if portal.columns:
                     self._send(messages.row_description(portal.columns))
                 self._execute(portal, None)
+            finally:
+                portal.close()
 
     def _parse(self, body: Body) -> None:
         name, sql, oids = body.text(), body.text(), body.counted("I")
@@ -173,18 +197,25 @@ class Backend:
         body.end()
         if not name:
             self._runner.statements.discard(name)
-        if unknown := set(oids) - {0, *types.BY_OID}:
+        if unknown := [oid for oid in oids if oid and oid not in types.BY_OID]:
             raise not_supported(
                 f"parameters whose type has the OID {min(unknown)}", "send the parameter as text"
             )
         parameters = Parameters([types.BY_OID.get(oid, types.UNKNOWN) for oid in oids])
-        portal = self._portal(sql, parameters)
+        statement, as_of = self._single_statement(sql)
+        portal = self._runner.bind(statement, parameters, as_of)
         kinds = tuple(types.TEXT if kind == types.UNKNOWN else kind for kind in parameters.kinds)
-        size = len(sql) + 8 * len(kinds) + 64 * len(portal.columns)
-        self._runner.statements.add(name, Prepared(sql, kinds, portal.columns), size)
+        query = (statement, as_of) if isinstance(statement, QueryText) else None
+        self._prepare(name, prepared := Prepared(sql, kinds, portal.columns, query))
+        if query and not kinds:
+            self._described = prepared, portal
         self._send(messages.PARSE_COMPLETE)
 
-    def _bind(self, body: Body) -> None:
+    def _prepare(self, name: str, prepared: Prepared) -> None:
+        size = len(prepared.sql) + 8 * len(prepared.parameters) + 64 * len(prepared.columns)
+        self._runner.statements.add(name, prepared, size)
+
+    def _bind(self, body: Body, described: tuple[Prepared, Portal] | None) -> None:
         name, prepared = body.text(), self._runner.statements[body.text()]
         self._sql = prepared.sql
         formats = body.counted("h")
@@ -201,29 +232,41 @@ class Backend:
         values = tuple(
             map(_parameter, cells, prepared.parameters, _are_binary(formats, len(cells)))
         )
-        portal = self._portal(prepared.sql, Parameters(list(prepared.parameters), values))
+        if described is not None and described[0] is prepared:
+            portal = described[1]
+        else:
+            portal = self._portal(prepared, values)
+        columns = portal.columns
+        if any(are_binary):
+            columns = tuple(
+                Field(column.name, column.type, is_binary)
+                for column, is_binary in zip(columns, are_binary, strict=True)
+            )
+        portal = structs.replace(portal, columns=columns, sql=prepared.sql)
+        self._runner.portals.add(
+            name, portal, len(prepared.sql) + sum(map(len, filter(None, values)))
+        )
+        self._send(messages.BIND_COMPLETE)
+
+    def _portal(self, prepared: Prepared, values: Sequence[str | None]) -> Portal:
+        statement, as_of = prepared.query or self._single_statement(prepared.sql)
+        portal = self._runner.bind(statement, Parameters(list(prepared.parameters), values), as_of)
         # A numeric parameter such as NaN can change how a column is stored, but not its OID.
         before, after = (
-            [(column.name, column.type.oid) for column in one.columns or ()]
-            for one in (prepared, portal)
+            [(column.name, column.type.oid) for column in one.columns] for one in (prepared, portal)
         )
         if before != after:
             raise UnsupportedQuery(messages.STALE_STATEMENT)
-        columns = tuple(
-            column._replace(is_binary=is_binary)
-            for column, is_binary in zip(portal.columns, are_binary, strict=True)
-        )
-        size = len(prepared.sql) + sum(len(text or "") for text in values)
-        self._runner.portals.add(name, replace(portal, columns=columns, sql=prepared.sql), size)
-        self._send(messages.BIND_COMPLETE)
+        self._is_repeatable &= isinstance(statement, QueryText)
+        return portal
 
-    def _portal(self, sql: str, parameters: Parameters) -> Portal:
+    def _single_statement(self, sql: str) -> tuple[Statement | None, str]:
         (statement, *more), as_of = self._runner.split(sql)
         if more:
             raise State.SYNTAX_ERROR.error(
                 "cannot insert multiple commands into a prepared statement"
             )
-        return self._runner.bind(statement, parameters, as_of)
+        return statement, as_of
 
     def _describe(self, body: Body) -> None:
         if _names_statement(body):
@@ -253,7 +296,7 @@ class Backend:
 
     def _batches(self, rows: Rows | None, limit: int | None) -> Batches:
         for batch in rows.take(limit) if rows else ():
-            if self._key.is_cancelled():
+            if self._key.has_cancel_request:
                 raise QueryCancelled("canceling statement due to user request")
             yield batch
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import hmac
 import secrets
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 from accel_dask.model.ids import TenantId
@@ -64,32 +62,27 @@ class BackendKey:
         self.link: Final = link
         self._keys = keys
         self._lock = threading.Lock()
-        self._is_busy = self._is_cancelled = False
+        self._is_busy = self.has_cancel_request = False
         # A random ID reveals nothing about other tenants, and an attacker must guess it in addition
         # to the secret.
         self.process_id = 0
         while not self.process_id or keys.open.setdefault(self.process_id, self) is not self:
             self.process_id = secrets.randbits(31)
 
-    @contextmanager
-    def busy(self) -> Iterator[None]:
-        """Mark a statement as running during the `with` block.
-
-        A cancel request has no effect outside this block.
-        """
+    def __enter__(self) -> None:
+        """Mark a statement as running. A cancel request has no effect outside the `with` block."""
         self._is_busy = True
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._is_busy = self._is_cancelled = False
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._is_busy = self.has_cancel_request = False
 
     def cancel(self) -> None:
         with self._lock:
-            self._is_cancelled = self._is_busy
+            self.has_cancel_request = self._is_busy
 
     def is_cancelled(self) -> bool:
-        return self._is_cancelled or self.link.is_gone()
+        return self.has_cancel_request or self.link.is_gone()
 
     def signal(self, process_id: int, *, hang_up: bool) -> bool:
         """Cancel the statement that is running on the connection `process_id`.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from accel_dask.errors import AccelError
@@ -12,7 +11,11 @@ from accel_dask.sql.frontends.postgres.sqlstate import State, sqlstate_of
 from accel_dask.sql.frontends.postgres.types import Field, PgType
 from accel_dask.sql.frontends.raised_errors import raised_message
 
+Message = tuple[bytes, bytes]
+"""The type and the body of a message."""
+
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
+_COLUMN: Final = struct.Struct("!IhIhih")
 
 
 class Body:
@@ -36,12 +39,15 @@ class Body:
         return int.from_bytes(self.take(2))
 
     def counted(self, layout: str) -> tuple[int, ...]:
-        return self.numbers(f"{self.count()}{layout}")
+        count = self.count()
+        return self.numbers(f"{count}{layout}") if count else ()
 
     def text(self) -> str:
-        data = self.take(self._data.find(0, self._position) - self._position)
-        self._position += 1
-        return decoded(data)
+        start, end = self._position, self._data.find(0, self._position)
+        if end < 0:
+            raise State.PROTOCOL_VIOLATION.error("insufficient data left in message")
+        self._position = end + 1
+        return decoded(self._data[start:end])
 
     def cell(self) -> bytes | None:
         (size,) = self.numbers("i")
@@ -58,21 +64,34 @@ def decoded(data: bytes) -> str:
     Raises:
         InvalidQuery: If `data` is not valid UTF-8 or contains a zero byte.
     """
-    with suppress(UnicodeDecodeError):
+    try:
         if 0 not in data:
             return data.decode()
+    except UnicodeDecodeError:
+        pass
     raise State.CHARACTER_NOT_IN_REPERTOIRE.error('invalid byte sequence for encoding "UTF8"')
 
 
 def message(kind: bytes, *parts: bytes | str) -> bytes:
     """Build a message of type `kind`. Each string in `parts` is terminated with a zero byte."""
-    body = b"".join(
-        part
-        if isinstance(part, bytes)
-        else part.replace("\0", " ").encode(errors="replace") + b"\0"
-        for part in parts
-    )
+    body = b"".join([part if isinstance(part, bytes) else _string(part) for part in parts])
     return kind + (len(body) + 4).to_bytes(4) + body
+
+
+def _string(text: str) -> bytes:
+    return text.replace("\0", " ").encode(errors="replace") + b"\0"
+
+
+def split(data: bytes) -> list[Message] | None:
+    """Return the messages in `data`, or None if it does not consist of complete messages."""
+    found, start = [], 0
+    while start < len(data):
+        end = start + 1 + int.from_bytes(data[start + 1 : start + 5])
+        if not start + 5 <= end <= len(data):
+            return None
+        found.append((data[start : start + 1], data[start + 5 : end]))
+        start = end
+    return found
 
 
 PARSE_COMPLETE: Final = message(b"1")
@@ -89,7 +108,7 @@ def authentication(step: int, *parts: bytes | str) -> bytes:
 
 
 def command_complete(tag: str) -> bytes:
-    return message(b"C", tag)
+    return b"C%b%b\0" % ((len(tag) + 5).to_bytes(4), tag.encode("ascii"))
 
 
 def error_response(error: AccelError, severity: str = "ERROR") -> bytes:
@@ -115,7 +134,7 @@ def parameter_description(kinds: Sequence[PgType]) -> bytes:
 
 def row_description(columns: Sequence[Field]) -> bytes:
     """Build a RowDescription, or NoData if `columns` is empty."""
-    parts: list[bytes | str] = []
+    body = len(columns).to_bytes(2)
     for name, kind, is_binary in columns:
-        parts += name, struct.pack("!IhIhih", 0, 0, kind.oid, kind.size, kind.modifier, is_binary)
-    return message(b"T", len(columns).to_bytes(2), *parts) if columns else NO_DATA
+        body += _string(name) + _COLUMN.pack(0, 0, kind.oid, kind.size, kind.modifier, is_binary)
+    return b"T" + (len(body) + 4).to_bytes(4) + body if columns else NO_DATA

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 import pyarrow as pa
+from msgspec import Struct
 
 from accel_dask.errors import LimitExceeded, PermissionDenied
 from accel_dask.sql.frontends.postgres.sqlstate import State
-from accel_dask.sql.frontends.postgres.syntax.tree import Statement
+from accel_dask.sql.frontends.postgres.syntax.tree import QueryText, Statement
 from accel_dask.sql.frontends.postgres.types import Field, PgType
 from flightsql_gateway.protocols.rows.cells import slices
 
@@ -20,14 +20,15 @@ Batches = Generator[pa.RecordBatch, None, None]
 _MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 
 
-@dataclass(frozen=True, slots=True)
-class Prepared:
+class Prepared(Struct, frozen=True):
     """A prepared statement. It includes the parameter and column types sent to the client."""
 
     sql: str
     """The SQL text. The syntax tree is not stored, because it is 100 times larger."""
     parameters: tuple[PgType, ...]
     columns: tuple[Field, ...]
+    query: tuple[QueryText, str] | None = None
+    """The query and its AS OF clause. If this is None, `sql` must be split again."""
 
 
 class Rows:
@@ -61,10 +62,12 @@ class Rows:
             batch = next(self._batches, None) if self._rest is None else self._rest
             if batch is None:
                 break
-            part = batch if count is None else batch.slice(0, count)
-            self._rest = batch.slice(len(part)) if len(part) < len(batch) else None
-            count = None if count is None else count - len(part)
-            yield from slices(part)
+            self._rest = None
+            if count is not None:
+                if count < len(batch):
+                    batch, self._rest = batch.slice(0, count), batch.slice(count)
+                count -= len(batch)
+            yield from slices(batch)
         self._has_failed = False
 
     def close(self) -> None:
@@ -84,8 +87,7 @@ class Rows:
         self._check()
 
 
-@dataclass(frozen=True, slots=True)
-class Portal:
+class Portal(Struct, frozen=True):
     """A statement that is ready to run, because its parameters are bound."""
 
     command: Statement | None
@@ -157,6 +159,9 @@ class Registry(Generic[T]):
         self._entries[name] = entry, size
         self._bytes += size
 
+    def get(self, name: str) -> T | None:
+        return self._entries[name][0] if name in self._entries else None
+
     def entries(self) -> list[T]:
         return [entry for entry, _ in self._entries.values()]
 
@@ -166,7 +171,9 @@ class Registry(Generic[T]):
 
     def discard(self, name: str | None = None) -> None:
         """Close and remove the entry `name`, if it exists. If `name` is None, remove them all."""
-        for key in list(self._entries) if name is None else self._entries.keys() & {name}:
-            entry, size = self._entries.pop(key)
+        if name is None:
+            self.retain(lambda _: False)
+        elif name in self._entries:
+            entry, size = self._entries.pop(name)
             self._bytes -= size
             self._close(entry)

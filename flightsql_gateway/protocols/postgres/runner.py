@@ -124,9 +124,8 @@ class Runner:
     def bind(self, statement: Statement | None, parameters: Parameters, as_of: str) -> Portal:
         """Validate `statement` and return a portal for it. The statement does not run yet.
 
-        This also infers the types of the statement's parameters.
+        This also infers the types of the statement's parameters. Call `refresh` first.
         """
-        self.refresh()
         self.transaction.check(statement)
         if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare | Copy):
             raise InvalidQuery("AS OF can only be used with a query.")
@@ -161,7 +160,11 @@ class Runner:
 
         `rows` is the number of rows that the portal returned.
         """
-        match command := portal.command:
+        command = portal.command
+        return f"SELECT {rows}" if command is None else self._complete(command, portal, rows)
+
+    def _complete(self, command: Statement, portal: Portal, rows: int) -> str:
+        match command:
             case TransactionControl():
                 tag = self.transaction.control(command)
                 if not self.transaction.is_open:
@@ -172,7 +175,7 @@ class Runner:
                 return command.tag
             case Declare(name, _, True) if portal.declared and portal.declared.rows:
                 self.portals.add(
-                    name, replace(portal.declared, held_from=self._ended_transactions), 0
+                    name, structs.replace(portal.declared, held_from=self._ended_transactions), 0
                 )
                 try:
                     portal.declared.rows.start()
@@ -211,6 +214,8 @@ class Runner:
 
     def _query(self, text: str, parameters: Parameters) -> Portal:
         query, columns = self._translate(text, parameters)
+        if not query.principal.is_restricted:
+            return Portal(None, columns, Rows(self._batches(query)))
         epochs: dict[DatasetId, EpochNumber] = {}
         ages = EpochAges()
 
@@ -270,7 +275,7 @@ class Runner:
             use_cache=is_on(settings, "accel.result_cache"),
             use_rollups=is_on(settings, "accel.rollups"),
         )
-        if timeout := timeout_ms(settings):
+        if settings["statement_timeout"] != "0" and (timeout := timeout_ms(settings)):
             options = replace(options, limits=(("deadline_ms", timeout),))
         if options is not query.options:
             query = structs.replace(query, options=options)
@@ -278,7 +283,8 @@ class Runner:
             self.transaction.before_reading()
         with self.session.run(query, self._backend.is_cancelled) as result:
             on_start(result)
-            yield from result.batches()
+            while (batch := result.read()) is not None:
+                yield batch
         self.last_query = result.record
 
     def _call(self, query: SessionCall, parameters: Parameters) -> Portal:

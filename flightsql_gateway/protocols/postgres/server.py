@@ -20,7 +20,7 @@ from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres import messages
 from flightsql_gateway.protocols.postgres.backend import Backend
 from flightsql_gateway.protocols.postgres.cancel import BackendKey, BackendKeys
-from flightsql_gateway.protocols.postgres.messages import Body
+from flightsql_gateway.protocols.postgres.messages import Body, Message
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.scram import MECHANISM, Exchange
 from flightsql_gateway.protocols.sessions.session import Session
@@ -66,7 +66,7 @@ class _Server:
             link.write(messages.error_response(error, "FATAL"))
 
     def _run_session(self, link: Link, login: Login, settings: Settings) -> Steps:
-        tenant = login.principal.tenant
+        tenant, quota = login.principal.tenant, None
         with closing(BackendKey(self._keys, link, login.principal)) as key:
             check = partial(self._parts.authenticator.check, login)
             session = Session(self._parts.pipeline, login.principal, check)
@@ -74,10 +74,10 @@ class _Server:
             backend = Backend(runner, key)
 
             def stored_response(data: bytes) -> bytes | None:
-                if int.from_bytes(data[1:5]) != len(data) - 1:
+                if not (received := messages.split(data)):
                     return None
                 session.refresh()
-                return backend.repeat([(data[:1], data[5:])], self._parts.routing.current())
+                return backend.repeat(received, self._parts.routing.current())
 
             try:
                 key_data = messages.message(b"K", key.process_id.to_bytes(4), key.secret)
@@ -90,11 +90,10 @@ class _Server:
                     link.end_idle()
                     runner.refresh()
                     table = self._parts.routing.current()
-                    if (response := backend.repeat(received, table)) is not None:
-                        link.write(response)
-                    else:
-                        link.write_limit = client_limit(tenant, table.quota_of(tenant))
-                        link.write(backend.handle(received, table))
+                    if table.quota_of(tenant) is not quota:
+                        quota = table.quota_of(tenant)
+                        link.write_limit = client_limit(tenant, quota)
+                    link.write(backend.handle(received, table))
                     received.clear()
             finally:
                 runner.close()
@@ -104,7 +103,7 @@ def _first_packet(link: Link) -> tuple[int, Body]:
     """Negotiate encryption, then return the code and body of the next packet."""
     open_requests = {_TLS, _GSS}
     while True:
-        body = Body(_read_sized(link, _MAX_LOGIN_BYTES))
+        body = Body(_read_body(link, link.read(4), _MAX_LOGIN_BYTES))
         (code,) = body.numbers("I")
         if code not in open_requests:
             return code, body
@@ -179,12 +178,12 @@ def _settings(principal: Principal, requested: dict[str, str]) -> Settings:
     return settings
 
 
-def _next_messages(link: Link) -> list[tuple[bytes, bytes]]:
+def _next_messages(link: Link) -> list[Message]:
     """Read the available messages. Stop after the first message that requires a response.
 
     Return an empty list if the client sends Terminate.
     """
-    received: list[tuple[bytes, bytes]] = []
+    received: list[Message] = []
     size = 0
     while True:
         kind, data = _read_message(link, b"QPBDECHSX", _MAX_MESSAGE_BYTES)
@@ -197,15 +196,15 @@ def _next_messages(link: Link) -> list[tuple[bytes, bytes]]:
             return received
 
 
-def _read_message(link: Link, kinds: bytes, limit: int) -> tuple[bytes, bytes]:
-    kind = link.read(1)
-    if kind not in kinds:
+def _read_message(link: Link, kinds: bytes, limit: int) -> Message:
+    head = link.read(5)
+    if (kind := head[:1]) not in kinds:
         raise State.PROTOCOL_VIOLATION.error(f"invalid frontend message type {kind[0]}")
-    return kind, _read_sized(link, limit)
+    return kind, _read_body(link, head[1:], limit)
 
 
-def _read_sized(link: Link, limit: int) -> bytes:
-    size = int.from_bytes(link.read(4))
+def _read_body(link: Link, length: bytes, limit: int) -> bytes:
+    size = int.from_bytes(length)
     if not 4 <= size <= limit:
         raise State.PROTOCOL_VIOLATION.error(
             f"The message length of {size:,} bytes is not valid. The limit is {limit:,} bytes."

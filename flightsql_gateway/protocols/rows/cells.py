@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -12,11 +13,13 @@ from numpy.typing import NDArray
 
 _SLICE_BYTES: Final = 1 << 20
 _MIN_CELL_BYTES: Final = 4
-_SMALL_ROWS: Final = 16
+_SMALL_ROWS: Final = 128
 _PLAIN_TYPES: Final = frozenset(
     kind.id for kind in (pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.string())
 )
 _DECIMAL: Final = pa.decimal128(1).id
+_DATE: Final = pa.date32().id
+_EPOCH_DAY: Final = dt.date(1970, 1, 1).toordinal()
 
 
 def is_small(batch: pa.RecordBatch) -> bool:
@@ -30,9 +33,17 @@ def is_small(batch: pa.RecordBatch) -> bool:
 def python_text(column: pa.Array) -> list[bytes | None] | None:
     """Format each value of `column` as text in Python.
 
-    Return None if the column's type needs protocol-specific formatting.
+    Return None if the column's type or one of its values needs protocol-specific formatting.
     """
     kind = column.type
+    if kind.id == _DATE:  # Arrow converts numbers to Python ten times faster than dates.
+        try:
+            return [
+                None if days is None else str(dt.date.fromordinal(days + _EPOCH_DAY)).encode()
+                for days in column.view(pa.int32()).to_pylist()
+            ]
+        except (ValueError, OverflowError):
+            return None
     if kind.id in _PLAIN_TYPES:
         return [None if value is None else str(value).encode() for value in column.to_pylist()]
     if kind.id == _DECIMAL and kind.scale >= 0:
@@ -45,12 +56,13 @@ def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
 
     The caller can then encode each slice only when the client is ready for it.
     """
-    if batch.num_rows == 1:
+    # A Boolean or a NULL takes almost no space in Arrow, but several bytes when it is encoded.
+    least = _MIN_CELL_BYTES * batch.num_rows * batch.num_columns
+    # The size of the buffers is an upper bound for `nbytes`, and much cheaper to compute.
+    if batch.num_rows and max(batch.get_total_buffer_size(), least) <= _SLICE_BYTES:
         yield batch
         return
-    # A Boolean or a NULL takes almost no space in Arrow, but several bytes when it is encoded.
-    size = max(batch.nbytes, _MIN_CELL_BYTES * batch.num_rows * batch.num_columns, 1)
-    step = max(1, batch.num_rows * _SLICE_BYTES // size)
+    step = max(1, batch.num_rows * _SLICE_BYTES // max(batch.nbytes, least, 1))
     for start in range(0, batch.num_rows, step):
         yield batch.slice(start, step)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import hashlib
 import re
 import time
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.pipeline.record import QueryRecord
+from flightsql_gateway.pipeline.result_cache.shortcuts import Shortcut, is_repeatable
 from flightsql_gateway.protocols.sessions.session import Session
 
 _STREAK: Final = 3
@@ -21,6 +22,15 @@ BI tools put such a comment in front of each statement, to identify the viewer.
 """
 
 
+class RequestKey(NamedTuple):
+    """Everything in a request that affects its response."""
+
+    text: bytes
+    """The part of the request that starts with the SQL text."""
+    details: bytes = b""
+    """The remaining parts, such as the parameters and result formats of a prepared statement."""
+
+
 class Shortcuts:
     """Finds and stores the encoded responses to repeated requests.
 
@@ -30,9 +40,7 @@ class Shortcuts:
     everything that affects a response. Do not mutate `state` after passing it.
     """
 
-    def __init__(self, session: Session, protocol: str, text_offset: int = 0) -> None:
-        """Create the lookup for one session. A request's SQL text starts at byte `text_offset`."""
-        self._text_offset = text_offset
+    def __init__(self, session: Session, protocol: str) -> None:
         self._results = session.pipeline.results
         self._compile_locks = session.pipeline.compile_locks
         self._rates = session.pipeline.user_rates
@@ -49,50 +57,51 @@ class Shortcuts:
         """Whether the client is repeating itself: all recent requests had a stored response."""
         return self._streak >= _STREAK
 
-    def skip(self) -> None:
-        """Record that the client sent a request that cannot have a stored response."""
-        self._streak = 0
+    def find(
+        self, request: RequestKey | None, state: object, table: RoutingTable
+    ) -> Shortcut | None:
+        """Return the stored response to `request`, or None. A hit is counted as a query.
 
-    def find(self, request: bytes, state: object, table: RoutingTable) -> bytes | None:
-        """Return the stored response to `request`, or None. A hit is counted as a query."""
-        if not self._results.is_enabled:
+        `request` is None if the client sent a request that cannot have a stored response.
+        """
+        streak, self._streak = self._streak, 0
+        if request is None or not self._results.is_enabled:
             return None
         started = time.monotonic()
-        request, comment = self._split_comment(request)
-        key = self._digest_of(state), request
+        key, comment = self._key_of(request, state)
         shortcut = self._results.shortcut(self._principal.tenant, key, table)
         # A statement above the rate limit goes to the pipeline, which reports the error.
         if shortcut is None or not self._rates.try_admit(self._principal, table):
-            self._streak = 0
             return None
-        self._streak += 1
+        self._streak = streak + 1
         self._compile_locks.mark_active(self._principal.tenant)
         shortcut.record_hit(time.monotonic() - started, comment)
-        return shortcut.response
+        return shortcut
 
     def add(
         self,
-        request: bytes,
+        request: RequestKey,
         state: object,
         table: RoutingTable,
         record: QueryRecord,
         response: bytes | bytearray,
+        prepared: object = None,
     ) -> None:
-        """Store the response to `request` if the result came from the result cache.
+        """Store the response to `request`, if the query's result can be repeated.
 
         See `ResultCache.add_shortcut`.
         """
-        if self._results.is_enabled and record.query.principal == self._session.principal:
-            request, comment = self._split_comment(request)
-            key = self._digest_of(state), request
-            self._results.add_shortcut(key, comment, table, record, response)
+        if is_repeatable(record) and record.query.principal == self._session.principal:
+            key, comment = self._key_of(request, state)
+            self._results.add_shortcut(key, comment, table, record, bytes(response), prepared)
 
-    def _split_comment(self, request: bytes) -> tuple[bytes, str]:
-        """Split off the leading comment of `request`, and return `(rest, comment)`."""
-        found = _COMMENT.match(request, self._text_offset)
-        if found is None or b"traceparent" in found[0]:  # Only the pipeline records traces.
-            return request, ""
-        return request[: found.start()] + request[found.end() :], found[0].decode()
+    def _key_of(self, request: RequestKey, state: object) -> tuple[tuple[bytes, ...], str]:
+        """Return the key of the stored response, and the comment that the key omits."""
+        (text, details), comment = request, ""
+        found = _COMMENT.match(text)
+        if found and b"traceparent" not in found[0]:  # Only the pipeline records traces.
+            text, comment = text[found.end() :], found[0].decode()
+        return (self._digest_of(state), text, details), comment
 
     def _digest_of(self, state: object) -> bytes:
         principal = self._session.principal

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import errno
+import itertools
+import math
+import random
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -17,6 +19,7 @@ from gateway_world import World
 from test_shared_gateway import CONNECT, ERRORS, flight_sql, gateway, mysql, postgres
 from waiting import wait_until
 
+from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql.frontends.mysql.column_types import mysql_type
@@ -192,25 +195,52 @@ def test_listener_survives_failures_of_its_own(monkeypatch: pytest.MonkeyPatch) 
         assert world.app.close(30), "no connection is left without a thread or a watch"
 
 
-def test_small_and_large_batches_are_encoded_alike(monkeypatch: pytest.MonkeyPatch) -> None:
-    numbers = [Decimal(text) for text in ("0", "-0.00000001", "12345678901234567890.5")]
-    columns = {
-        types.INT2: pa.array([None, -32768, 0, 7], pa.int16()),
-        types.INT8: pa.array([2**63 - 1, None, -(2**63), 1]),
-        types.TEXT: pa.array(["", "é" * 200, None, "x" * 70_000]),
-        types.BOOL: pa.array([True, False, None, True]),
-        types.FLOAT8: pa.array([1e-7, 0.1, 1e22, None]),
-        types.DATE: pa.array([dt.date(1, 1, 1), None, dt.date.max, dt.date(2026, 3, 1)]),
-        types.numeric(8, 38): pa.array([*numbers, None], pa.decimal128(38, 8)),
-    }
-    batch = pa.record_batch(list(columns.values()), [f"c{n}" for n in range(len(columns))])
+def _sample_columns() -> list[tuple[types.PgType, pa.Array]]:
+    """Return columns with common values, and columns that also contain one unusual value."""
+    rng = random.Random(0)
+    floats = [0.0, 1e-4, -1.0, 1e14, 999999999999999.9, 0.1 + 0.2]
+    floats += [rng.choice((-1, 1)) * 10 ** rng.uniform(-4, 15) for _ in range(100)]
+    days = [0, -1, -719_162, 2_932_896, *(rng.randrange(-719_162, 2_932_896) for _ in range(50))]
+    ticks = [
+        day * 86_400 * 10**6 + rng.choice((0, 1, 10**4, 10**7, 45_296_789_120)) for day in days
+    ]
+    digits = [0, -1, 10**8, 10**37, *(rng.randrange(-(10**n), 10**n) for n in range(38))]
+    samples = [
+        (types.INT2, pa.int16(), [-32768, 0, 7], []),
+        (types.INT4, pa.int16(), [-32768, 0, 7], []),
+        (types.INT8, pa.int64(), [2**63 - 1, -(2**63), 1], []),
+        (types.TEXT, pa.string(), ["", "é" * 200, "x" * 70_000], []),
+        (types.BOOL, pa.bool_(), [True, False], []),
+        (types.DATE, pa.date32(), days, [2_932_897, 2**31 - 1, 1 - 2**31]),
+    ]
+    rare = [-0.0, 9e-5, 1e15, 1e22, math.inf, math.nan]
+    samples += [(kind, pa.float64(), floats, rare) for kind in (types.FLOAT8, types.INEXACT)]
+    for kind, zone in (types.TIMESTAMP, None), (types.TIMESTAMPTZ, "UTC"):
+        samples.append((kind, pa.timestamp("us", zone), ticks, [3 * 10**17, 2**63 - 1, 1 - 2**63]))
+    for scale in 0, 2, 8, 38:
+        numbers = [Decimal(f"{number}e-{scale}") for number in digits]
+        samples.append((types.numeric(scale, 38), pa.decimal128(38, scale), numbers, []))
+    return [
+        (kind, pa.array([None, None, *common, *extra], arrow)[1:])
+        for kind, arrow, common, unusual in samples
+        for extra in ([], *([value] for value in unusual))
+    ]
 
+
+def test_small_and_large_batches_are_encoded_alike(monkeypatch: pytest.MonkeyPatch) -> None:
     def encodings() -> list[Any]:
-        rows = text_rows(batch, [mysql_type(kind) for kind in batch.schema.types])
-        return [rows if isinstance(rows, list) else rows.to_pylist()] + [
-            bytes(data_rows(batch, [types.Field("c", kind, binary) for kind in columns], "UTC"))
-            for binary in (False, True)
-        ]
+        found: list[Any] = []
+        for kind, column in _sample_columns():
+            batch = pa.record_batch([column, column], ["a", "b"])
+            for binary, zone in itertools.product((False, True), ("UTC", "Asia/Kolkata")):
+                fields = [types.Field("c", kind, binary)] * 2
+                found.append(bytes(data_rows(batch, fields, zone)))
+            try:
+                rows = text_rows(batch, [mysql_type(column.type)] * 2)
+                found.append(rows if isinstance(rows, list) else rows.to_pylist())
+            except UnsupportedQuery as error:
+                found.append(error.code)
+        return found
 
     by_value = encodings()
     monkeypatch.setattr(cells, "_SMALL_ROWS", 0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from typing import Any, Final
 
 import numpy as np
@@ -15,7 +16,7 @@ from flightsql_gateway.protocols.postgres.values.text_format import plain_digits
 from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
 from flightsql_gateway.protocols.rows.text import concat, interval_parts
 
-_DAYS_TO_2000: Final = 10_957
+DAYS_TO_2000: Final = 10_957
 _NOT_FINITE: Final = {
     "NaN": "00000000c0000000",
     "Infinity": "00000000d0000020",
@@ -62,7 +63,7 @@ def _datetimes(column: pa.Array, kind: PgType) -> pa.Array:
     ticks = column.view(pa.int32() if kind == types.DATE else pa.int64()).fill_null(0).to_numpy()
     per_day = {types.DATE: 1, types.TIME: 0}.get(kind, 86_400_000_000)
     is_infinite = np.abs(ticks) == np.iinfo(ticks.dtype).max
-    shifted = np.where(is_infinite, ticks - (ticks < 0), ticks - _DAYS_TO_2000 * per_day)
+    shifted = np.where(is_infinite, ticks - (ticks < 0), ticks - DAYS_TO_2000 * per_day)
     return packed(shifted.astype(f">i{kind.size}"), column)
 
 
@@ -75,22 +76,22 @@ def _inexact_numerics(column: pa.Array) -> pa.Array:
     scales = np.where(point < 0, 0, pc.binary_length(common).to_numpy() - point - 1)
     cells = _numerics(common.cast(pa.decimal128(types.MAX_DIGITS, int(scales.max()))), scales)
     if is_rare.any():
-        rare = [_numeric(digits) for digits in text.filter(is_rare).to_pylist()]
+        rare = [binary_numeric(digits) for digits in text.filter(is_rare).to_pylist()]
         cells = pc.replace_with_mask(cells, pa.array(is_rare), pa.array(rare, pa.binary()))
     return pc.if_else(column.is_valid(), cells, None)
 
 
-def _numeric(text: str) -> bytes:
-    """Encode one nonzero numeric of any size."""
+def binary_numeric(text: str) -> bytes:
+    """Encode one numeric of any size, given its text without an exponent."""
     if text in _NOT_FINITE:
         return bytes.fromhex(_NOT_FINITE[text])
     whole, _, fraction = text.lstrip("-").partition(".")
     digits = (whole + fraction + "0" * (-len(fraction) % 4)).lstrip("0")
     digits = "0" * (-len(digits) % 4) + digits
     groups = [int(digits[at : at + 4]) for at in range(0, len(digits.rstrip("0")), 4)]
-    weight = len(digits) // 4 - 1 - (len(fraction) + 3) // 4
+    weight = len(digits) // 4 - 1 - (len(fraction) + 3) // 4 if groups else 0
     header = len(groups), weight, 0x4000 * (text[0] == "-"), len(fraction)
-    return np.array([*header, *groups], ">i2").tobytes()
+    return struct.pack(f"!{4 + len(groups)}h", *header, *groups)
 
 
 def _numerics(column: pa.Array, scales: NDArray[Any] | None = None) -> pa.Array:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from typing import Final
 
@@ -13,27 +14,30 @@ from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.types import PgType
 from flightsql_gateway.protocols.postgres.values.binary_format import binary_cells
+from flightsql_gateway.protocols.postgres.values.single_values import python_cells
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells
-from flightsql_gateway.protocols.rows.cells import contiguous, is_small, python_text
+from flightsql_gateway.protocols.rows.cells import contiguous, is_small
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
 _NULL: Final = (-1).to_bytes(4, signed=True)
+_HEAD: Final = struct.Struct("!ciH")
 _GAP: Final = pa.scalar(bytes(4))
+_STRING: Final = pa.string()
 _ARROW: Final = {
-    types.BOOL: pa.bool_(),
-    types.BYTEA: pa.binary(),
-    types.INT2: pa.int16(),
-    types.INT4: pa.int32(),
-    types.INT8: pa.int64(),
-    types.OID: pa.uint32(),
-    types.FLOAT4: pa.float32(),
-    types.FLOAT8: pa.float64(),
-    types.INEXACT: pa.float64(),
-    types.DATE: pa.date32(),
-    types.TIME: pa.time64("us"),
-    types.TIMESTAMP: pa.timestamp("us"),
-    types.TIMESTAMPTZ: pa.timestamp("us", "UTC"),
-    types.INTERVAL: pa.month_day_nano_interval(),
+    types.BOOL.name: pa.bool_(),
+    types.BYTEA.name: pa.binary(),
+    types.INT2.name: pa.int16(),
+    types.INT4.name: pa.int32(),
+    types.INT8.name: pa.int64(),
+    types.OID.name: pa.uint32(),
+    types.FLOAT4.name: pa.float32(),
+    types.FLOAT8.name: pa.float64(),
+    types.INEXACT.name: pa.float64(),
+    types.DATE.name: pa.date32(),
+    types.TIME.name: pa.time64("us"),
+    types.TIMESTAMP.name: pa.timestamp("us"),
+    types.TIMESTAMPTZ.name: pa.timestamp("us", "UTC"),
+    types.INTERVAL.name: pa.month_day_nano_interval(),
 }
 
 
@@ -51,8 +55,8 @@ def data_rows(
     is_by_value = is_small(batch)
     for values, field in zip(batch.columns, columns, strict=True):
         column, (_, kind, is_binary) = conformed(values, field), field
-        if is_by_value and not is_binary and (strings := python_text(column)) is not None:
-            cells.append(strings)
+        if is_by_value and (found := python_cells(column, field, zone)) is not None:
+            cells.append(found)
             continue
         encoded = binary_cells(column, kind) if is_binary else text_cells(column, kind, zone)
         cells.append(encoded.view(pa.binary()).to_pylist() if is_by_value else encoded)
@@ -60,11 +64,13 @@ def data_rows(
 
 
 def _framed_by_value(columns: Sequence[Sequence[bytes | None]], tag: bytes) -> bytes:
-    count, rows = len(columns).to_bytes(2), []
-    for row in zip(*columns, strict=True):
-        body = b"".join([_NULL if cell is None else len(cell).to_bytes(4) + cell for cell in row])
-        rows.append(tag + (len(body) + 6).to_bytes(4) + count + body)
-    return b"".join(rows)
+    sized = [
+        [_NULL if cell is None else len(cell).to_bytes(4) + cell for cell in column]
+        for column in columns
+    ]
+    head, count = _HEAD.pack, len(columns)
+    rows = map(b"".join, zip(*sized, strict=True))
+    return b"".join([head(tag, len(row) + 6, count) + row for row in rows])
 
 
 def _framed(cells: Sequence[pa.Array], tag: bytes) -> memoryview:
@@ -116,7 +122,7 @@ def _cast(column: pa.Array, kind: PgType) -> pa.Array:
         return column
     if column.null_count == len(column):
         return pa.nulls(len(column), target)
-    if target == pa.string():
+    if target is _STRING:
         return as_text(column)
     return without_nanoseconds(plain(column)).cast(target)
 
@@ -124,6 +130,6 @@ def _cast(column: pa.Array, kind: PgType) -> pa.Array:
 def _arrow_type(kind: PgType) -> pa.DataType:
     if kind.element:
         return pa.list_(_arrow_type(kind.element))
-    if kind == types.NUMERIC:
+    if kind.name == "numeric":
         return pa.decimal128(kind.precision or types.MAX_DIGITS, kind.scale)
-    return _ARROW.get(kind, pa.string())
+    return _ARROW.get(kind.name, _STRING)

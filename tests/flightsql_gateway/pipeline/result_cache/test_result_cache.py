@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import threading
 import time
 from collections.abc import Iterator
@@ -13,13 +14,14 @@ from queue import Queue
 from typing import Any
 
 import gateway_world
+import mysql.connector
 import psycopg
 import pyarrow as pa
 import pymysql
 import pytest
 from certificates import Certificates
 from gateway_world import FakeExecutor, World
-from postgres_wire import RawClient
+from postgres_wire import SYNC, RawClient, extended
 from postgres_world import connect
 from waiting import wait_until
 
@@ -351,9 +353,12 @@ class TestShortcuts:
     """Repeated PostgreSQL and MySQL queries, whose encoded responses are stored."""
 
     @staticmethod
-    def repeated(connection: psycopg.Connection, sql: str) -> Any:
+    def repeated(connection: psycopg.Connection, sql: str, *values: Any, **how: bool) -> Any:
         """Run `sql` often enough to use a shortcut, and return the one value of all results."""
-        (value,) = {connection.execute(sql, prepare=False).fetchall()[0][0] for _ in range(8)}
+        how = {"prepare": False, **how}
+        (value,) = {
+            connection.execute(sql, values or None, **how).fetchall()[0][0] for _ in range(8)
+        }
         return value
 
     def test_repeats_skip_the_pipeline_and_are_counted(
@@ -405,27 +410,101 @@ class TestShortcuts:
             self.repeated(connection, TOTAL)
             assert turns.others_are_active(other)
 
-    def test_publish_settings_and_revocation_take_effect_at_once(self, site: Site) -> None:
+    @pytest.mark.parametrize("prepare", [False, True])
+    def test_publish_settings_and_revocation_take_effect_at_once(
+        self, site: Site, prepare: bool
+    ) -> None:
         sql = "SELECT to_char(to_timestamp(max(x)), 'HH24:MI') FROM t"
         site.publish(t=[rows(0)])
         with connect(site.world) as connection:
-            assert self.repeated(connection, sql) == "00:00"
+            assert self.repeated(connection, sql, prepare=prepare) == "00:00"
             site.publish(t=[rows(60)])
-            assert self.repeated(connection, sql) == "00:01"
+            assert self.repeated(connection, sql, prepare=prepare) == "00:01"
             connection.execute("SET TimeZone = 'Asia/Kolkata'")
-            assert self.repeated(connection, sql) == "05:31"
+            assert self.repeated(connection, sql, prepare=prepare) == "05:31"
             site.world.tenant("acme", replace(QUOTA, result_cache_bytes=0))
             site.world.wait_applied()
             before = site.executions
-            assert self.repeated(connection, sql) == "05:31"
+            assert self.repeated(connection, sql, prepare=prepare) == "05:31"
             assert site.executions > before
             site.world.tenant("acme", QUOTA)
             site.world.wait_applied()
-            assert self.repeated(connection, sql) == "05:31"
+            assert self.repeated(connection, sql, prepare=prepare) == "05:31"
             put_record(site.world.store, User.with_token("acme", ACME, "another token", ("admin",)))
             site.world.wait_applied()
             with pytest.raises(psycopg.OperationalError):
-                connection.execute(sql)
+                connection.execute(sql, prepare=prepare)
+
+    @pytest.mark.parametrize("prepare", [False, True])
+    def test_extended_protocol_has_a_response_for_each_parameter_and_format(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch, prepare: bool
+    ) -> None:
+        site.publish(t=[rows(1, 2, 4)])
+        cases = [
+            (f"SELECT {function}(x) FROM t WHERE x > %s", least, binary, expected)
+            for function, least, expected in [("sum", 0, 7), ("sum", 1, 6), ("min", 1, 2)]
+            for binary in (False, True)
+        ]
+        with connect(site.world) as first, connect(site.world) as second:
+            # The sessions give the same names to different statements.
+            for connection, ordered in (first, cases), (second, cases[::-1]):
+                for sql, least, binary, expected in ordered:
+                    found = self.repeated(connection, sql, least, prepare=prepare, binary=binary)
+                    assert found == expected
+            monkeypatch.delattr(type(site.pipeline), "translate")
+            for sql, least, binary, expected in cases:
+                assert self.repeated(first, sql, least, prepare=prepare, binary=binary) == expected
+
+    def test_stored_response_leaves_the_same_statements_and_portals(self, site: Site) -> None:
+        site.publish(t=[rows(1, 2)])
+        parse, bind, _, run = extended(TOTAL)
+        with closing(RawClient(site.world.port, "secret-of-acme")) as client:
+            for _ in range(6):
+                client.ask(*extended("SELECT 5"), SYNC)
+                expected = client.ask(parse, bind, run, SYNC)
+                assert client.ask(bind, run, SYNC) == expected[1:]
+                assert client.kinds(run, SYNC) == b"EZ"
+            for _ in range(4):
+                client.ask(message(b"Q", TOTAL))
+                assert client.kinds(bind, run, SYNC) == b"EZ"
+                client.ask(message(b"Q", "DECLARE c CURSOR WITH HOLD FOR SELECT x FROM t"))
+                fetches = [client.kinds(*extended("FETCH ALL c"), SYNC) for _ in range(2)]
+                assert [kinds.count(b"D") for kinds in fetches] == [2, 0]
+                client.ask(message(b"Q", "CLOSE c"))
+
+    def test_statement_with_outdated_columns_gets_no_stored_response(self, site: Site) -> None:
+        site.publish(t=[rows(1)])
+        sql = "SELECT * FROM t"
+        with connect(site.world) as early, connect(site.world) as late:
+            assert self.repeated(early, sql, prepare=True) == 1
+            site.publish(t=[rows(2).append_column("y", pa.array(["new"]))])
+            assert self.repeated(late, sql, prepare=True) == 2
+            with pytest.raises(psycopg.errors.FeatureNotSupported):
+                early.execute(sql, prepare=True)
+
+    def test_mysql_prepared_statements_have_a_response_for_each_value(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site.publish(t=[rows(1, 2, 3)])
+        port = int(site.world.app.urls[WireProtocol.MYSQL].rpartition(":")[2])
+        login = {"user": "acme", "password": "secret-of-acme", "ssl_disabled": True}
+        sql = "SELECT count(*) FROM t WHERE x > ?"
+        with mysql.connector.connect(
+            host="127.0.0.1", port=port, autocommit=True, use_pure=True, **login
+        ) as link:
+            cursor = link.cursor(prepared=True)
+
+            def count(least: Any) -> int:
+                cursor.execute(sql, [least])
+                return cursor.fetchall()[0][0]
+
+            with monkeypatch.context() as patch:
+                assert [count(least) for least in [0, 1] * 2] == [3, 2] * 2
+                patch.delattr(type(site.pipeline), "translate")
+                assert [count(least) for least in [0, 1] * 4] == [3, 2] * 4
+            assert [count(io.BytesIO(text)) for text in [b"0", b"2"] * 3] == [3, 1] * 3
+            site.publish(t=[rows(1)])
+            assert count(0) == 1
 
     def test_gateway_that_is_cut_off_from_the_metastore_notices_a_retired_epoch(
         self, monkeypatch: pytest.MonkeyPatch
@@ -499,7 +578,7 @@ class TestShortcuts:
             connection.commit()
             assert counts() == {1}
 
-    def test_prepared_statements_do_not_start_a_thread_each(
+    def test_statements_without_stored_response_do_not_start_a_thread_each(
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         site.publish(t=[rows(1, 2)])
@@ -512,6 +591,8 @@ class TestShortcuts:
         with connect(site.world) as connection:
             assert self.repeated(connection, TOTAL) == 3
             monkeypatch.setattr(Listener, "_start_thread", record)
+            for _ in range(20):
+                connection.execute("SHOW TimeZone", prepare=True)
             for _ in range(20):
                 connection.execute(TOTAL, prepare=True)
         assert len(threads) < 5
