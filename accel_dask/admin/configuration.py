@@ -126,7 +126,7 @@ class Difference:
         """Whether this change creates a user, deletes a user or replaces a user's token."""
         before, after = self.before, self.after
         if isinstance(before, User) and isinstance(after, User):
-            return before.token_hash != after.token_hash
+            return before.token_sha256 != after.token_sha256
         return isinstance(self.record, User)
 
     @property
@@ -245,8 +245,8 @@ def _user_after(view: ClusterView, user: DeclaredUser, policy: Policy) -> User:
         return wanted
     if not user.is_token_managed:
         return previous
-    if previous.token_hash == wanted.token_hash:
-        return replace(previous, token_sha256=wanted.token_sha256, verifiers=wanted.verifiers)
+    if previous.token_sha256 == wanted.token_sha256:
+        return replace(previous, verifiers=wanted.verifiers)
     return previous.rotated(user.token, policy.now_ms, policy.keep_old_ms)
 
 

@@ -97,10 +97,7 @@ def check_source(dataset: Dataset) -> None:
 
 
 def plain_secrets(dataset: Dataset) -> tuple[str, ...]:
-    """Return the names of the options that contain a secret in plain text.
-
-    Datasets that were created by earlier versions of accel-dask may have such options.
-    """
+    """Return the names of the options that contain a secret in plain text."""
     options = connector_or_default(dataset.source.connector).options
     declared = {option.name for option in options if option.is_secret}
     return tuple(

@@ -6,12 +6,10 @@ import hashlib
 from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
-from accel_dask.model.access.roles import ADMIN
 from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.principal import Claims
 from accel_dask.model.verifiers import Verifiers, verifiers_of
 
-_SEAL = "sealed:"
 MIB = 1024 * 1024
 MAX_CPU_WEIGHT = 10_000
 
@@ -167,12 +165,6 @@ class User:
     """A user who can query one tenant's datasets.
 
     The user's token is stored as a hash. Tokens are random, so the hash needs no salt.
-
-    Older gateway versions do not know about roles, and would give every user full access. To
-    prevent this, the token hashes of non-administrators are *sealed*: they are stored in a form
-    that an older gateway rejects. The hash of a token with an expiration time is also sealed, even
-    for an administrator. A token's password verifiers are sealed whenever its hash is. The methods
-    of this class remove the seal.
     """
 
     KIND: ClassVar[str] = "user"
@@ -184,30 +176,10 @@ class User:
     """The Unix time at which the current token expires, or 0 if it does not expire."""
     old_tokens: tuple[OldToken, ...] = ()
     verifiers: Verifiers | None = None
-    """The verifiers that check the token in PostgreSQL and MySQL logins.
-
-    None if an older version created the token. Such a token works only with Flight SQL.
-    """
+    """The verifiers that check the token in PostgreSQL and MySQL logins."""
     roles: tuple[str, ...] = ()
     """The names of the user's roles, sorted. A user without roles can read no table."""
     claims: Claims = ()
-
-    def __post_init__(self) -> None:
-        # Sealing here covers every way to create a user or to change the roles.
-        is_sealed = ADMIN not in self.roles or bool(self.token_until_ms)
-        sha256, verifiers = _with_seal(self.token_sha256, self.verifiers, is_sealed)
-        old_tokens = []
-        for old in self.old_tokens:
-            old_sha256, old_verifiers = _with_seal(old.sha256, old.verifiers, is_sealed)
-            old_tokens.append(replace(old, sha256=old_sha256, verifiers=old_verifiers))
-        object.__setattr__(self, "token_sha256", sha256)
-        object.__setattr__(self, "verifiers", verifiers)
-        object.__setattr__(self, "old_tokens", tuple(old_tokens))
-
-    @property
-    def token_hash(self) -> str:
-        """The hash of the current token."""
-        return self.token_sha256.removeprefix(_SEAL)
 
     @classmethod
     def with_token(
@@ -219,20 +191,18 @@ class User:
 
     def token_verifiers(self, now_ms: int) -> dict[str, Verifiers]:
         """Return the login verifiers of all tokens valid at `now_ms`, keyed by token hash."""
-        old = ((token.sha256, token.verifiers) for token in self.old_tokens)
-        stored = (*old, (self.token_sha256, self.verifiers))
-        accepted = dict(_with_seal(*token, is_sealed=False) for token in stored)
+        accepted = {token.sha256: token.verifiers for token in self.old_tokens}
+        accepted[self.token_sha256] = self.verifiers
         return {
             sha256: found for sha256 in self.token_hashes(now_ms) if (found := accepted[sha256])
         }
 
     def token_hashes(self, now_ms: int) -> tuple[str, ...]:
         """Return the hashes of the tokens that are valid at `now_ms`, current token first."""
-        current = () if 0 < self.token_until_ms <= now_ms else (self.token_hash,)
+        current = () if 0 < self.token_until_ms <= now_ms else (self.token_sha256,)
         if not self.old_tokens:
             return current
-        old = (token.sha256 for token in self.old_tokens if token.until_ms > now_ms)
-        return (*current, *(sha256.removeprefix(_SEAL) for sha256 in old))
+        return (*current, *(old.sha256 for old in self.old_tokens if old.until_ms > now_ms))
 
     def rotated(self, token: str, now_ms: int, keep_old_ms: int, until_ms: int = 0) -> User:
         """Return a copy of the user with a new token.
@@ -263,19 +233,6 @@ class User:
     @property
     def path(self) -> Path:
         return user_path(self.name)
-
-
-def _with_seal(
-    sha256: str, verifiers: Verifiers | None, is_sealed: bool
-) -> tuple[str, Verifiers | None]:
-    """Seal a token's hash and verifiers if `is_sealed` is True. Otherwise, unseal them.
-
-    The arguments can be in either form. See `User` for the purpose of the seal.
-    """
-    if sha256.startswith(_SEAL) == is_sealed:
-        return sha256, verifiers
-    converted = _SEAL + sha256 if is_sealed else sha256.removeprefix(_SEAL)
-    return converted, verifiers.reversed() if verifiers else None
 
 
 def tenant_path(tenant: TenantId) -> Path:

@@ -24,17 +24,6 @@ class Verifiers:
     mysql_native: str
     """The double SHA-1 hash of the token, for `mysql_native_password`."""
 
-    def reversed(self) -> Verifiers:
-        """Return a copy in which each hash is written backward, so that no token matches the copy.
-
-        This is how verifiers are sealed against older gateways; see `User`.
-        """
-        return Verifiers(
-            scram_stored_key=self.scram_stored_key[::-1],
-            scram_server_key=self.scram_server_key[::-1],
-            mysql_native=self.mysql_native[::-1],
-        )
-
 
 def scram_salt(user: str) -> bytes:
     """Return the SCRAM salt for all tokens of `user`.

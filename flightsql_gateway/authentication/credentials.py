@@ -197,17 +197,7 @@ class ChallengeResponse:
                 return Login(principal_of(user), token_hash, verifiers=verifiers)
         if not tokens:
             self.matches(_DUMMY_VERIFIERS)  # Take as long as for a wrong token.
-            if user is not None and users.token_hashes(user):
-                log.warning(
-                    "Login rejected: the token of user %s does not support this protocol. Run "
-                    "`accel-dask user rotate-token`.",
-                    user.name,
-                )
-        raise Unauthenticated(
-            f"{MISMATCH} Check both values. If the token was created by an older version of "
-            "accel-dask that did not support this protocol, replace it with `accel-dask user "
-            "rotate-token`."
-        )
+        raise Unauthenticated(MISMATCH)
 
 
 @dataclass(frozen=True, slots=True)

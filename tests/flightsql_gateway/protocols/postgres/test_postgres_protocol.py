@@ -76,7 +76,7 @@ def test_all_rejected_logins_get_the_same_error(world: World) -> None:
     put(world, User(name="old", tenant="acme", token_sha256=hash_token("token"), roles=("admin",)))
     told = set()
     for user in "acme", "nobody", "old":
-        with pytest.raises(psycopg.OperationalError, match="rotate-token") as refused:
+        with pytest.raises(psycopg.OperationalError, match="UNAUTHENTICATED") as refused:
             connect(world, user, password="token")
         told.add(str(refused.value))
     assert len(told) == 1
