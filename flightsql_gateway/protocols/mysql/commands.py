@@ -15,6 +15,7 @@ from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, Query
 from accel_dask.sql.frontends.mysql.column_types import MySqlType, definition, mysql_type
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.values import Constant
+from flightsql_gateway.pipeline.translation.mysql import returns_rows
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
 from flightsql_gateway.protocols.mysql.prepared import PreparedStatements
 from flightsql_gateway.protocols.mysql.processes import Process
@@ -143,7 +144,7 @@ class Responder:
             with session.run(statement, values) as result:
                 self._send(result, encode, session.status | more)
         record, session.last_query = session.last_query, None
-        is_repeatable = len(found) == 1 and result is not None and session.state == state
+        is_repeatable = len(found) == 1 and returns_rows(found[0]) and session.state == state
         if state and record and is_repeatable and (response := self._channel.response):
             session.shortcuts.add(request, state, table, record, response)
 

@@ -400,7 +400,7 @@ class TestShortcuts:
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         site.publish(t=[rows(1, 2)])
-        turns, other = site.pipeline.turns, TenantId("other")
+        turns, other = site.pipeline.compile_locks, TenantId("other")
         with connect(site.world) as connection:
             self.repeated(connection, TOTAL)
             later = time.monotonic() + 3600
