@@ -10,7 +10,7 @@ from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.ticket import EpochToken, shard_relation
 from accel_dask.query_planner.plan import FragmentKind
-from accel_dask.sql.bind.scans import EdgeBucket, Edges, Scan
+from accel_dask.sql.bind.scans import EdgeBucket, Scan
 
 
 def relation_of(
@@ -25,12 +25,9 @@ def relation_of(
     """
     if len(shards) == 1:
         return shard_relation(shards[0], route.table)
-    selected = ", ".join(quoted(column.name) for column in columns or route.columns)
-    sources = [shard_relation(shard, route.table) for shard in shards]
-    if not sources:
-        return f"({_no_rows(columns or route.columns)})"
-    selects = (f"SELECT {selected} FROM {source}" for source in sources)  # noqa: S608 - quoted names
-    return f"({' UNION ALL '.join(selects)})"
+    selected = ", ".join([quoted(column.name) for column in columns or route.columns])
+    selects = [f"SELECT {selected} FROM {shard_relation(one, route.table)}" for one in shards]  # noqa: S608 - quoted names
+    return f"({' UNION ALL '.join(selects) or _no_rows(columns or route.columns)})"
 
 
 def scan_relation(
@@ -42,21 +39,31 @@ def scan_relation(
     query selects only in part. It must therefore be read from the dataset's rows instead of the
     rollup. Parameters in an edge's bounds are written as temporary markers; see `parameter_edits`.
     """
-    if scan.edges is None:
-        return relation_of(scan.route, shards, columns)
-    names, wanted = [column.name for column in columns or scan.route.columns], set(shards)
-    selects = []
+    route, edges = scan.route, scan.edges
+    if edges is None:
+        return relation_of(route, shards, columns)
+    names = {column.name: quoted(column.name) for column in columns or route.columns}
+    stored = ", ".join(names.values())
+    # The rows of an edge are not grouped, because the outer query aggregates them anyway. Their
+    # times are not truncated either, so the query's conditions apply to each row's exact time.
+    computed = ", ".join(
+        [
+            f"{edges.measures[n]} AS {sql}" if n in edges.measures else sql
+            for n, sql in names.items()
+        ]
+    )
+    selects, wanted = [], set(shards)
     for index in scan.shards:
-        buckets = [bucket for bucket in scan.edges.buckets if index in bucket.shards]
-        if (shard := scan.route.shards[index].shard_id) in wanted:
-            source = shard_relation(shard, scan.route.table)
-            if others := " AND ".join(filter(None, map(_outside, buckets))):
+        buckets = [b for b in edges.buckets if index in b.shards] if index in edges.shards else []
+        if (shard := route.shards[index].shard_id) in wanted:
+            source = shard_relation(shard, route.table)
+            if others := buckets and " AND ".join(filter(None, map(_outside, buckets))):
                 source += f" WHERE {others}"
-            selects.append(f"SELECT {', '.join(map(quoted, names))} FROM {source}")  # noqa: S608 - quoted names
-        if buckets and (shard := scan.edges.route.shards[index].shard_id) in wanted:
+            selects.append(f"SELECT {stored} FROM {source}")  # noqa: S608 - quoted names
+        if buckets and (shard := edges.route.shards[index].shard_id) in wanted:
             # One condition for all edges is cheaper than one table reference for each edge.
             source = f"{shard_relation(shard)} WHERE {' OR '.join(map(_inside, buckets))}"
-            selects.append(_edge_select(scan.edges, names, source))
+            selects.append(f"SELECT {computed} FROM {source}")  # noqa: S608 - quoted names
     return f"({' UNION ALL '.join(selects) or _no_rows(columns or scan.route.columns)})"
 
 
@@ -75,19 +82,6 @@ def _outside(bucket: EdgeBucket) -> str:
     return "" if bucket.is_lower else f"{quoted(bucket.column)} < {bucket.start}"
 
 
-def _edge_select(edges: Edges, names: Sequence[str], source: str) -> str:
-    """Return a SELECT that computes the rollup columns `names` from the dataset rows in `source`.
-
-    The SELECT does not group the rows, because the outer query aggregates them anyway. It does not
-    truncate times either, so the query's conditions apply to each row's exact time.
-    """
-    items = (
-        f"{edges.measures[name]} AS {quoted(name)}" if name in edges.measures else quoted(name)
-        for name in names
-    )
-    return f"SELECT {', '.join(items)} FROM {source}"  # noqa: S608 - quoted names
-
-
 def _no_rows(columns: Sequence[Column]) -> str:
     selected = ", ".join(
         f"CAST(NULL AS {column.type}) AS {quoted(column.name)}" for column in columns
@@ -102,9 +96,7 @@ def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
 
 def shard_ids(scan: Scan) -> list[ShardId]:
     """Return the IDs of the shards that `scan` reads, including those of its edges."""
-    if scan.edges is not None:
-        return [attachment.shard_id for attachment in scan.attachments]
-    return [scan.route.shards[index].shard_id for index in scan.shards]
+    return [attachment.shard_id for attachment in scan.attachments]
 
 
 def tokens_of(reads: Iterable[tuple[DatasetRoute, Iterable[ShardId]]]) -> tuple[EpochToken, ...]:

@@ -5,7 +5,8 @@ The estimate, a `Verdict`, also names the query's operations, such as join and g
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
@@ -38,18 +39,22 @@ class Estimator:
     """Estimates the cost of the runs of one compiled statement. Thread-safe."""
 
     def __init__(self, names: Names) -> None:
-        self._tree, self._bindings = names.parsed.tree, names.bindings
         self._shape = _shape(frozenset(map(type, names.parsed.nodes)))
-        self._kinds: dict[int, tuple[tuple[str, str] | None, bool]] = {}
+        bounds = _Bounds(names.bindings)
+        self._bound, self._ctes = bounds.of(names.parsed.tree, 0), bounds.ctes
 
     def verdict(self, scans: Sequence[Scan], series: Sequence[Series] = ()) -> Verdict:
         """Return the cost estimate of a run that reads `scans` and generates `series`."""
         rows = {id(scan.reference.node): scan.rows for scan in scans}
         unknown = [scan for scan in scans if rows[id(scan.reference.node)] is None]
         rows.update([(id(one.call), one.rows) for one in series])
+        scan_rows = None if unknown else sum(filter(None, rows.values()))
+        for cte, bound in self._ctes:
+            with suppress(_Unbounded):
+                rows[cte] = bound(rows)
         result_rows, reason, clause = None, "", ""
         try:
-            result_rows = _Rows(rows, self._bindings, self._kinds).of(self._tree, 0)
+            result_rows = self._bound(rows)
         except _Unbounded as unbounded:
             reason, clause = unbounded.reason, unbounded.clause
         if unknown and not reason:
@@ -57,7 +62,7 @@ class Estimator:
             clause = f"FROM {unknown[0].reference.table}"
         return Verdict(
             shape=self._shape,
-            scan_rows=None if unknown else sum(filter(None, rows.values())),
+            scan_rows=scan_rows,
             scan_bytes=sum([scan.source_bytes for scan in scans]),
             result_rows=result_rows,
             reason=reason,
@@ -89,129 +94,133 @@ def _shape(nodes: frozenset[type[exp.Expr]]) -> str:
     return ", ".join(found) or "rows"
 
 
-class _Rows:
-    """Computes upper bounds on the row counts of queries."""
+_Bound = Callable[[Mapping[int, int | None]], int]
+"""Computes the most rows of a query from the rows of each table and series, by node ID.
 
-    def __init__(
-        self,
-        tables: dict[int, int | None],
-        bindings: Bindings,
-        kinds: dict[int, tuple[tuple[str, str] | None, bool]],
-    ) -> None:
-        self._tables = tables
-        self._ctes: dict[int, int] = {}
-        self._kinds = kinds
-        """The result of `_kind_of` for each SELECT, by the ID of its node."""
+It raises `_Unbounded` if no bound is known.
+"""
+
+
+def _unbounded(reason: str, clause: str) -> _Bound:
+    def bound(_: object) -> int:
+        raise _Unbounded(reason, clause)
+
+    return bound
+
+
+class _Bounds:
+    """Compiles queries into upper bounds on their row counts."""
+
+    def __init__(self, bindings: Bindings) -> None:
         self._bindings = bindings
+        self.ctes: list[tuple[int, _Bound]] = []
+        """The node ID and the bound of each CTE. A CTE comes after those that it reads."""
 
-    def of(self, node: exp.Expr, depth: int) -> int:
-        """Return the maximum number of rows of a query.
-
-        Raises:
-            _Unbounded: If no bound is known.
-        """
+    def of(self, node: exp.Expr, depth: int) -> _Bound:
         if depth > _MAX_DEPTH:
-            raise _Unbounded("the query is nested too deeply to estimate", "subqueries")
+            return _unbounded("the query is nested too deeply to estimate", "subqueries")
         with_ = node.args.get("with_")
         for cte in with_.expressions if with_ is not None else ():
-            self._ctes[id(cte)] = self._count(cte, depth)
+            if not _repeats(cte):
+                self.ctes.append((id(cte), self.of(cte.this, depth + 1)))
         if isinstance(node, exp.Subquery | exp.Values):
-            rows = self._source(node, depth)
+            bound = self._source(node, depth)
+        elif isinstance(node, exp.Union):
+            left, right = self.of(node.this, depth + 1), self.of(node.expression, depth + 1)
+            bound = lambda rows: left(rows) + right(rows)  # noqa: E731 - one of several cases
         elif isinstance(node, exp.SetOperation):
-            rows = self.of(node.this, depth + 1)
-            if isinstance(node, exp.Union):
-                rows += self.of(node.expression, depth + 1)
+            bound = self.of(node.this, depth + 1)
         elif isinstance(node, exp.Select):
-            rows = self._select(node, depth)
+            bound = self._select(node, depth)
         else:
-            raise _Unbounded("the number of rows cannot be estimated", type(node).__name__)
-        return min(rows, _limit_of(node))
+            return _unbounded("the number of rows cannot be estimated", type(node).__name__)
+        limit = _limit_of(node)
+        return lambda rows: min(bound(rows), limit)
 
-    def _count(self, cte: exp.CTE, depth: int) -> int:
-        """Return the maximum row count of a CTE, or a negative code if no maximum is known.
-
-        The code is -1 for a recursive CTE, and -2 for any other reason.
-        """
-        if is_recursive(cte) and isinstance(cte.this, exp.Union):
-            return -1
-        try:
-            return self.of(cte.this, depth + 1)
-        except _Unbounded:
-            return -2
-
-    def _select(self, select: exp.Select, depth: int) -> int:
-        kind = self._kinds.get(id(select)) or self._kinds.setdefault(id(select), _kind_of(select))
-        unbounded, is_one = kind
+    def _select(self, select: exp.Select, depth: int) -> _Bound:
+        unbounded, is_one = _kind_of(select)
         if unbounded is not None:
-            raise _Unbounded(*unbounded)
-        if is_one:
-            return 1
+            return _unbounded(*unbounded)
         from_ = select.args.get("from_")
-        if from_ is None:
-            return 1
-        rows = self._source(from_.this, depth)
-        return self._joined(rows, select.args.get("joins") or (), depth)
+        if is_one or from_ is None:
+            return lambda _: 1
+        return self._joined(self._source(from_.this, depth), select.args.get("joins") or (), depth)
 
-    def _joined(self, rows: int, joins: Sequence[exp.Join], depth: int) -> int:
-        for join in joins:
-            if join.kind.upper() in {"SEMI", "ANTI"}:
-                continue
-            other = self._source(join.this, depth)
-            is_inner = not join.side and join.method.upper() in {"", "NATURAL"}
-            rows = rows * other + (0 if is_inner else rows + other)
-            if rows > _MAX_ROWS:
-                raise _Unbounded(
-                    "the join's row count has no useful upper bound",
-                    f"JOIN {join.alias_or_name or 'a subquery'}",
-                )
-        return rows
+    def _joined(self, first: _Bound, joins: Sequence[exp.Join], depth: int) -> _Bound:
+        others = [
+            (
+                self._source(join.this, depth),
+                join.side or join.method.upper() not in {"", "NATURAL"},
+                join,
+            )
+            for join in joins
+            if join.kind.upper() not in {"SEMI", "ANTI"}
+        ]
 
-    def _source(self, source: exp.Expr, depth: int) -> int:
-        rows: int | None
+        def bound(rows: Mapping[int, int | None]) -> int:
+            total = first(rows)
+            for source, is_outer, join in others:
+                other = source(rows)
+                total = total * other + (total + other if is_outer else 0)
+                if total > _MAX_ROWS:
+                    raise _Unbounded(
+                        "the join's row count has no useful upper bound",
+                        f"JOIN {join.alias_or_name or 'a subquery'}",
+                    )
+            return total
+
+        return bound if others else first
+
+    def _source(self, source: exp.Expr, depth: int) -> _Bound:
+        bound = self._relation(source, depth)
+        for pivot in source.args.get("pivots") or ():
+            bound = _pivoted(bound, pivot)
+        return self._joined(bound, source.args.get("joins") or (), depth)
+
+    def _relation(self, source: exp.Expr, depth: int) -> _Bound:
         if is_generated(source):
             made = source if isinstance(source, exp.Values) else source.this
-            rows = len(made.expressions) if isinstance(made, exp.Values) else self._tables[id(made)]
-            assert rows is not None
-        elif isinstance(source, exp.Summarize):
-            rows = self._width(source.this)
-        elif isinstance(source, exp.Table):
-            cte = cte_of(source)
-            rows = self._tables.get(id(source)) if cte is None else self._ctes.get(id(cte), -2)
-            if rows is None:
-                raise _Unbounded(
-                    "the source provides no row count for a shard", f"FROM {source.name}"
-                )
-            if rows < 0:
-                why = "a recursive CTE can return any number of rows"
-                other = "the rows of a CTE are not bounded"
-                raise _Unbounded(why if rows == -1 else other, f"WITH {source.name}")
-        elif isinstance(source, exp.Subquery):
-            rows = (
-                self._source(source.this, depth + 1)
-                if isinstance(source.this, exp.Table)
-                else self.of(source.this, depth + 1)
-            )
-        else:
-            raise _Unbounded(
-                "the number of rows cannot be estimated", type(source).__name__.upper()
-            )
-        for pivot in source.args.get("pivots") or ():
-            rows = rows * _unpivoted(pivot) if pivot.unpivot else max(rows, 1)
-        return self._joined(rows, source.args.get("joins") or (), depth)
-
-    def _width(self, query: exp.Expr) -> int:
-        """Return the number of columns of `query`."""
-        output = self._bindings.outputs.get(id(query.unnest()))
-        if output is None or not output.are_all:
-            raise _Unbounded("the number of columns is unknown", "SUMMARIZE")
-        return len(output.columns)
+            return lambda rows: rows.get(id(made), len(made.expressions)) or 0
+        if isinstance(source, exp.Summarize):
+            output = self._bindings.outputs.get(id(source.this.unnest()))
+            if output is None or not output.are_all:
+                return _unbounded("the number of columns is unknown", "SUMMARIZE")
+            return lambda _: len(output.columns)
+        if isinstance(source, exp.Table):
+            return _table(source)
+        if isinstance(source, exp.Subquery):
+            inner = source.this
+            return (self._source if isinstance(inner, exp.Table) else self.of)(inner, depth + 1)
+        return _unbounded("the number of rows cannot be estimated", type(source).__name__.upper())
 
 
-def _unpivoted(pivot: exp.Pivot) -> int:
-    """Return the number of rows that UNPIVOT produces per input row."""
+def _repeats(cte: exp.Expr) -> bool:
+    return is_recursive(cte) and isinstance(cte.this, exp.Union)
+
+
+def _table(table: exp.Table) -> _Bound:
+    cte = cte_of(table)
+    if cte is None:
+        key, why = id(table), ("the source provides no row count for a shard", f"FROM {table.name}")
+    elif _repeats(cte):
+        return _unbounded("a recursive CTE can return any number of rows", f"WITH {table.name}")
+    else:
+        key, why = id(cte), ("the rows of a CTE are not bounded", f"WITH {table.name}")
+
+    def bound(rows: Mapping[int, int | None]) -> int:
+        if (count := rows.get(key)) is None:
+            raise _Unbounded(*why)
+        return count
+
+    return bound
+
+
+def _pivoted(source: _Bound, pivot: exp.Pivot) -> _Bound:
+    if not pivot.unpivot:
+        return lambda rows: max(source(rows), 1)
     if pivot.find(exp.Columns, exp.Star):
-        raise _Unbounded("the number of columns is unknown", "UNPIVOT")
-    return len((pivot.fields[0] if pivot.fields else pivot).expressions)
+        return _unbounded("the number of columns is unknown", "UNPIVOT")
+    return lambda rows: source(rows) * len((pivot.fields[0] if pivot.fields else pivot).expressions)
 
 
 def _kind_of(select: exp.Select) -> tuple[tuple[str, str] | None, bool]:

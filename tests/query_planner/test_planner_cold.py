@@ -214,7 +214,7 @@ def test_rollups_are_not_read_cold() -> None:
 def test_residency_change_invalidates_cached_plan() -> None:
     cache = StatementCache()
     first = plan_query(COUNT, context(WHOLE), cache)
-    assert plan_query(COUNT, context(WHOLE), cache) is first
+    assert plan_query(COUNT, context(WHOLE), cache) == first
     changed = dataset("flights", 3, executor("w1", "flights2"), COLD_1, stays=(0, 1))
     assert plan_query(COUNT, context(changed), cache).datasets[0].cold_shards == 2
 

@@ -5,7 +5,7 @@ The rewrites apply to statements that a single executor runs. They do not change
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -148,7 +148,7 @@ def _distinct_count(sql: str, column: Column, scan: Scan) -> str:
     return f"coalesce(bit_count(bitstring_agg({sql}, {low}, {high})), 0)"
 
 
-def column_range(scan: Scan, column: Column, shards: Iterable[int]) -> tuple[int, int] | None:
+def column_range(scan: Scan, column: Column, shards: Collection[int]) -> tuple[int, int] | None:
     """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
     names = [one.name for one in scan.route.columns]
     if column.name not in names:  # a measure of a rollup

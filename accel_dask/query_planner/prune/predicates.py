@@ -8,12 +8,13 @@ row. This module performs no I/O.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from decimal import Decimal
 from functools import cache
 from os.path import commonprefix
 from typing import Final, NamedTuple, Protocol
+
+from msgspec import Struct
 
 from accel_dask.model.sort_keys import leading_weights
 from accel_dask.sql.bind.sources import Operand
@@ -78,8 +79,7 @@ class Shards(Protocol):
         """Return the bounds of `operand`, or None if it is not a column of this table."""
 
 
-@dataclass(frozen=True, slots=True)
-class Known:
+class Known(Struct, frozen=True):
     """A predicate that has the same possible truth values in every shard."""
 
     truth: int
@@ -91,8 +91,7 @@ class Known:
 UNKNOWN: Final = Known(ANY)
 
 
-@dataclass(frozen=True, slots=True)
-class Comparison:
+class Comparison(Struct, frozen=True):
     """A comparison of a column with a constant, using one of the operators =, <, <=, > and >=."""
 
     operand: Operand
@@ -124,8 +123,7 @@ class Comparison:
                 ]
 
 
-@dataclass(frozen=True, slots=True)
-class Membership:
+class Membership(Struct, frozen=True):
     """The predicate `operand IN (constants)`, with the constants in ascending order."""
 
     operand: Operand
@@ -150,8 +148,7 @@ class Membership:
         return may_be_in * TRUE | (NULL if self.has_null else FALSE)
 
 
-@dataclass(frozen=True, slots=True)
-class Prefix:
+class Prefix(Struct, frozen=True):
     """The predicate `operand LIKE 'prefix%'`.
 
     `is_plain_prefix` is false if the pattern continues after the prefix, as in `'abc%z'`.
@@ -179,8 +176,7 @@ class Prefix:
         return may_match * TRUE | FALSE
 
 
-@dataclass(frozen=True, slots=True)
-class CollatedMatch:
+class CollatedMatch(Struct, frozen=True):
     """A predicate that compares `operand` with strings, without regard to case and accents.
 
     `starts` has the `leading_weights` of each string. With the operator `=`, the predicate can be
@@ -234,8 +230,7 @@ def _weights_in_range(first: str, last: str) -> bytes:
     return bytes(sorted(leading_weights("".join(map(chr, range(ord(first), ord(last) + 1))))))
 
 
-@dataclass(frozen=True, slots=True)
-class IsNull:
+class IsNull(Struct, frozen=True):
     """The predicate `operand IS NULL`."""
 
     operand: Operand
@@ -250,8 +245,7 @@ class IsNull:
         ]
 
 
-@dataclass(frozen=True, slots=True)
-class IsTruth:
+class IsTruth(Struct, frozen=True):
     """The predicate `part IS TRUE` or `part IS FALSE`."""
 
     part: Predicate
@@ -265,8 +259,7 @@ class IsTruth:
         ]
 
 
-@dataclass(frozen=True, slots=True)
-class Not:
+class Not(Struct, frozen=True):
     """The predicate `NOT part`."""
 
     part: Predicate
@@ -275,8 +268,7 @@ class Not:
         return [_NOT[truth] for truth in self.part.truths(shards)]
 
 
-@dataclass(frozen=True, slots=True)
-class And:
+class And(Struct, frozen=True):
     """The conjunction of `parts`."""
 
     parts: tuple[Predicate, ...]
@@ -285,8 +277,7 @@ class And:
         return _combined(_AND, [part.truths(shards) for part in self.parts])
 
 
-@dataclass(frozen=True, slots=True)
-class Or:
+class Or(Struct, frozen=True):
     """The disjunction of `parts`."""
 
     parts: tuple[Predicate, ...]
@@ -298,22 +289,6 @@ class Or:
 Predicate = (
     Known | Comparison | Membership | Prefix | CollatedMatch | IsNull | IsTruth | Not | And | Or
 )
-
-
-def operands(predicate: Predicate) -> Iterator[Operand]:
-    """Yield all operands of `predicate`."""
-    pending = [predicate]
-    while pending:
-        part = pending.pop()
-        match part:
-            case And(parts) | Or(parts):
-                pending.extend(parts)
-            case Not(inner) | IsTruth(inner):
-                pending.append(inner)
-            case Known():
-                pass
-            case _:
-                yield part.operand
 
 
 _Table = tuple[tuple[int, ...], ...]

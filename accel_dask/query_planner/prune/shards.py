@@ -7,7 +7,7 @@ never dropped. This module performs no I/O.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Collection, Sequence, Set
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -19,12 +19,13 @@ from accel_dask.query_planner.prune.predicates import (
     HIGHEST,
     LOWEST,
     TRUE,
+    UNKNOWN,
     Bound,
+    Known,
     Predicate,
-    operands,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
-from accel_dask.sql.bind.sources import Link, kind_of
+from accel_dask.sql.bind.sources import Link, Operand, kind_of
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.tree import Values
 
@@ -51,7 +52,8 @@ class Pruning:
         self._links = bindings.links
         self._instances = [numbers[id(node)] for node in bindings.nodes]
         """The index in `tables` of each use of a dataset. Each reference to a CTE is a use."""
-        self._conditions: list[tuple[Condition, Filter]] = []
+        self._conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
+        """Each condition, with the indexes of the columns that it reads of each instance."""
         try:
             for found in bindings.filters if bindings.is_complete else ():
                 self._add(found)
@@ -61,9 +63,17 @@ class Pruning:
             self._instances = []
 
     def _add(self, found: Filter) -> None:
-        condition = compile_condition(found.expression, found.resolver.operand)
+        columns: dict[int, set[int]] = {}
+
+        def resolve(column: exp.Column) -> Operand | None:
+            operand = found.resolver.operand(column)
+            for place in operand.places if operand else ():
+                columns.setdefault(place.table, set()).add(place.column)
+            return operand
+
+        condition = compile_condition(found.expression, resolve)
         if condition is not OPAQUE:
-            self._conditions.append((condition, found))
+            self._conditions.append((condition, found, columns))
 
     def shards(
         self, routes: Sequence[DatasetRoute], values: Values, cache: BoundsCache = BOUNDS
@@ -90,13 +100,15 @@ class Pruning:
     ) -> dict[int, RemainingShards]:
         matching = [[i for i, shard in enumerate(r.shards) if shard.rows != 0] for r in routes]
         columns = [set[int]() for _ in routes]
-        for condition, found in self._conditions:
-            predicate = condition(values)
-            places = [place for operand in operands(predicate) for place in operand.places]
-            for instance in _filtered(found, predicate, {place.table for place in places}):
-                truths = predicate.truths(TableShards(instance, routes[instance], cache))
+        tables = [TableShards(instance, route, cache) for instance, route in enumerate(routes)]
+        for condition, found, reads in self._conditions:
+            if (predicate := condition(values)) is UNKNOWN:
+                continue
+            is_plain = reads and not found.resolver.nullable and type(predicate) is not Known
+            for instance in reads if is_plain else _filtered(found, predicate, reads.keys()):
+                truths = predicate.truths(tables[instance])
                 matching[instance] = [i for i in matching[instance] if truths[i] & TRUE]
-                columns[instance].update([p.column for p in places if p.table == instance])
+                columns[instance].update(reads.get(instance, ()))
         remaining: dict[int, RemainingShards] = {}
         for instance, table in enumerate(self._instances):
             shards, used = matching[instance], columns[instance]
@@ -120,12 +132,14 @@ def prune_shards(
     return pruning.shards([route for _, route in tables], (), cache)
 
 
-def value_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> tuple[int, int] | None:
+def value_range(
+    route: DatasetRoute, column: int, shards: Collection[int]
+) -> tuple[int, int] | None:
     """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
     lowers, uppers, _ = BOUNDS.bounds(route, column)
-    bounds = [one for i in shards if lowers[i] is not HIGHEST for one in (lowers[i], uppers[i])]
-    known = [bound for bound in bounds if isinstance(bound, int)]
-    return (min(known), max(known)) if known and len(known) == len(bounds) else None
+    low = min([lowers[index] for index in shards], default=None)
+    high = max([uppers[index] for index in shards], default=None)
+    return (low, high) if isinstance(low, int) and isinstance(high, int) else None
 
 
 def _filtered(condition: Filter, predicate: Predicate, used: Set[int]) -> Set[int]:
@@ -133,11 +147,9 @@ def _filtered(condition: Filter, predicate: Predicate, used: Set[int]) -> Set[in
 
     `predicate` was compiled from `condition`, and reads columns of the instances in `used`.
     """
-    if not used and not predicate.truths(NullRow(-1))[0] & TRUE:  # for example, WHERE false
-        used = condition.tables
+    if not predicate.truths(NullRow(-1))[0] & TRUE:  # for example, WHERE false
+        used = {*used, *condition.tables}
     nullable = condition.resolver.nullable
-    if nullable.isdisjoint(used):
-        return used
     return {t for t in used if t not in nullable or not predicate.truths(NullRow(t))[0] & TRUE}
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
+from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -18,12 +19,11 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
-from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import truncated
 from accel_dask.query_planner.prune.shards import BOUNDS, value_range
 from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
-from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.constants import (
@@ -88,43 +88,14 @@ class Limit(NamedTuple):
     """The constant, followed by the other end of a BETWEEN, whose type affects the comparison."""
 
 
-class Period(NamedTuple):
-    """The comparisons in one SELECT between a rollup's time dimension and constants."""
-
-    route: DatasetRoute
-    column: int
-    """The index of the time column in `route.columns`."""
-    shards: tuple[int, ...]
-    """The indexes of the shards that the SELECT reads."""
-    grain: str
-    limits: tuple[Limit, ...]
-
-
-class Edge(NamedTuple):
-    """A time bucket that a query's period covers only in part.
-
-    The query reads this bucket from the dataset's rows instead of from the rollup.
-    """
-
-    start: str
-    end: str
-    """The exclusive end of the bucket. Both `start` and `end` are SQL expressions."""
-    shards: tuple[int, ...]
-    """The indexes of the shards that might have rows in the bucket."""
-    is_literal: bool
-    """Whether `start` and `end` are string literals. Otherwise DuckDB computes the bucket."""
-    is_lower: bool | None = None
-    """See `EdgeBucket.is_lower`."""
-
-
 class Cut(NamedTuple):
     """The buckets of one time dimension that a query's period covers only in part."""
 
-    edges: tuple[Edge, ...]
+    edges: tuple[EdgeBucket, ...]
     is_short: bool
     """Whether the period contains no whole bucket. If so, the rollup is of no use."""
-    share: float
-    """The estimated fraction of the scanned shards' rows that are inside the period."""
+    rows: int
+    """The estimated number of rows in `edges`, if rows are spread evenly over time."""
 
 
 class TimeUses:
@@ -137,6 +108,7 @@ class TimeUses:
         self._scope = SelectScope(select, names)
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
+        self._column_limits: dict[str, tuple[Limit, ...]] = {}
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
 
     def allows(self, column: exp.Column, grain: str) -> bool:
@@ -149,12 +121,14 @@ class TimeUses:
 
     def limits(self, name: str) -> tuple[Limit, ...]:
         """Return the constants that the SELECT compares the time column `name` with."""
-        return tuple(
-            limit
-            for node in own_nodes(self._select)
-            if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
-            for limit in self._limits_of(node) or ()
-        )
+        if name not in self._column_limits:
+            self._column_limits[name] = tuple(
+                limit
+                for node in own_nodes(self._select)
+                if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
+                for limit in self._limits_of(node) or ()
+            )
+        return self._column_limits[name]
 
     def _limits_of(self, column: exp.Column) -> tuple[Limit, ...] | None:
         if id(column) not in self._limits:
@@ -179,102 +153,111 @@ class TimeUses:
         return folded(self._scan.reference.node.alias_or_name), folded(name)
 
 
-def cut_of(period: Period, values: Values) -> Cut:
-    """Return the time buckets that `period` covers only in part.
+class Period:
+    """The time range that one run of a SELECT reads of one time column."""
 
-    `values` has the statement's literals. If the start or the end of the period cannot be computed
-    from them, DuckDB finds that bucket at run time. The bucket's rows can then be in any shard.
-    """
-    edges: dict[str, Edge] = {}
-    starts, ends, lowers, uppers = [], [], [], []
-    for limit in period.limits:
-        try:
-            first = _first_beyond(period, limit, values)
-            start, end = _bucket(first, period.grain)
-            if first != start:
-                shards = _overlapping(period, start, end)
-                edge = Edge(
-                    _literal(start), _literal(end), shards, is_literal=True, is_lower=limit.is_lower
+    def __init__(self, scan: Scan, column: int, limits: Sequence[Limit], values: Values) -> None:
+        """Evaluate the `limits` of the column number `column`, given the statement's literals."""
+        self._scan, self._values = scan, values
+        self._name, self._type = scan.route.columns[column].name, scan.route.columns[column].type
+        self._bounds = BOUNDS.bounds(scan.route, column)
+        kind, _ = kind_of(self._type)
+        self._ends = [(limit, _first_beyond(kind, limit, values)) for limit in limits]
+        self._cuts: dict[str, Cut] = {}
+        self.share: Final = self._share()
+        """The estimated fraction of the scanned shards' rows that are inside the period."""
+
+    def cut(self, grain: str) -> Cut:
+        """Return the buckets of `grain` that the period covers only in part.
+
+        If the start or the end of the period is unknown, DuckDB finds that bucket at run time. The
+        bucket's rows can then be in any shard.
+        """
+        if (known := self._cuts.get(grain)) is not None:
+            return known
+        edges: dict[str, tuple[EdgeBucket, int]] = {}
+        whole_from, whole_until = -math.inf, math.inf
+        for limit, first in self._ends:
+            try:
+                if first is None:
+                    raise ValueError
+                start, end = _bucket(first, grain)
+                if first != start:
+                    edge = self._edge(start, end, limit.is_lower)
+                    edges[edge.start] = edge, self._rows_in(edge, grain)
+            except (ValueError, OverflowError):
+                edge = self._computed_edge(limit, grain)
+                edges[edge.start] = edge, self._rows_in(edge, grain) // max(len(edge.shards), 1)
+                continue
+            if limit.is_lower:
+                whole_from = max(whole_from, start if first == start else end)
+            elif limit.is_lower is not None:
+                whole_until = min(whole_until, start)
+        found = tuple([edge for edge, _ in edges.values() if edge.shards]) if edges else ()
+        rows = sum([count for _, count in edges.values()]) if found else 0
+        cut = self._cuts[grain] = Cut(found, bool(found) and whole_from >= whole_until, rows)
+        return cut
+
+    def _edge(self, start: int, end: int, is_lower: bool | None) -> EdgeBucket:
+        lowers, uppers, _ = self._bounds
+        shards = [i for i in self._scan.shards if lowers[i] < end and uppers[i] >= start]  # type: ignore[operator]
+        return EdgeBucket(self._name, _literal(start), _literal(end), tuple(shards), is_lower)
+
+    def _computed_edge(self, limit: Limit, grain: str) -> EdgeBucket:
+        """Return the bucket that contains `limit`, with bounds that DuckDB computes."""
+        value, *partner = (operand.sql.fill(self._values) for operand in limit.operands)
+        kind = self._type
+        if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
+            value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
+        start, end = bucket_bounds(grain, f"CAST({value} AS {kind})", kind)
+        return EdgeBucket(self._name, start, end, self._scan.shards, None)
+
+    def _rows_in(self, edge: EdgeBucket, grain: str) -> int:
+        lowers, uppers, _ = self._bounds
+        rows, length = 0, GRAIN_SECONDS[grain] * SECOND
+        for index in edge.shards:
+            first, last = lowers[index], uppers[index]
+            span = (
+                last - first if isinstance(first, int) and isinstance(last, int) else _ASSUMED_SPAN
+            )
+            rows += (self._scan.route.shards[index].rows or 0) * length // max(span, length)
+        return rows
+
+    def _share(self) -> float:
+        start, end = -math.inf, math.inf
+        for limit, at in self._ends:
+            if at is not None and limit.is_lower is not None:
+                start, end = (max(start, at), end) if limit.is_lower else (start, min(end, at))
+        lowers, uppers, _ = self._bounds
+        selected, total, shards = 0.0, 0, self._scan.route.shards
+        for index in self._scan.shards:
+            rows, first, last = shards[index].rows or 0, lowers[index], uppers[index]
+            total += rows
+            if type(first) is int and type(last) is int and (first < start or last >= end):
+                selected += (
+                    rows * max(0, min(last + 1, end) - max(first, start)) / (last + 1 - first)
                 )
-                edges[edge.start] = edge
-        except (ValueError, OverflowError):
-            edge = _computed(period, limit, values)
-            edges[edge.start] = edge
-            continue
-        if limit.is_lower:
-            starts.append(start if first == start else end)
-            lowers.append(first)
-        elif limit.is_lower is not None:
-            ends.append(start)
-            uppers.append(first)
-    found = tuple(edge for edge in edges.values() if edge.shards)
-    is_short = bool(found and starts and ends and max(starts) >= min(ends))
-    return Cut(found, is_short, _share(period, lowers, uppers))
+            else:
+                selected += rows
+        return selected / total if total else 1.0
 
 
-def rows_in(period: Period, edge: Edge) -> int:
-    """Estimate the number of rows in `edge`. Assume that rows are spread evenly over time."""
-    rows, length = 0, GRAIN_SECONDS[period.grain] * SECOND
-    for index in edge.shards:
-        span = value_range(period.route, period.column, [index])
-        covered = span[1] - span[0] if span else _ASSUMED_SPAN
-        rows += (period.route.shards[index].rows or 0) * length // max(covered, length)
-    return rows if edge.is_literal else rows // len(edge.shards)
-
-
-def _share(period: Period, starts: list[int], ends: list[int]) -> float:
-    """Return `Cut.share` for the time range from `max(starts)` to `min(ends)`."""
-    lowers, uppers, _ = BOUNDS.bounds(period.route, period.column)
-    start, end = max(starts, default=-math.inf), min(ends, default=math.inf)
-    selected, total = 0.0, 0
-    for index in period.shards:
-        rows, first, last = period.route.shards[index].rows or 0, lowers[index], uppers[index]
-        total += rows
-        if isinstance(first, int) and isinstance(last, int) and first <= last:
-            selected += rows * max(0, min(last + 1, end) - max(first, start)) / (last + 1 - first)
-        else:
-            selected += rows
-    return selected / total if total else 1.0
-
-
-def _first_beyond(period: Period, limit: Limit, values: Values) -> int:
+def _first_beyond(kind: str, limit: Limit, values: Values) -> int | None:
     """Return the earliest time at which the comparison with `limit` changes its result.
 
     For example, on a DATE column, this is March 1 for `d < '2025-03-01'`, and March 2 for `d <=
-    '2025-03-01'`. The time is always a value that the column's type can represent.
-
-    Raises:
-        ValueError: If the limit is not recognized.
+    '2025-03-01'`. The time is always a value that the column's `kind` of type can represent. Return
+    None if the limit cannot be computed.
     """
-    kind, _ = kind_of(period.route.columns[period.column].type)
-    constants = [operand.value(values) for operand in limit.operands]
-    known = [constant for constant in constants if constant is not None]
-    ranges = ranges_for(kind, 0, known)
-    if not ranges or len(known) < len(constants):
-        raise ValueError
+    known = [constant for operand in limit.operands if (constant := operand.value(values))]
+    ranges = ranges_for(kind, 0, known) if len(known) == len(limit.operands) else None
+    if not ranges:
+        return None
     # For a time with a zone, `ranges_for` adds an equal margin on both sides. The midpoint is
     # therefore the time in UTC.
     at = (int(ranges[0].low) + int(ranges[0].high)) // 2
     step = DAY_MICROSECONDS if kind == "date" else 1
     return at - at % step + (step if limit.is_after or at % step else 0)
-
-
-def _overlapping(period: Period, start: int, end: int) -> tuple[int, ...]:
-    lowers, uppers, _ = BOUNDS.bounds(period.route, period.column)
-    return tuple(i for i in period.shards if lowers[i] < end and uppers[i] >= start)  # type: ignore[operator]
-
-
-def _computed(period: Period, limit: Limit, values: Values) -> Edge:
-    """Return the time bucket that contains `limit`, the start or end of the query's time range.
-
-    The bucket's bounds are SQL expressions that DuckDB evaluates at run time.
-    """
-    value, *partner = (operand.sql.fill(values) for operand in limit.operands)
-    kind = period.route.columns[period.column].type
-    if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
-        value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
-    start, end = bucket_bounds(period.grain, f"CAST({value} AS {kind})", kind)
-    return Edge(start, end, period.shards, is_literal=False)
 
 
 def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Hashable, Mapping, Sequence, Set
+from collections.abc import Hashable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -17,10 +17,10 @@ from accel_dask.model.counted import counted
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
-from accel_dask.query_planner.rollup.periods import Cut, Limit, Period, cut_of, era, rows_in
-from accel_dask.query_planner.rollup.stored import RollupFiles, rollups_of
+from accel_dask.query_planner.rollup.periods import Limit, Period, era
+from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
 from accel_dask.sql.bind.nodes import own_select
-from accel_dask.sql.bind.scans import EdgeBucket, Edges, Scan
+from accel_dask.sql.bind.scans import Edges, Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import Memo, Turn
 from accel_dask.sql.lexer.redaction import without_literals
@@ -37,9 +37,10 @@ class _Bucketed(NamedTuple):
     """A time dimension of a rollup, and the constants that a SELECT compares its column with."""
 
     column: int
-    grain: str
-    limits: tuple[Limit, ...]
     dimension: Dimension
+    limits: tuple[Limit, ...]
+    is_first: bool
+    """Whether the rollup is sorted by this dimension, so that DuckDB skips other periods."""
 
 
 class _Match(NamedTuple):
@@ -88,7 +89,7 @@ class RollupChooser:
         for number, (select, scan) in enumerate(zip(self._selects, scans, strict=True)):
             if select is None or not scan.route.rollups:
                 continue
-            if any(self._selects[other] is select for other in chosen):
+            if chosen and any(self._selects[other] is select for other in chosen):
                 continue  # joining two rollups would combine rows that do not match
             rollups = rollups_of(scan.route)
             key = number, rollups.keys, *[era(scan, column) for column in rollups.time_columns]
@@ -96,7 +97,11 @@ class RollupChooser:
             if matches is None:
                 with compile_lock():
                     matches = self._matches.put(key, self._match(select, scan))
-            best = matches if isinstance(matches, str) else _cheapest(scan, matches, values, avoid)
+            best = (
+                matches
+                if isinstance(matches, str)
+                else _cheapest(scan, rollups, matches, values, avoid)
+            )
             if isinstance(best, str):
                 notes.append(f"none for {scan.route.dataset_id}: {best}")
             else:
@@ -133,96 +138,72 @@ def _matched(match: RollupMatch, scan: Scan, files: RollupFiles) -> _Match | str
         return str(reason)
     columns = [column.name for column in scan.route.columns]
     times = tuple(
-        _Bucketed(columns.index(column.name), one.grain, match.times.limits(column.name), one)
-        for one, column in files.table.dimensions
+        _Bucketed(columns.index(column.name), one, match.times.limits(column.name), not number)
+        for number, (one, column) in enumerate(files.table.dimensions)
         if one.grain
     )
     return _Match(edits, times)
 
 
 def _cheapest(
-    scan: Scan, matches: Sequence[_Match | str], values: Values, avoid: Set[str]
+    scan: Scan, rollups: Rollups, matches: Sequence[_Match | str], values: Values, avoid: Set[str]
 ) -> Choice | str:
-    """Return the cheapest rollup for `scan`, or the reasons for rejecting all of them."""
-    cuts: dict[tuple[int, str], tuple[Cut, int]] = {}
-
-    def cut(time: _Bucketed) -> tuple[Cut, int]:
-        if (known := cuts.get(time[:2])) is None:
-            period = Period(scan.route, time.column, scan.shards, time.grain, time.limits)
-            found = cut_of(period, values)
-            known = cuts[time[:2]] = found, sum([rows_in(period, edge) for edge in found.edges])
-        return known
-
+    """Return the cheapest of the `rollups` of `scan`, or the reasons for rejecting all of them."""
+    periods: dict[int, Period] = {}
     best: tuple[float, int, RollupFiles, _Match] | None = None
-    all_files, table_rows = rollups_of(scan.route).files, scan.rows
-    outcomes = list(matches)
-    for number, match in enumerate(matches):
-        files = all_files[number]
+    reasons, table_rows = list(matches), math.inf if (n := scan.rows) is None else n
+    for number, (files, match) in enumerate(zip(rollups.files, matches, strict=True)):
         if files.table.name in scan.route.disabled_rollups:
-            outcomes[number] = "it is disabled, because it gave a wrong result"
-        elif not isinstance(match, str):
-            rows = files.rows(scan.shards)
-            try:
-                if not files.is_resident(scan.shards, frozenset()) or (
-                    table_rows is not None and rows >= table_rows
-                ):
-                    raise NoMatch(
-                        "the rollup is not loaded for every shard, or is not smaller than the table"
-                    )
-                if avoid and not files.is_resident(scan.shards, avoid):
-                    raise NoMatch("not all of its shards are in memory")
-                cost = _cost(files, match, rows, table_rows or math.inf, cut)
-            except NoMatch as reason:
-                outcomes[number] = str(reason)
-                continue
-            if best is None or cost < best[0]:
+            reasons[number] = "it is disabled, because it gave a wrong result"
+        elif isinstance(match, str):
+            continue
+        elif (
+            not files.loaded.issuperset(scan.shards)
+            or (rows := files.rows(scan.shards)) >= table_rows
+        ):
+            reasons[number] = (
+                "the rollup is not loaded for every shard, or is not smaller than the table"
+            )
+        elif avoid and not files.is_resident(scan.shards, avoid):
+            reasons[number] = "not all of its shards are in memory"
+        else:
+            for time in match.times:
+                if time.column not in periods:
+                    periods[time.column] = Period(scan, time.column, time.limits, values)
+            cost = _cost(match, periods, rows, table_rows)
+            if isinstance(cost, str):
+                reasons[number] = cost
+            elif best is None or cost < best[0]:
                 best = cost, rows, files, match
     if best is None:
-        both = zip(all_files, outcomes, strict=True)
-        return "; ".join([f"{files.table.name}: {why}" for files, why in both])
+        both = zip(rollups.files, reasons, strict=True)
+        return "; ".join([f"{files.table.name}: {reason}" for files, reason in both])
     _, rows, files, match = best
-    buckets = tuple(
-        EdgeBucket(
-            column=scan.route.columns[time.column].name, start=edge.start, end=edge.end,
-            shards=edge.shards, is_lower=edge.is_lower,
-        )
-        for time in match.times
-        for edge in cut(time)[0].edges
-    )  # fmt: skip
-    edges = Edges(route=scan.route, buckets=buckets, measures=files.row_sql) if buckets else None
+    buckets = [b for t in match.times for b in periods[t.column].cut(t.dimension.grain).edges]
+    shards = frozenset([index for bucket in buckets for index in bucket.shards])
+    edges = Edges(scan.route, tuple(buckets), files.row_sql, shards) if buckets else None
     return Choice(files, match, edges, rows)
 
 
 def _cost(
-    files: RollupFiles,
-    match: _Match,
-    rows: int,
-    table_rows: float,
-    cut: Callable[[_Bucketed], tuple[Cut, int]],
-) -> float:
+    match: _Match, periods: Mapping[int, Period], rows: int, table_rows: float
+) -> float | str:
     """Estimate the rows that a query reads from a rollup of `rows` rows and from the edges.
 
-    An edge is a time bucket that is only partly inside the query's time range.
-
-    Raises:
-        NoMatch: If reading the edges would not be cheaper than reading the table's rows.
+    An edge is a time bucket that is only partly inside the query's time range. If reading the edges
+    would not be cheaper than reading the table's rows, return the reason.
     """
     edges = edge_rows = 0
     share = 1.0
     for time in match.times:
-        found, partial_rows = cut(time)
-        if found.is_short:
-            raise NoMatch(f"the query's time range contains no whole bucket of {time.dimension}")
-        edges, edge_rows = edges + len(found.edges), edge_rows + partial_rows
-        # A rollup is sorted by its dimensions, so DuckDB skips rows only by the first one.
-        if time.dimension == files.table.dimensions[0][0]:
-            share = found.share
+        cut = periods[time.column].cut(time.dimension.grain)
+        if cut.is_short:
+            return f"the query's time range contains no whole bucket of {time.dimension}"
+        edges, edge_rows = edges + len(cut.edges), edge_rows + cut.rows
+        if time.is_first:
+            share = periods[time.column].share
     if edges > _MAX_EDGES:
-        raise NoMatch(
-            f"more than {_MAX_EDGES} time buckets are only partly within the query's filters"
-        )
+        return f"more than {_MAX_EDGES} time buckets are only partly within the query's filters"
     if edges and edge_rows >= table_rows:
-        raise NoMatch(
-            "all rows are in time buckets that are only partly within the query's time range"
-        )
+        return "all rows are in time buckets that are only partly within the query's time range"
     return rows * share + edge_rows

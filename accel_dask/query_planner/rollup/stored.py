@@ -40,7 +40,7 @@ class RollupFiles(NamedTuple):
 
     def is_resident(self, shards: Sequence[int], avoid: Set[str]) -> bool:
         """Return whether the files of `shards` are in memory on executors outside `avoid`."""
-        return (_loaded(self.route, avoid) if avoid else self.loaded).issuperset(shards)
+        return _loaded(self.route, avoid).issuperset(shards)
 
 
 class Rollups(NamedTuple):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
+from typing import NamedTuple
 
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.routing import DatasetRoute
@@ -11,8 +13,7 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.sql.tree import TableReference
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EdgeBucket:
+class EdgeBucket(NamedTuple):
     """A time bucket that is only partly inside the query's time range.
 
     The query reads such a bucket from the dataset's rows instead of the rollup.
@@ -37,8 +38,7 @@ class EdgeBucket:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Edges:
+class Edges(NamedTuple):
     """The dataset rows that a scan reads in addition to a rollup.
 
     These rows belong to time buckets that are only partly inside the query's time range.
@@ -52,15 +52,11 @@ class Edges:
     buckets: tuple[EdgeBucket, ...]
     measures: Mapping[str, str]
     """Maps each measure column of the rollup to SQL that computes the measure for a single row."""
-
-    @property
-    def shards(self) -> tuple[ShardSummary, ...]:
-        """The shards whose rows are read."""
-        indexes = {index for bucket in self.buckets for index in bucket.shards}
-        return tuple(self.route.shards[index] for index in sorted(indexes))
+    shards: frozenset[int]
+    """The indexes of the shards of all `buckets`."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Scan:
     """A resolved table reference, with the epoch and the shards that it reads."""
 
@@ -71,12 +67,13 @@ class Scan:
     edges: Edges | None = None
     """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
 
-    @property
+    @cached_property
     def attachments(self) -> dict[Attachment, ShardSummary]:
         """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
         name, epoch = self.route.dataset_id.name, self.route.epoch
         shards = [self.route.shards[index] for index in self.shards]
-        shards += self.edges.shards if self.edges else ()
+        if self.edges is not None:
+            shards += [self.edges.route.shards[index] for index in sorted(self.edges.shards)]
         return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
 
     @property
@@ -88,8 +85,7 @@ class Scan:
         shards, edges = self.route.shards, self.edges
         if edges is None:
             return [shards[index] for index in self.shards]
-        partial = {index for bucket in edges.buckets for index in bucket.shards}
-        return [(edges.route.shards if i in partial else shards)[i] for i in self.shards]
+        return [(edges.route.shards if i in edges.shards else shards)[i] for i in self.shards]
 
     @property
     def rows(self) -> int | None:
