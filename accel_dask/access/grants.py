@@ -17,7 +17,8 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
-from accel_dask.sql.frontends.duckdb.lexemes import LexemeKind, tokenize
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import EnumCasts, enum_casts

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final, TypeVar
 
 from sqlglot import exp
@@ -97,7 +98,7 @@ class LiteralParameter:
     """The literal's node. If a whole IN list is treated as one value, this is the IN node."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ParsedQuery:
     """A parsed statement that the SQL gate has checked and accepted.
 
@@ -135,7 +136,12 @@ class ParsedQuery:
 
     def find_all(self, *kinds: type[_T]) -> list[_T]:
         """Return the `nodes` that are instances of one of `kinds`."""
-        return [node for node in self.nodes if isinstance(node, kinds)]
+        found = {kind for kind in self._kinds if issubclass(kind, kinds)}
+        return [node for node in self.nodes if type(node) in found] if found else []  # type: ignore[misc]
+
+    @cached_property
+    def _kinds(self) -> set[type]:
+        return set(map(type, self.nodes))
 
 
 Values = Sequence[str]

@@ -8,8 +8,8 @@ from these lexemes, so DuckDB receives nothing that the gate has not checked.
 from __future__ import annotations
 
 import re
-from enum import Enum
-from typing import Final, NamedTuple
+from itertools import pairwise
+from typing import Final
 
 from sqlglot.dialects.duckdb import DuckDB
 from sqlglot.errors import TokenError
@@ -24,7 +24,7 @@ from accel_dask.sql.frontends.duckdb.keywords import (
     SYSTEM_PREFIXES,
     TYPES_WITH_ARGUMENTS,
 )
-from accel_dask.sql.frontends.duckdb.plain_tokens import plain_tokens
+from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind, plain_tokens
 from accel_dask.sql.frontends.duckdb.words import mark_names
 from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
@@ -36,24 +36,6 @@ MAX_UNARY_RUN: Final = 20
 MAX_SUBSCRIPT_RUN: Final = 20
 
 _DIALECT = DuckDB()
-
-
-class LexemeKind(Enum):
-    WORD = "word"
-    QUOTED = "quoted identifier"
-    TEXT = "string"
-    NUMBER = "number"
-    SYMBOL = "symbol"
-
-
-class Lexeme(NamedTuple):
-    text: str
-    start: int
-    """The offset in the user's SQL text."""
-    end: int
-    kind: LexemeKind
-    word: str = ""
-    """The lowercase name of a word or quoted identifier, or '' for any other lexeme."""
 
 
 _SPELLINGS: Final = (
@@ -115,8 +97,16 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
             f"The SQL text has {size:,} bytes, which exceeds the limit of {MAX_TEXT_BYTES:,}. "
             "Shorten the statement, for example by passing long values as parameters."
         )
+    tokens, lexemes, first_lexemes = plain_tokens(sql) or any_tokens(sql)
+    _check_nesting(lexemes)
+    mark_names(tokens)
+    return tokens, lexemes, first_lexemes
+
+
+def any_tokens(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
+    """Tokenize `sql` with sqlglot, and check the spelling of each token; see `tokenize`."""
     try:
-        tokens = plain_tokens(sql) or _DIALECT.tokenize(sql)
+        tokens = _DIALECT.tokenize(sql)
     except TokenError as error:
         invalid = InvalidQuery(f"The SQL text cannot be tokenized: {_first_line(error)}")
         invalid.span = unterminated_span(sql)
@@ -132,8 +122,6 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
         if first.kind is _WORD and not first.text.isascii():
             _check_is_name(token)
         lexemes.extend(pieces)
-    _check_nesting(lexemes)
-    mark_names(tokens)
     return tokens, lexemes, first_lexemes
 
 
@@ -241,9 +229,8 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
     Raises:
         UnsupportedQuery: If a function is not allowed, or a name is reserved by DuckDB.
     """
-    for index, lexeme in enumerate(lexemes):
-        name = lexeme.word
-        if name and (
+    for name in dict.fromkeys([lexeme.word for lexeme in lexemes]):
+        if (
             name in SYSTEM_NAMES
             or name.startswith(SYSTEM_PREFIXES)
             or _SHARD_DATABASE.fullmatch(name)
@@ -252,14 +239,11 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
                 f"The name {name!r} is reserved for DuckDB's system objects and cannot be used. "
                 "If it is an alias, choose another one."
             )
-        following = lexemes[index + 1] if index + 1 < len(lexemes) else None
-        if following is None:
-            continue
-        before = lexemes[index - 1].text if index else ""
-        if name and following.text == "(" and index not in declared:
-            _check_call(lexeme, name, before)
+    for index, (lexeme, following) in enumerate(pairwise(lexemes)):
         if following.kind is _TEXT:
-            _check_before_text(lexeme, name)
+            _check_before_text(lexeme, lexeme.word)
+        elif following.text == "(" and lexeme.word and index not in declared:
+            _check_call(lexeme, lexeme.word, lexemes[index - 1].text if index else "")
 
 
 def _check_call(lexeme: Lexeme, name: str, before: str) -> None:

@@ -17,13 +17,8 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
 from accel_dask.sql.frontends.duckdb.grammar import LACKS_FROM
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
-from accel_dask.sql.frontends.duckdb.lexemes import (
-    Lexeme,
-    LexemeKind,
-    check_calls,
-    render,
-    tokenize,
-)
+from accel_dask.sql.frontends.duckdb.lexemes import check_calls, render, tokenize
+from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.statement import check_tree, nodes_of, parse_statement
 from accel_dask.sql.functions.table import SIZED

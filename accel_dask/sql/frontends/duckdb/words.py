@@ -73,6 +73,8 @@ def mark_names(tokens: list[Token]) -> None:
     """Mark a token as an identifier if DuckDB reads it as a name. `tokens` is modified in place."""
     last = len(tokens) - 1
     for index, token in enumerate(tokens):
+        if token.token_type not in _RULES and token.text.lower() not in {"if", "groups"}:
+            continue
         if _is_leading_frame_unit(tokens, index):
             token.token_type = _T.RANGE  # sqlglot takes the unit from the token's text.
             continue

@@ -16,7 +16,7 @@ from test_gate_against_engine import SEEDS, mangled
 
 from accel_dask.errors import QueryError
 from accel_dask.sql.frontends.duckdb.grammar import Parser
-from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.frontends.duckdb.lexemes import any_tokens, tokenize
 from accel_dask.sql.frontends.duckdb.lookahead import LookaheadParser
 from accel_dask.sql.frontends.duckdb.plain_tokens import plain_tokens
 
@@ -64,9 +64,10 @@ def _fields(tokens: list[Token]) -> list[list[object]]:
 
 def _is_plain(sql: str) -> bool:
     """Return whether `sql` is plain, and fail if its tokens differ from sqlglot's."""
-    tokens = plain_tokens(sql)
-    assert tokens is None or _fields(tokens) == _fields(DIALECT.tokenize(sql)), sql
-    return tokens is not None
+    if (plain := plain_tokens(sql)) is not None:
+        expected = any_tokens(sql)
+        assert (_fields(plain[0]), *plain[1:]) == (_fields(expected[0]), *expected[1:]), sql
+    return plain is not None
 
 
 def test_keywords_have_sqlglots_tokens() -> None:
