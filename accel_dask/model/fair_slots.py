@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, TypeVar
+
+from msgspec import Struct
 
 W = TypeVar("W", bound=Hashable)
 
@@ -25,7 +26,7 @@ _HEAVY_CPU_MS: Final = 50.0
 _HEAVY_FACTOR: Final = 4
 
 
-class Capacity(NamedTuple):
+class Capacity(Struct, frozen=True):
     """The slots that a process can assign to one tenant."""
 
     limit: int
@@ -37,8 +38,7 @@ class Capacity(NamedTuple):
     """Users who are known to occupy slots in the other processes."""
 
 
-@dataclass(frozen=True, slots=True)
-class Assignment:
+class Assignment(Struct, frozen=True):
     """A slot that a user occupies."""
 
     user: str
@@ -89,9 +89,12 @@ class FairSlots(Generic[W]):
 
     def try_start(self, query: W, user: str, capacity: Capacity) -> bool:
         """Assign a slot to a new query if it need not wait, and return whether it has one."""
-        if not self._can_start(user, capacity) or self._next_query(capacity) is not None:
+        is_full = len(self.running) >= capacity.limit
+        if (is_full and not self._can_start(user, capacity)) or (
+            self.waiting and self._next_query(capacity) is not None
+        ):
             return False
-        self._assign(query, Assignment(user, len(self.running) >= capacity.limit))
+        self._assign(query, Assignment(user, is_full))
         return True
 
     def join(self, query: W, user: str) -> None:
@@ -155,7 +158,7 @@ class FairSlots(Generic[W]):
     def _assign(self, query: W, slot: Assignment) -> None:
         self.running[query] = slot
         self._in_reserve += slot.is_reserve
-        self._counts[slot.user] = self.running_of(slot.user) + 1
+        self._counts[slot.user] = self._counts.get(slot.user, 0) + 1
 
 
 def has_room(limit: int, used: int, used_by_user: int, amount: int = 1) -> bool:

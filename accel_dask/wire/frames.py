@@ -28,13 +28,13 @@ import contextlib
 import json
 import socket
 import struct
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NoReturn, TypeAlias
 
 import pyarrow as pa
+from msgspec import Struct
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, MalformedData, error_class
 from accel_dask.model.serving.ticket import HEAD_BYTES, MAX_SMALL_BYTES
@@ -47,6 +47,8 @@ _ALIGNMENT: Final = 8
 _MAX_CACHED_SCHEMA_BYTES: Final = 4096
 _UNREADABLE: Final = (pa.ArrowException, OSError, EOFError, ValueError, KeyError, TypeError)
 """The exceptions that decoding a malformed payload can raise."""
+_DONTWAIT: Final = int(socket.MSG_DONTWAIT)
+_PEEK: Final = int(socket.MSG_PEEK | socket.MSG_DONTWAIT)
 _KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
 
 Payload: TypeAlias = "bytes | memoryview | pa.Buffer"
@@ -62,8 +64,7 @@ class FrameKind(IntEnum):
     PING = 7
 
 
-@dataclass(frozen=True, slots=True)
-class Frame:
+class Frame(Struct, frozen=True):
     kind: FrameKind
     payload: memoryview
 
@@ -92,10 +93,12 @@ def read_schema(payload: memoryview) -> pa.Schema:
     Raises:
         ExecutorUnavailable: If the payload is malformed.
     """
-    with _readable():
+    try:
         if len(payload) <= _MAX_CACHED_SCHEMA_BYTES:
             return _cached_schema(bytes(payload))
         return pa.ipc.read_schema(pa.py_buffer(payload))
+    except _UNREADABLE as error:
+        _raise_undecodable(error)
 
 
 @lru_cache(maxsize=256)
@@ -109,10 +112,12 @@ def read_batch(payload: memoryview, schema: pa.Schema) -> pa.RecordBatch:
     Raises:
         ExecutorUnavailable: If the payload is malformed or does not match `schema`.
     """
-    with _readable():
+    try:
         batch = pa.ipc.read_record_batch(pa.py_buffer(payload), schema)
         batch.validate()
         return batch
+    except _UNREADABLE as error:
+        _raise_undecodable(error)
 
 
 def read_error(payload: memoryview) -> AccelError:
@@ -121,19 +126,17 @@ def read_error(payload: memoryview) -> AccelError:
     Raises:
         ExecutorUnavailable: If the payload is malformed.
     """
-    with _readable():
+    try:
         fields: dict[str, Any] = json.loads(bytes(payload))
         return error_class(fields["code"])(fields["message"])
-
-
-@contextlib.contextmanager
-def _readable() -> Iterator[None]:
-    try:
-        yield
-    except MemoryError:  # ArrowMemoryError would otherwise match `_UNREADABLE`.
-        raise
     except _UNREADABLE as error:
-        raise ExecutorUnavailable(f"Could not decode the executor's response: {error}") from error
+        _raise_undecodable(error)
+
+
+def _raise_undecodable(error: Exception) -> NoReturn:
+    if isinstance(error, MemoryError):  # ArrowMemoryError also matches `_UNREADABLE`.
+        raise error
+    raise ExecutorUnavailable(f"Could not decode the executor's response: {error}") from error
 
 
 def send(sock: socket.socket, buffers: Sequence[Payload]) -> None:
@@ -154,7 +157,7 @@ def send_now(sock: socket.socket, buffers: Sequence[Payload]) -> Sequence[Payloa
         OSError: If the peer has disconnected.
     """
     try:
-        count = sock.sendmsg(buffers, (), socket.MSG_DONTWAIT)
+        count = sock.sendmsg(buffers, (), _DONTWAIT)
     except BlockingIOError:
         return buffers
     if count == sum(map(len, buffers)):
@@ -196,7 +199,7 @@ def set_send_seconds(sock: socket.socket, seconds: float) -> None:
 def has_ended(sock: socket.socket) -> bool:
     """Check, without blocking, whether the peer has closed the connection."""
     try:
-        return sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == b""
+        return sock.recv(1, _PEEK) == b""
     except BlockingIOError:
         return False
     except OSError:
@@ -206,7 +209,7 @@ def has_ended(sock: socket.socket) -> bool:
 def is_quiet(sock: socket.socket) -> bool:
     """Check, without blocking, whether the connection is open and has no unread data."""
     try:
-        sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        sock.recv(1, _PEEK)
     except BlockingIOError:
         return True
     except OSError:
@@ -263,18 +266,14 @@ class FrameReader:
             ExecutorUnavailable: If the connection was closed or failed.
             MalformedData: If the data is not a valid frame.
         """
-        found = self._next(0)
+        found = self.poll(0)
         assert found is not None
         return found
 
-    def poll(self) -> Frame | None:
+    def poll(self, flags: int = _DONTWAIT) -> Frame | None:
         """Return the next frame, or None if it has not fully arrived. See `read` for errors."""
-        return self._next(socket.MSG_DONTWAIT)
-
-    def _next(self, flags: int) -> Frame | None:
         while True:
-            found = self._parse_frame()
-            if found is not None:
+            if (self._rest or self._large) and (found := self._parse_frame()) is not None:
                 return found
             try:
                 self._fill(flags)

@@ -17,12 +17,15 @@ log = logging.getLogger(__name__)
 class Incoming:
     """The state of a response that is being received. Pass each frame to `take`, in order."""
 
-    def __init__(self) -> None:
-        self.schema: pa.Schema | None = None
-        self.is_complete = False
-        self.has_error_frame = False
-        """Whether the response ended with an ERROR frame from the executor."""
-        self._measured = b""
+    schema: pa.Schema = None
+    """The schema of the result, or None until it has arrived."""
+    message: bytes | memoryview = b""
+    """The most recent batch as an Arrow IPC message, until the response is complete."""
+    is_complete = False
+    has_error_frame = False
+    """Whether the response ended with an ERROR frame from the executor."""
+    measured: Measured | None = None
+    """The executor's measurements. None until the result is complete, or if none were sent."""
 
     def take(self, frame: Frame) -> pa.RecordBatch | None:
         """Process a frame and return its batch, or None for a SCHEMA or END frame.
@@ -32,30 +35,25 @@ class Incoming:
             ExecutorUnavailable: If the frame is malformed or out of order.
             MemoryError: If there is not enough memory to decode the frame.
         """
-        if frame.kind is FrameKind.ERROR:
-            error = read_error(frame.payload)
+        kind, payload = frame.kind, frame.payload
+        if self.schema is None:
+            if kind is FrameKind.SCHEMA:
+                self.schema = read_schema(payload)
+                return None
+        elif kind is FrameKind.BATCH:
+            self.message = payload
+            return read_batch(payload, self.schema)
+        elif kind is FrameKind.END:
+            self.is_complete, self.message = True, b""
+            try:
+                self.measured = decode(bytes(payload), Measured) if payload else None
+            except MalformedData as error:
+                log.warning("Could not decode an executor's measurements of a query: %s", error)
+            return None
+        if kind is FrameKind.ERROR:
+            reported = read_error(payload)
             self.has_error_frame = True
-            raise error
-        if frame.kind is FrameKind.SCHEMA and self.schema is None:
-            self.schema = read_schema(frame.payload)
-            return None
-        if frame.kind is FrameKind.BATCH and self.schema is not None:
-            return read_batch(frame.payload, self.schema)
-        if frame.kind is FrameKind.END and self.schema is not None:
-            self._measured = bytes(frame.payload)
-            self.is_complete = True
-            return None
+            raise reported
         raise ExecutorUnavailable(
-            f"The executor's response contains an unexpected {frame.kind.name} frame."
+            f"The executor's response contains an unexpected {kind.name} frame."
         )
-
-    def measured(self) -> Measured | None:
-        """Return the executor's measurements of the query, such as its CPU time.
-
-        Return None if the response is incomplete or has no valid measurements.
-        """
-        try:
-            return decode(self._measured, Measured) if self._measured else None
-        except MalformedData as error:
-            log.warning("Could not decode an executor's measurements of a query: %s", error)
-            return None

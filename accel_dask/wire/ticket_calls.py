@@ -56,6 +56,7 @@ _REPING_SECONDS: Final = 1.0
 """The interval between pings while a caller is waiting for an unresponsive executor."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
+_LAST_FRAMES: Final = (FrameKind.END, FrameKind.ERROR)
 _NEVER: Final = (0.0, 0.0)
 _MAX_IDLE: Final = 32
 """The maximum number of idle connections to one executor."""
@@ -99,15 +100,6 @@ class TicketCall:
         """
         self._reader.admit = admit
 
-    def send(self, ticket: bytes) -> None:
-        """Send `ticket` to the executor.
-
-        Raises:
-            ExecutorUnavailable: If the ticket cannot be sent. The call is then closed.
-        """
-        self._unsent = frame(FrameKind.TICKET, ticket)
-        self.send_rest()
-
     def send_now(self, kind: FrameKind, ticket: bytes) -> bool:
         """Send as much of a frame as possible without blocking.
 
@@ -123,7 +115,7 @@ class TicketCall:
         return not self._unsent
 
     def send_rest(self) -> None:
-        """Send the remainder of the frame. Raises the same errors as `send`."""
+        """Send the remainder of the frame. Raises the same errors as `send_now`."""
         try:
             send(self._socket, self._unsent)
         except OSError as error:
@@ -145,9 +137,9 @@ class TicketCall:
         except MalformedData as error:
             raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
         if found is not None and (
-            found.kind in (FrameKind.END, FrameKind.ERROR)
+            found.kind in _LAST_FRAMES
             # Without TLS, an executor soon closes a connection that has sent only pings.
-            or (found.kind is FrameKind.PING and isinstance(self._socket, TlsSocket))
+            or (isinstance(self._socket, TlsSocket) and found.kind is FrameKind.PING)
         ):
             self._is_complete = self._reader.is_between_frames
         return found
@@ -241,7 +233,8 @@ class Connections:
             ExecutorUnavailable: If the executor is unreachable or the ticket cannot be sent.
         """
         call = self.idle(to) or self.connect(to)
-        call.send(ticket)
+        if not call.send_now(FrameKind.TICKET, ticket):
+            call.send_rest()
         return call
 
     def idle(self, to: str) -> TicketCall | None:

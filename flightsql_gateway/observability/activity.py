@@ -104,11 +104,11 @@ def _slowest_first(queries: Iterable[T]) -> list[T]:
 def _interleaved(queries: Iterable[T]) -> list[T]:
     """Interleave the queries by tenant, so that a busy tenant does not hide the others."""
     seen: Counter[str] = Counter()
-    turns = []
+    ranked = []
     for query in queries:
         seen[query.tenant] += 1
-        turns.append((seen[query.tenant], query))
-    return [query for _, query in sorted(turns, key=lambda turn: turn[0])[:_SHOWN]]
+        ranked.append((seen[query.tenant], query))
+    return [query for _, query in sorted(ranked, key=lambda pair: pair[0])[:_SHOWN]]
 
 
 def outline(sql: str) -> str:

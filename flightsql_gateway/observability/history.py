@@ -1,57 +1,58 @@
-"""Keeps totals for each query shape, which is a group of similar queries.
+"""Keeps totals for groups of similar queries, from which `accel-dask suggest` proposes rollups.
 
-Rollups are proposed from these totals.
-
-Recording a query only appends it to a queue. A background thread derives the shape later. If that
-thread falls behind, the oldest queries are dropped, so the totals cover only a sample.
+Finding a statement's group takes longer than the rest of its bookkeeping, so it is deferred until
+the totals are read. Each tenant has totals for up to `MAX_STATEMENTS` statements.
+Beyond that, the cheapest statements are merged into a weighted sample, and the totals of a group
+are unbiased estimates.
 """
 
 from __future__ import annotations
 
+import random
 import threading
-from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
-from functools import lru_cache
 from typing import Final
+
+from msgspec import Struct
 
 from accel_dask.model.ids import TenantId
 from accel_dask.sql.frontends.duckdb.shapes import shape_of
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
-_MAX_PENDING: Final = 4096
-_FOLD_AT: Final = 64
+MAX_STATEMENTS: Final = 1024
 _MAX_SHAPES: Final = 500
-"""The maximum number of query shapes that are tracked per tenant.
-
-At the limit, the shape with the least total run time is evicted.
-"""
-
-_shape_of = lru_cache(maxsize=2048)(shape_of)
+"""The maximum number of groups in a report. Those with the least total run time are omitted."""
+_MIN_MS: Final = 0.001
 
 
-@dataclass(slots=True)
-class ShapeTotals:
+class ShapeTotals(Struct):
     """The totals of one query shape. A query shape is a group of similar queries."""
 
     shape: str
-    queries: int = 0
-    total_ms: float = 0.0
-    from_rollups: int = 0
+    queries: int
+    total_ms: float
+    from_rollups: int
     """The number of queries that read a rollup."""
-    sample: str = ""
-    """The most recent statement of this shape.
+    sample: str
+    """A recent statement of this shape.
 
     Unlike `shape`, the statement includes its constants. A proposed rollup may need these constants
     in its measures.
     """
 
 
-_Shapes = dict[str, ShapeTotals]
+class _Totals(Struct, gc=False):
+    """The totals of one statement, including its share of the statements that were merged away."""
+
+    ms: float = 0.0
+    queries: float = 0.0
+    from_rollups: float = 0.0
+    shape: str | None = None
+    """None until it is computed, and empty if the statement has no shape."""
 
 
 class History:
-    """The totals of each tenant's queries, grouped by query shape. Thread-safe."""
+    """The totals of each tenant's queries. Thread-safe."""
 
     def __init__(
         self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
@@ -62,56 +63,61 @@ class History:
         history yet.
         """
         self._flush = flush
-        self._pending: deque[tuple[_Shapes, str, float, bool, int]] = deque(maxlen=_MAX_PENDING)
-        self._totals = TenantLocal[_Shapes](tenants, lambda _: {})
+        self._statements = TenantLocal[dict[str, _Totals]](tenants, lambda _: {})
+        """Each tenant's totals by statement. The most recent statement comes last."""
         self._lock = threading.Lock()
-        self._is_full = threading.Event()
-        self._folder: threading.Thread | None = None
 
     def add(
         self, tenant: TenantId, sql: str, total_ms: float, *, is_rollup: bool, repeats: int = 1
     ) -> None:
         """Record `repeats` successful runs of a query, each of which took `total_ms`."""
-        self._pending.append((self._totals[tenant], sql, total_ms, is_rollup, repeats))
-        if len(self._pending) >= _FOLD_AT:
-            self._is_full.set()
-            if self._folder is None:
-                self._start()
+        statements = self._statements[tenant]
+        with self._lock:
+            totals = statements[sql] = statements.pop(sql, _Totals())
+            totals.ms += max(total_ms, _MIN_MS) * repeats
+            totals.queries += repeats
+            totals.from_rollups += is_rollup * repeats
+            if len(statements) > MAX_STATEMENTS:
+                _merge_cheapest(statements)
 
     def shapes(self, tenant: TenantId) -> tuple[ShapeTotals, ...]:
         """Return the totals for each of the tenant's query shapes, longest total time first."""
         self._flush()
-        self._fold()
         with self._lock:
-            shapes = tuple((self._totals.get(tenant) or {}).values())
-        return tuple(sorted(shapes, key=lambda totals: -totals.total_ms))
+            statements = dict(self._statements.get(tenant) or {})
+        groups: dict[str, list[_Totals]] = {}
+        samples = {}
+        for sql, totals in statements.items():
+            if totals.shape is None:
+                totals.shape = shape_of(sql) or ""
+            if totals.shape:
+                groups.setdefault(totals.shape, []).append(totals)
+                samples[totals.shape] = sql
+        shapes = (
+            ShapeTotals(
+                shape,
+                queries=round(sum(one.queries for one in group)),
+                total_ms=sum(one.ms for one in group),
+                from_rollups=round(sum(one.from_rollups for one in group)),
+                sample=samples[shape],
+            )
+            for shape, group in groups.items()
+        )
+        return tuple(sorted(shapes, key=lambda totals: -totals.total_ms)[:_MAX_SHAPES])
 
-    def _start(self) -> None:
-        with self._lock:
-            if self._folder is None:
-                self._folder = threading.Thread(target=self._run, name="history", daemon=True)
-                self._folder.start()
 
-    def _run(self) -> None:
-        while True:
-            self._is_full.wait()
-            self._is_full.clear()
-            self._fold()
+def _merge_cheapest(statements: dict[str, _Totals]) -> None:
+    """Merge the cheaper half of `statements` in pairs, without changing any expected total.
 
-    def _fold(self) -> None:
-        while True:
-            try:
-                totals, sql, total_ms, is_rollup, repeats = self._pending.popleft()
-            except IndexError:
-                return
-            shape = _shape_of(sql)
-            if shape is None:
-                continue
-            with self._lock:
-                if shape not in totals and len(totals) >= _MAX_SHAPES:
-                    del totals[min(totals, key=lambda key: totals[key].total_ms)]
-                entry = totals.setdefault(shape, ShapeTotals(shape))
-                entry.queries += repeats
-                entry.total_ms += total_ms * repeats
-                entry.from_rollups += is_rollup * repeats
-                entry.sample = sql
+    A statement survives with a probability that is proportional to its time, and its totals are
+    divided by that probability (Horvitz and Thompson, 1952).
+    """
+    cheapest = sorted(statements, key=lambda sql: statements[sql].ms)[: len(statements) // 2]
+    for first, second in zip(cheapest[::2], cheapest[1::2], strict=False):
+        pair_ms = statements[first].ms + statements[second].ms
+        keeps_first = random.random() * pair_ms < statements[first].ms  # noqa: S311 - no secret
+        del statements[second if keeps_first else first]
+        kept = statements[first if keeps_first else second]
+        kept.queries *= pair_ms / kept.ms
+        kept.from_rollups *= pair_ms / kept.ms
+        kept.ms = pair_ms

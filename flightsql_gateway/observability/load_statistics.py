@@ -9,7 +9,9 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import accumulate
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import QuerySample, TenantLatency
@@ -23,7 +25,7 @@ _MAX_SAMPLES: Final = 5_000
 _MAX_LATENCIES: Final = 32
 
 
-class _Sample(NamedTuple):
+class _Sample(Struct, order=True, gc=False):
     """The query duration from one receipt. Samples are ordered by duration."""
 
     total_ms: float

@@ -37,7 +37,7 @@ from flightsql_gateway.pipeline.catalog.system_tables import SystemTables
 from flightsql_gateway.pipeline.constant_statements import local_plan
 from flightsql_gateway.pipeline.describe import Descriptions
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
-from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
+from flightsql_gateway.pipeline.execution.tickets import ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
 from flightsql_gateway.pipeline.local import evaluate_locally
@@ -255,11 +255,8 @@ class Pipeline:
         try:
             self.user_rates.admit(query.principal, self.routing.current())
             plan = self.planner.plan(query, record)
-            context = TicketContext(
-                query_id=record.query_id, user=query.principal.user, parameters=b"",
-                describe_only=False, key=self.routing.ticket_key(),
-            )  # fmt: skip
-            signed = ticket_of(plan, plan.fragments[0], context, plan.limits.deadline_ms / 1000)
+            key, seconds = self.routing.ticket_key(), plan.limits.deadline_ms / 1000
+            signed = ticket_of(plan, key, seconds, record.query_id, query.principal.user)
         except BaseException as error:
             record.finish(error)
             raise
@@ -401,11 +398,14 @@ class Pipeline:
         `error` comes from the attempt to run the query in memory. It is None if there has been no
         such attempt yet.
         """
-        # After an error, the deadline may already have passed, so ignore the deadline. Only a
-        # cancellation by the client interrupts the wait for the parser.
-        is_cancelled = running.raise_if_ended if error is None else running.scope.is_cancelled
+        if error is None:
+            table, is_cancelled = running.table, running.raise_if_ended
+        else:
+            # The deadline may already have passed, so only a cancellation by the client interrupts
+            # the wait for the parser.
+            table, is_cancelled = self.routing.current(), running.scope.is_cancelled
         statement_of = partial(self.planner.statement, is_cancelled=is_cancelled)
-        return fallback_request(running.query, self.routing.current(), error, statement_of)
+        return fallback_request(running.query, table, error, statement_of)
 
     def _fall_back(self, running: RunningQuery, request: FallbackRequest) -> BatchStream:
         """Run the query on its fallback engine."""

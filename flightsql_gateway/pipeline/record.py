@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import secrets
+import os
 import time
-from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
@@ -13,8 +13,7 @@ from accel_dask.errors import AccelError
 from accel_dask.model.routing import ExecutorRoute
 from accel_dask.model.serving.activity import QuerySample
 from accel_dask.model.serving.measured import Measured
-from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.plan import FragmentKind, Part, QueryPlan, Verdict
+from accel_dask.query_planner.plan import FragmentKind, Part, QueryPlan
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import (
     DatasetReceipt,
@@ -33,6 +32,7 @@ _LIMITS: Final = (
     "max_scan_rows", "max_scan_bytes", "max_cold_scan_bytes", "max_gather_rows", "max_gather_bytes",
 )  # fmt: skip
 """The quota fields that limit a single query."""
+_limits_of: Final = attrgetter(*_LIMITS)
 
 
 class BatchStream(Protocol):
@@ -71,28 +71,28 @@ class BatchStream(Protocol):
 class QueryRecord:
     """The data for the receipt of one query. Each stage of the pipeline fills in its part."""
 
+    plan: QueryPlan | None = None
+    stream: BatchStream | None = None
+    fallback: FallbackNote | None = None
+    has_tried_fallback = False
+    note = ""
+    """Additional text to append to the `reason` field of the receipt."""
+    not_cached = ""
+    """Why the result did not come from the result cache."""
+    saved_cpu_ms: float | None = None
+    """The CPU time that a cache hit saved. None if the query was not a hit."""
+    queue_ms = run_ms = _total_ms = 0.0
+    rows = bytes = 0
+    error: AccelError | None = None
+    _outcome = ""
+    """`OK` or an error code, once the query has finished."""
+    _reason = _public_reason = ""
+
     def __init__(self, query: Query, observations: Observations) -> None:
-        self.query_id: Final = secrets.token_hex(16)
-        self.plan: QueryPlan | None = None
-        self.stream: BatchStream | None = None
-        self.fallback: FallbackNote | None = None
-        self.has_tried_fallback = False
-        self.note = ""
-        """Additional text to append to the `reason` field of the receipt."""
-        self.not_cached = ""
-        """Why the result did not come from the result cache."""
-        self.saved_cpu_ms: float | None = None
-        """The CPU time that a cache hit saved. None if the query was not a hit."""
+        self.query_id: Final = os.urandom(16).hex()
         self.plan_ms = query.translate_ms
-        self.queue_ms = self.run_ms = 0.0
-        self.rows = self.bytes = 0
-        self.error: AccelError | None = None
         self.query = query
         self._observations = observations
-        self._outcome = ""
-        """`OK` or an error code, once the query has finished."""
-        self._reason = self._public_reason = ""
-        self._total_ms = 0.0
         self._started = time.monotonic() - query.translate_ms / 1000
         self._started_at_ms = int(time.time() * 1000)
         if not query.describe_only:
@@ -214,7 +214,7 @@ class QueryRecord:
             datasets=_datasets(plan, executor),
             executor=_name_of(executor) if executor else "",
             executors=_executors(plan) if executor and plan else 0,
-            verdict=_verdict(plan.verdict) if plan else "",
+            verdict=str(plan.verdict) if plan else "",
             started_at_ms=self._started_at_ms,
             plan_ms=round(self.plan_ms, 3),
             queue_ms=round(self.queue_ms, 3),
@@ -224,22 +224,11 @@ class QueryRecord:
             bytes=self.bytes,
             retries=self.stream.retries if self.stream else 0,
             predicted_scan_rows=plan.verdict.scan_rows if plan else None,
-            limits=_limits(plan.limits) if plan else {},
+            limits=dict(zip(_LIMITS, _limits_of(plan.limits), strict=True)) if plan else {},
             **self._reuse(plan),
             request=query.options.name,
             **_measured(plan, measured),
         )
-
-
-# These values repeat for every query that uses a cached plan.
-@lru_cache(maxsize=1000)
-def _verdict(verdict: Verdict) -> str:
-    return str(verdict)
-
-
-@lru_cache(maxsize=1000)
-def _limits(quota: Quota) -> dict[str, int]:
-    return {name: getattr(quota, name) for name in _LIMITS}
 
 
 def _tables(plan: QueryPlan | None) -> tuple[str, ...]:

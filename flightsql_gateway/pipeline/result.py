@@ -88,7 +88,9 @@ class QueryResult:
             self._close(self._cause_of(error))
             raise self._record.error or error from error
         self._record.rows += batch.num_rows
-        self._record.bytes += (size := batch.nbytes)
+        # `nbytes` is 30 times slower. Only a fallback engine returns slices, which need it.
+        size = batch.nbytes if self._record.fallback else batch.get_total_buffer_size()
+        self._record.bytes += size
         self._scope.pause()
         if size >= LARGE_BATCH_BYTES:
             self._pause()

@@ -25,7 +25,6 @@ from flightsql_gateway.pipeline.requests.cancellation import (
     CancelMonitor,
     CancelScope,
     ClientLimit,
-    client_check_interval,
 )
 
 ACME = TenantId("acme")
@@ -227,7 +226,7 @@ def test_closed_scope_is_not_polled(watch: CancelMonitor) -> None:
     assert len(checks) == count
 
 
-def test_older_scopes_are_checked_less_often() -> None:
+def test_client_is_not_checked_in_every_round() -> None:
     checks: list[float] = []
     now = 0.0
 
@@ -242,10 +241,6 @@ def test_older_scopes_are_checked_less_often() -> None:
         now += 0.01
     assert max(after - before for before, after in pairwise([0.0, *checks, now])) < 0.07
     assert len(checks) < 35  # It would be 70 without backoff.
-    assert client_check_interval(0.0) == 0.01
-    assert (
-        client_check_interval(60.0) == 0.05
-    )  # A long query still stops soon after its client disconnects.
 
 
 def test_failing_callback_does_not_stop_monitor(watch: CancelMonitor) -> None:

@@ -375,7 +375,7 @@ def test_unauthenticated_connection_times_out(
                 assert stranger.recv(100) == b""
         again = here.pool.idle(here.address)
         assert again is not None, "who has sent a ticket stays"
-        again.send(b"ticket")
+        assert again.send_now(FrameKind.TICKET, b"ticket")
         assert rows_of(frames(again)).num_rows == 3
 
 

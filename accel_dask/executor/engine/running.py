@@ -81,6 +81,26 @@ class RunningQuery:
     Only one thread reads from the iterator. The watchdog can stop the query.
     """
 
+    is_complete = False
+    """Whether all batches have been computed."""
+    stopped_at: float | None = None
+    input_stats: InputStats | None = None
+    """Statistics about the inputs that were fetched from other executors."""
+    _seconds_left: float | None = None
+    """The remaining time of the query's timeout, in seconds. It is set only while the query waits
+    for the client to read a batch.
+    """
+    _stop_reason: StopReason | None = None
+    _thread: EngineThread | None = None
+    _fetch: Fetch | None = None
+    _inputs: Inputs | None = None
+    _connection: PooledConnection | None = None
+    _reader: pa.RecordBatchReader | None = None
+    _sent: SentSchema | None = None
+    _profile: tuple[int | None, int | None] = (None, None)
+    _rows = _bytes = 0
+    _cpu_ms_at_stop = _queue_seconds = _gather_seconds = _engine_seconds = 0.0
+
     def __init__(
         self,
         engine: QueryEngine,
@@ -93,41 +113,27 @@ class RunningQuery:
         self._ticket: Final = ticket
         self.user = ticket.user
         self._is_cancelled: Final = is_cancelled
-        self.deadline = started_at + ticket.timeout_ms / 1000
+        self.deadline: float = started_at + ticket.timeout_ms / 1000
         """The monotonic time at which the query is stopped. Normally this is the end of the query's
         timeout. The timeout is paused while a batch waits for the client. During that wait, the
         value is the client's deadline for reading the batch.
         """
-        self._seconds_left: float | None = None
-        """The remaining time of the query's timeout, in seconds. It is set only while the query
-        waits for the client to read a batch.
-        """
-        self.stopped_at: float | None = None
-        self._stop_reason: StopReason | None = None
-        self._cpu_ms_at_stop = 0.0
         self._lock = threading.Lock()
         """Held while DuckDB is working on this query."""
         self._threads: Final = engine.part_threads if ticket.is_part else engine.threads
-        self._thread: EngineThread | None = None
-        self._fetch: Fetch | None = None
-        self._inputs: Inputs | None = None
-        self._connection: PooledConnection | None = None
         self._changes_connection = ticket.measure or ticket.describe_only
-        self._reader: pa.RecordBatchReader | None = None
         self._pending: deque[pa.RecordBatch] = deque()
-        self._rows = self._bytes = 0
-        self._max_rows = _max_rows(ticket, engine.spec)
-        self._max_bytes = _max_bytes(ticket, engine.spec)
-        self._max_cpu_ms = _max_cpu_ms(ticket, engine.spec)
         self._cpu: Final = CpuAccount()
         self._started_at: Final = started_at
-        self._queue_seconds = self._gather_seconds = self._engine_seconds = 0.0
-        self._profile: tuple[int | None, int | None] = (None, None)
-        self.input_stats: InputStats | None = None
-        """Statistics about the inputs that were fetched from other executors."""
-        self._sent: SentSchema | None = None
-        self.is_complete = False
-        """Whether all batches have been computed."""
+        # The tenant's quota applies to a final result. A partial result for another executor is
+        # subject only to the limits in its ticket, if there are any.
+        quota = engine.spec.quota
+        self._max_rows = ticket.max_result_rows
+        self._max_bytes = ticket.max_result_bytes or quota.max_result_bytes
+        self._max_cpu_ms = min(ticket.max_cpu_ms or quota.max_cpu_ms, quota.max_cpu_ms)
+        if not ticket.is_part:
+            self._max_rows = min(self._max_rows, quota.max_result_rows)
+            self._max_bytes = min(self._max_bytes, quota.max_result_bytes)
 
     def __str__(self) -> str:
         return f"query {self._ticket.query_id} of tenant {self._ticket.tenant}"
@@ -483,36 +489,6 @@ def _start_thread(work: Callable[[], None]) -> bool:
     except RuntimeError:
         return False
     return True
-
-
-def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the row limit for the query in `ticket`.
-
-    The tenant's quota applies to a final result. A partial result for another executor is subject
-    only to the ticket's own limit.
-    """
-    if ticket.is_part:
-        return ticket.max_result_rows
-    return min(ticket.max_result_rows, spec.quota.max_result_rows)
-
-
-def _max_bytes(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the byte limit for the query in `ticket`.
-
-    The tenant's quota applies, except to a partial result whose ticket has its own limit.
-    """
-    if ticket.is_part and ticket.max_result_bytes:
-        return ticket.max_result_bytes
-    return _lower(ticket.max_result_bytes, spec.quota.max_result_bytes)
-
-
-def _max_cpu_ms(ticket: Ticket, spec: ExecutorSpec) -> int:
-    return _lower(ticket.max_cpu_ms, spec.quota.max_cpu_ms)
-
-
-def _lower(requested: int, limit: int) -> int:
-    """Return the lower of the two limits. If `requested` is 0, return `limit`."""
-    return min(requested, limit) if requested else limit
 
 
 def _ms(seconds: float) -> float:

@@ -162,13 +162,13 @@ class Reservation:
 class _Claim:
     """A query's entry in the wait queue, which later holds the query's thread."""
 
-    __slots__ = ("query", "thread", "turn")
+    __slots__ = ("query", "thread", "wakeup")
 
     def __init__(self, query: Waiting | None) -> None:
         self.query = query
         """The query, or None for a reservation."""
         self.thread: EngineThread | None = None
-        self.turn: threading.Event | None = None
+        self.wakeup: threading.Event | None = None
         """An event that is set when a waiting query gets a thread or is removed from the queue."""
 
 
@@ -226,11 +226,11 @@ class EngineThreads:
                 if (displaced := self.slots.displaced_by(query.user)) is None:
                     raise self._queue_error()
                 self.slots.remove(displaced)
-                assert displaced.turn is not None
-                displaced.turn.set()
-            claim.turn = threading.Event()
+                assert displaced.wakeup is not None
+                displaced.wakeup.set()
+            claim.wakeup = threading.Event()
             self.slots.join(claim, query.user)
-        return self._wait(query, claim, claim.turn)
+        return self._wait(query, claim, claim.wakeup)
 
     def release(self, thread: EngineThread) -> None:
         with self._lock:
@@ -249,8 +249,8 @@ class EngineThreads:
     def _start_waiting(self) -> None:
         while self.slots.waiting and (claim := self.slots.start_next(self._capacity)) is not None:
             self._assign(claim, self.free[-1])
-            assert claim.turn is not None
-            claim.turn.set()
+            assert claim.wakeup is not None
+            claim.wakeup.set()
 
     def queries(self) -> list[Waiting]:
         """Return the queries that have a thread."""
@@ -347,9 +347,9 @@ class EngineThreads:
         claim.thread, self._claims[thread] = thread, claim
         return thread
 
-    def _wait(self, query: Waiting, claim: _Claim, turn: threading.Event) -> EngineThread:
+    def _wait(self, query: Waiting, claim: _Claim, wakeup: threading.Event) -> EngineThread:
         try:
-            while not turn.wait(_CLIENT_POLL_SECONDS):
+            while not wakeup.wait(_CLIENT_POLL_SECONDS):
                 if time.monotonic() >= query.deadline:
                     raise self._limit_error("none of them finished before this query's deadline")
                 query.check_stopped()

@@ -182,7 +182,7 @@ class PartCall:
 
     def measured(self) -> Measured | None:
         """Return the query metrics that the other executor sent, or None if it sent none."""
-        return self._response.measured()
+        return self._response.measured
 
     def unavailable(self) -> ExecutorUnavailable:
         """Return the error that the client receives when the peer is unavailable."""

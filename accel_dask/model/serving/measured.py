@@ -58,4 +58,4 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def total_cpu_ms(self) -> float:
         """The CPU time of this executor and of the executors that computed partial results."""
-        return self.cpu_ms + sum(part.cpu_ms for part in self.parts)
+        return self.cpu_ms + (sum(part.cpu_ms for part in self.parts) if self.parts else 0)

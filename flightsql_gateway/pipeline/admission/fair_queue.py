@@ -22,6 +22,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Generic, TypeVar
 
+from msgspec import Struct
+
 from accel_dask.model.fair_slots import NO_USER, Capacity, FairSlots
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
@@ -54,8 +56,7 @@ class ShedReason(StrEnum):
     PREDICTED_WAIT = "predicted_wait"
 
 
-@dataclass(slots=True)
-class Durations:
+class Durations(Struct):
     """The moving average of the time that a query holds its slot."""
 
     mean_seconds: float = _INITIAL_SECONDS
@@ -160,13 +161,19 @@ class FairQueue(Generic[W]):
         reserve = quota.reserve_concurrency if limit or elsewhere is not None else 0
         return Capacity(limit, reserve, quota.concurrency, elsewhere or frozenset())
 
+    def _capacity_now(self, line: Line[W]) -> Capacity:
+        """Return the capacity for starting one query. A free regular slot needs no reserve."""
+        limit = self._limit(line.tenant, line.quota)
+        return Capacity(limit) if len(line.slots.running) < limit else self.capacity_of(line)
+
     def enter(self, line: Line[W], query: W, user: str = NO_USER) -> float | None:
         """Take a slot without waiting, and return the query's predicted duration in seconds.
 
         Return None if the query must wait.
         """
-        line.peak = max(line.peak, line.running + line.waiting + 1)
-        if self.running < self.slots and line.slots.try_start(query, user, self.capacity_of(line)):
+        slots = line.slots
+        line.peak = max(line.peak, len(slots.running) + len(slots.waiting) + 1)
+        if self.running < self.slots and slots.try_start(query, user, self._capacity_now(line)):
             return self._begin(line)
         return None
 
@@ -190,7 +197,7 @@ class FairQueue(Generic[W]):
         if not self._waiting or self.running >= self.slots:
             return None
         for line in sorted(self._waiting.values(), key=lambda line: line.finish):
-            if (query := line.slots.start_next(self.capacity_of(line))) is not None:
+            if (query := line.slots.start_next(self._capacity_now(line))) is not None:
                 if not line.waiting:
                     del self._waiting[line.tenant]
                 return query, self._begin(line)
@@ -229,7 +236,7 @@ class FairQueue(Generic[W]):
 
     def _begin(self, line: Line[W]) -> float:
         self.running += 1
-        line.peak = max(line.peak, line.running + line.waiting)
+        line.peak = max(line.peak, len(line.slots.running) + len(line.slots.waiting))
         self._now = max(self._now, line.finish)
         seconds = line.durations.mean_seconds
         line.finish = self._now + seconds / max(line.quota.cpu_weight, 1)

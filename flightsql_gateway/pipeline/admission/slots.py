@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from queue import Empty, SimpleQueue
 from typing import Final
 
 from accel_dask.errors import (
@@ -56,18 +57,13 @@ _SHARED_SECONDS: Final = 10.0
 class Slot:
     """A query's claim to a slot. Releasing a slot a second time has no effect."""
 
-    __slots__ = (
-        "_admission",
-        "error",
-        "is_typical",
-        "line",
-        "predicted_seconds",
-        "queue_ms",
-        "scope",
-        "taken_at",
-        "turn",
-        "user",
-    )
+    queue_ms = 0.0
+    predicted_seconds = 0.0
+    """The query's predicted duration. It is set when the query gets the slot."""
+    error: AccelError | None = None
+    """The error that aborted the wait, if any."""
+    wakeups: SimpleQueue[None]
+    """Receives an item when a waiting query gets the slot, or when the wait is aborted."""
 
     def __init__(
         self, admission: AdmissionController, line: Line[Slot], user: str, scope: CancelScope | None
@@ -76,24 +72,24 @@ class Slot:
         self.user: Final = user
         self.scope: Final = scope
         """The query's scope, or None for a background query."""
-        self.queue_ms = 0.0
-        self.predicted_seconds = 0.0
-        """The query's predicted duration. It is set when the query gets the slot."""
         self.taken_at = time.monotonic()
         self.is_typical = scope is not None
         """Whether the query's duration is used to predict later waiting times.
 
         This is False for background queries, and for queries that were delayed by a failure.
         """
-        self.turn: threading.Event | None = None
-        """An event that is set when a waiting query gets the slot, or when the wait is aborted."""
-        self.error: AccelError | None = None
-        """The error that aborted the wait, if any."""
         self._admission = admission
 
     def wake(self) -> None:
-        assert self.turn is not None
-        self.turn.set()
+        self.wakeups.put(None)
+
+    def wait(self, seconds: float) -> bool:
+        """Return whether `wake` is called within `seconds`."""
+        try:
+            self.wakeups.get(timeout=seconds)
+        except Empty:
+            return False
+        return True
 
     def release(self) -> None:
         self._admission.end(self)
@@ -122,7 +118,10 @@ class AdmissionController:
         on_wait: Callable[[], None] = lambda: None,
         users_elsewhere: UsersElsewhere = lambda _: frozenset(),
     ) -> None:
-        """Create a controller that calls `on_wait` whenever a query starts to wait."""
+        """Create the controller.
+
+        It calls `on_wait` if a query waits while the gateway has only part of the tenant's slots.
+        """
         self._lock = threading.Lock()
         self._queue: FairQueue[Slot] = FairQueue(slots, limit, users_elsewhere)
         self._on_wait = on_wait
@@ -156,16 +155,18 @@ class AdmissionController:
             started = slot.taken_at
             self._make_room(slot, scope.deadline - started)
             has_backlog = line.slots.demand_of(user) > 0
-            turn = slot.turn = threading.Event()
+            slot.wakeups = SimpleQueue()
             self._queue.join(line, slot, user)
+            can_grow = self._queue.limit_of(line) < quota.concurrency
         until = min(started + quota.queue_wait_ms / 1000, scope.deadline)
-        self._on_wait()
+        if can_grow:
+            self._on_wait()
         if has_backlog:
             on_backlog()
-        scope.on_end(turn.set)
+        scope.on_end(slot.wake)
         try:
             self._cancel_stalled_for(slot)
-            while not turn.wait(min(max(until - time.monotonic(), 0.0), _POLL_SECONDS)):
+            while not slot.wait(min(max(until - time.monotonic(), 0.0), _POLL_SECONDS)):
                 if time.monotonic() >= until:
                     break
                 self.limits_changed()  # The limit depends on the lease's expiry time.
@@ -213,8 +214,10 @@ class AdmissionController:
         line, slots = waiter.line, waiter.line.slots
         seconds = min(STALLED_SECONDS, line.quota.queue_wait_ms / 2000)
         with self._lock:
-            if waiter not in slots.waiting or not slots.is_below_share(
-                waiter.user, self._queue.capacity_of(line)
+            if (
+                waiter not in slots.waiting
+                or slots.running_of(waiter.user) == len(slots.running)
+                or not slots.is_below_share(waiter.user, self._queue.capacity_of(line))
             ):
                 return
             stalled = [

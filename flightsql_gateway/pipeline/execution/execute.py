@@ -1,17 +1,20 @@
 """Runs a plan on an executor, retrying on other executors until the first batch arrives.
 
 If an executor fails before the first batch, the query is retried on another executor or with a
-newer plan. If an executor is unresponsive, the query is also sent to a second executor. A failure
-after the first batch is reported to the client, because a retry cannot continue a partial result.
+newer plan. If an executor is unresponsive, the query is also sent to a second executor (a hedged
+request), and the query's thread waits for both. A failure after the first batch is reported to the
+client, because a retry cannot continue a partial result.
 """
 
 from __future__ import annotations
 
 import logging
+import select
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from accel_dask.errors import (
     AccelError,
@@ -28,10 +31,9 @@ from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.routing import ExecutorRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.wire.ticket_calls import LOST_SECONDS, PATIENCE_SECONDS
-from flightsql_gateway.pipeline.execution.attempts import Attempt, HedgedRequest
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
-from flightsql_gateway.pipeline.execution.streams import Stream
-from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
+from flightsql_gateway.pipeline.execution.streams import POLL_SECONDS, ExecutorStream
+from flightsql_gateway.pipeline.execution.tickets import ticket_of
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.routing.cache import RoutingCache
 
@@ -41,15 +43,13 @@ MAX_LOST: Final = 3
 """A query is not retried after this many of its executors have crashed or disconnected."""
 _FIRST_PAUSE_SECONDS: Final = 0.01
 _MAX_PAUSE_SECONDS: Final = 0.1
-_POLL_SECONDS: Final = 0.1
 
 _RETRYABLE: Final = (StaleEpoch, ExecutorUnavailable, ResourceExhausted, ColdReadFailed)
 """The retryable errors. After such an error, the query is sent to another replica of its data."""
-_Candidate = tuple[QueryPlan, ExecutorRoute]
+_Candidates = Iterator[tuple[QueryPlan, ExecutorRoute]]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Order:
+class Order(Struct, frozen=True, kw_only=True):
     """A request to execute one query."""
 
     query_id: str
@@ -90,7 +90,7 @@ class Execution:
         self._routing = routing
         self._clients = clients
 
-    def start(self, order: Order, scope: CancelScope) -> Stream:
+    def start(self, order: Order, scope: CancelScope) -> ExecutorStream:
         """Run `order` and return its result stream once the first batch has arrived.
 
         Raises:
@@ -99,18 +99,10 @@ class Execution:
                 run the query within `retry_seconds` and its deadline.
             DeadlineExceeded, QueryCancelled: If `scope` has ended.
         """
-        context = TicketContext(
-            query_id=order.query_id,
-            user=order.user,
-            parameters=order.parameters,
-            describe_only=order.describe_only,
-            key=self._routing.ticket_key(),
-        )
-        run = _Run(context, self._clients, order, scope, self._is_gone)
+        run = _Run(order, scope, self._routing.ticket_key(), self._clients, self._is_gone)
         give_up_at = min(time.monotonic() + self.retry_seconds, scope.deadline)
         pause = _FIRST_PAUSE_SECONDS
         while True:
-            scope.remaining()
             table = self._routing.current()
             try:
                 return run.attempt(table)
@@ -123,6 +115,7 @@ class Execution:
             self._routing.wait_newer(table, pause)
             if time.monotonic() >= give_up_at:  # This error is more useful than DeadlineExceeded.
                 raise last_error
+            scope.remaining()
             pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
     def _is_gone(self, address: str) -> None:
@@ -134,98 +127,124 @@ class Execution:
 class _Run:
     """Tracks one query from the start of execution until its first batch arrives."""
 
+    lost = 0
+    """The number of executors that crashed or disconnected while running the query."""
+    _sent = 0
+    _failure: AccelError | None = None
+    """The error to raise if no executor remains."""
+    _store_error: ColdStoreUnavailable | None = None
+    _avoid: frozenset[str] = frozenset()
+
     def __init__(
         self,
-        context: TicketContext,
-        clients: ExecutorClients,
         order: Order,
         scope: CancelScope,
+        key: bytes,
+        clients: ExecutorClients,
         on_gone: Callable[[str], None],
     ) -> None:
-        self.lost = 0
-        """The number of executors that crashed or disconnected while running the query."""
-        self._store_error: ColdStoreUnavailable | None = None
-        self._on_gone = on_gone
-        self._clients = clients
         self._order = order
         self._scope = scope
-        self._context = context
-        self._race = HedgedRequest(order.query_id, clients)
-        self._avoid: frozenset[str] = frozenset()
+        self._key = key
+        self._clients = clients
+        self._on_gone = on_gone
+        self._open: dict[int, ExecutorStream] = {}
+        """The requests that await their first batch, by file descriptor."""
 
-    def attempt(self, table: RoutingTable) -> Stream:
-        """Run the query with the routing table `table`, and return its result stream.
-
-        Executors are tried until one succeeds.
+    def attempt(self, table: RoutingTable) -> ExecutorStream:
+        """Try the executors in `table` until one responds, and return its result stream.
 
         Raises:
             AccelError: If all available executors fail; see `Execution.start`.
         """
         candidates = self._candidates(table)
-        first = next(candidates, None)
-        if first is None:
-            raise NotResident(
+        try:
+            self._send(candidates)
+            self._scope.on_end(self._cancel)
+            while self._open:
+                if (stream := self._wait(candidates)) is not None:
+                    stream.retries = self._sent - 1
+                    self._scope.on_end(stream.cancel)
+                    return stream
+                self._scope.check()
+                self._check_liveness(candidates)
+            raise self._failure or NotResident(
                 "No executor is currently available for the tenant. Retry the query later."
             )
-        self._scope.on_end(self._race.wake)
-        try:
-            return self._first_of(first, candidates)
         except BaseException as error:
             self._scope.on_end(None)
             if isinstance(error, DeadlineExceeded) and self._store_error is not None:
                 raise self._store_error from error  # This failure caused the timeout.
             raise
         finally:
-            self._race.end()
+            while self._open:
+                self._open.popitem()[1].close()
+            self._failure = None
 
-    def _first_of(self, first: _Candidate, others: Iterator[_Candidate]) -> Stream:
-        race = self._race
-        self._send(first)
-        hedged: set[int] = set()
-        while True:
-            ended = race.next_ended(_POLL_SECONDS)
-            if ended is not None and ended.failure is None:
-                return self._accept(ended)
-            self._scope.check()
-            if ended is not None:
-                assert ended.failure is not None
-                failure = self._failed(ended, ended.failure)
-                if not isinstance(failure, _RETRYABLE):
-                    raise failure
-                if not self._send_to_next(others) and not race.open:
-                    raise failure
-            for attempt in race.silent(PATIENCE_SECONDS):
-                if id(attempt) not in hedged:
-                    hedged.add(id(attempt))
-                    self._send_to_next(others)
-            self._abandon_unresponsive()
+    def _send(self, candidates: _Candidates) -> None:
+        """Send the query to the next candidate that accepts a connection, if there is one."""
+        order = self._order
+        while self.lost < MAX_LOST and (candidate := next(candidates, None)) is not None:
+            plan, route = candidate
+            ticket = ticket_of(
+                plan, self._key, self._scope.remaining(), order.query_id, order.user,
+                parameters=order.parameters, describe_only=order.describe_only,
+            )  # fmt: skip
+            self._sent += 1
+            try:
+                stream = ExecutorStream(plan, route, ticket, self._clients)
+            except ExecutorUnavailable as error:
+                self._failed(plan, route, error, is_gone=True)
+            else:
+                self._open[stream.call.fileno()] = stream
+                return
 
-    def _abandon_unresponsive(self) -> None:
-        """Abandon the attempts whose executors have been unresponsive for `LOST_SECONDS`.
+    def _wait(self, candidates: _Candidates) -> ExecutorStream | None:
+        """Wait briefly for a first batch, and return its stream. Replace a failed request."""
+        poller = select.poll()
+        for descriptor in self._open:
+            poller.register(descriptor, select.POLLIN)
+        for descriptor, _ in poller.poll(POLL_SECONDS * 1000):
+            stream = self._open[descriptor]
+            try:
+                if stream.has_started():
+                    return self._open.pop(descriptor)
+                continue
+            except AccelError as error:
+                failure = error
+            self._open.pop(descriptor).close()
+            self._scope.check()  # A cancellation also breaks the connection.
+            is_lost = not stream.has_error_frame
+            self.lost += is_lost
+            self._failed(stream.plan, stream.executor, failure, is_gone=is_lost)
+            self._send(candidates)
+            break
+        return None
 
-        Raises:
-            ExecutorUnavailable: If no other attempt remains.
-        """
-        race = self._race
-        for attempt in race.silent(LOST_SECONDS):
-            log.warning(
-                "Query %s: the executor at %s is not responding.",
-                self._order.query_id,
-                attempt.route.address,
-            )
-            self._avoid |= {attempt.route.address}
-            race.abandon(attempt)
-            self._on_gone(attempt.route.address)
-            if not race.open:
-                raise _unavailable(attempt.route)
+    def _check_liveness(self, candidates: _Candidates) -> None:
+        """Hedge the requests to unresponsive executors, and abandon them after `LOST_SECONDS`."""
+        for descriptor, stream in tuple(self._open.items()):
+            seconds, route = stream.silent_seconds(), stream.executor
+            if seconds > PATIENCE_SECONDS and not stream.is_hedged:
+                stream.is_hedged = True
+                self._order.on_trouble()
+                self._send(candidates)
+            if seconds > LOST_SECONDS:
+                log.warning(
+                    "Query %s: the executor at %s is not responding.",
+                    self._order.query_id,
+                    route.address,
+                )
+                self._avoid |= {route.address}
+                self._open.pop(descriptor).close()
+                self._on_gone(route.address)
+                self._failure = _unavailable(route)
 
-    def _accept(self, ended: Attempt) -> Stream:
-        stream = self._race.stream_of(ended)
-        stream.retries = self._race.sent_count - 1
-        self._scope.on_end(stream.cancel)
-        return stream
+    def _cancel(self) -> None:
+        for stream in tuple(self._open.values()):
+            stream.cancel()
 
-    def _candidates(self, table: RoutingTable) -> Iterator[_Candidate]:
+    def _candidates(self, table: RoutingTable) -> _Candidates:
         """Yield each executor that can run the query, with a plan for it. The best comes first.
 
         The plan of a distributed query names only one coordinating executor. To find more
@@ -241,12 +260,13 @@ class _Run:
             routes = fragment.candidates
             if len(routes) > 1:
                 routes = tuple(sorted(routes, key=self._rank))
-            new = [route for route in routes if route.address not in seen]
-            if not new:
+            tried = len(seen)
+            for route in routes:
+                if route.address not in seen:
+                    seen.add(route.address)
+                    yield plan, route
+            if len(seen) == tried:
                 return
-            for route in new:
-                seen.add(route.address)
-                yield plan, route
             if not fragment.inputs and not any(used.rollup for used in plan.datasets):
                 # Replanning finds more candidates only if the query is distributed or reads a
                 # rollup. Cold executors have no rollups, so they need a different plan.
@@ -267,21 +287,10 @@ class _Run:
             clients.in_flight(address),
         )
 
-    def _send(self, candidate: _Candidate) -> None:
-        plan, route = candidate
-        scope = self._scope
-        ticket = ticket_of(plan, plan.fragments[0], self._context, scope.remaining())
-        self._race.send(plan, route, ticket)
-
-    def _send_to_next(self, others: Iterator[_Candidate]) -> bool:
-        self._order.on_trouble()
-        candidate = next(others, None) if self.lost < MAX_LOST else None
-        if candidate is not None:
-            self._send(candidate)
-        return candidate is not None
-
-    def _failed(self, attempt: Attempt, error: AccelError) -> AccelError:
-        route = attempt.route
+    def _failed(
+        self, plan: QueryPlan, route: ExecutorRoute, error: AccelError, *, is_gone: bool
+    ) -> None:
+        """Record the failure of a request, and raise `error` unless the query can be retried."""
         log.info(
             "Query %s of tenant %s failed on executor %s/%d at %s: %s",
             self._order.query_id, route.tenant, route.worker, route.generation, route.address,
@@ -294,17 +303,19 @@ class _Run:
             # key changed or a different process listens at that address.
             log.warning("The executor at %s rejected the ticket: %s", route.address, error)
             self._on_gone(route.address)
-            return ExecutorUnavailable(
+            error = ExecutorUnavailable(
                 "The executor rejected the gateway's ticket. Retry the query."
             )
-        if isinstance(error, ExecutorUnavailable):
-            self._avoid |= {route.address} if attempt.plan.fragments[0].inputs else set()
-            self.lost += attempt.is_lost
-            if attempt.is_lost or attempt.call is None:
+        elif isinstance(error, ExecutorUnavailable):
+            self._avoid |= {route.address} if plan.fragments[0].inputs else set()
+            if is_gone:
                 self._clients.forget(route.address)
                 self._on_gone(route.address)
-            return _unavailable(route)
-        return error
+            error = _unavailable(route)
+        elif not isinstance(error, _RETRYABLE):
+            raise error
+        self._failure = error
+        self._order.on_trouble()
 
 
 def _unavailable(route: ExecutorRoute) -> ExecutorUnavailable:

@@ -1,4 +1,4 @@
-"""Streams the rest of a result from an executor after the first batch has arrived."""
+"""Receives a query's result from one executor."""
 
 from __future__ import annotations
 
@@ -10,41 +10,58 @@ import pyarrow as pa
 
 from accel_dask.errors import AccelError, ExecutorUnavailable
 from accel_dask.model.routing import ExecutorRoute
-from accel_dask.model.serving.measured import Measured
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.wire.frames import Frame
 from accel_dask.wire.results import Incoming
-from accel_dask.wire.ticket_calls import LOST_SECONDS, TicketCall
+from accel_dask.wire.ticket_calls import LOST_SECONDS
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 
 log = logging.getLogger(__name__)
 
-_POLL_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.1
 
 
-class Stream:
-    """The result batches from one executor. The first batch has already been received."""
+class ExecutorStream(Incoming):
+    """A `record.BatchStream` of the response to one ticket.
+
+    Call `has_started` whenever `call` is readable. Once it returns True, `read` can be called.
+    """
+
+    retries = 0
+    is_hedged = False
+    """Whether the query was also sent to another executor, because this one was unresponsive."""
+    _first: pa.RecordBatch | None = None
+    _is_closed = False
 
     def __init__(
-        self,
-        plan: QueryPlan,
-        executor: ExecutorRoute,
-        call: TicketCall,
-        response: Incoming,
-        first: pa.RecordBatch | None,
-        clients: ExecutorClients,
+        self, plan: QueryPlan, executor: ExecutorRoute, ticket: bytes, clients: ExecutorClients
     ) -> None:
+        """Send `ticket`, or raise `ExecutorUnavailable` if the executor is unreachable."""
         self.plan: Final = plan
         self.executor: Final = executor
-        self.schema: Final = response.schema
-        self.retries = 0
-        self._call = call
-        self._response = response
-        self._first = first
+        self.call: Final = clients.send(executor.address, ticket)
         self._clients = clients
-        self._is_lost = False
-        self._is_done = response.is_complete
-        self._is_closed = False
+        self._heard_at = time.monotonic()
+        clients.began(executor.address)
+
+    def has_started(self) -> bool:
+        """Read the frames that have arrived, and return whether a batch or the end was among them.
+
+        Raises:
+            AccelError: If the executor reports an error or disconnects.
+        """
+        self._heard_at = time.monotonic()
+        try:
+            while (found := self.call.poll()) is not None:
+                self._first = self.take(found)
+                if self._first is not None or self.is_complete:
+                    return True
+        except pa.ArrowException as error:
+            raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
+        return False
+
+    def silent_seconds(self) -> float:
+        """Return how long the executor has been unresponsive; see `Connections.silence`."""
+        return self._clients.silence(self.executor.address, self._heard_at)
 
     def read(self) -> pa.RecordBatch | None:
         """Return the next batch, or None at the end of the result.
@@ -52,61 +69,36 @@ class Stream:
         Raises:
             AccelError: If the executor fails before the result is complete.
         """
-        if self._first is not None:
+        if self._first is not None or self.is_complete:
             first, self._first = self._first, None
             return first
-        if self._is_done:
-            return None
+        self._heard_at = time.monotonic()
         try:
-            batch = self._response.take(self._next())
-        except (AccelError, pa.ArrowException) as error:
-            self._is_done = True
-            raise self._stream_error(error) from error
-        self._is_done = batch is None
-        return batch
-
-    def _next(self) -> Frame:
-        """Wait for the next frame and return it.
-
-        Raises:
-            ExecutorUnavailable: If the executor has exited or stopped responding.
-        """
-        since = time.monotonic()
-        while (found := self._call.poll()) is None:
-            if self._call.wait(_POLL_SECONDS):
-                continue
-            silent = self._clients.silence(self.executor.address, since)
-            if silent > LOST_SECONDS:
-                self._is_lost = True
-                raise ExecutorUnavailable(
-                    f"The executor has not responded to pings for {silent:.1f} s."
-                )
-        return found
-
-    @property
-    def measured(self) -> Measured | None:
-        """The executor's measurements. None until the result is complete, or if none were sent."""
-        return self._response.measured()
+            while (found := self.call.poll()) is None:
+                if not self.call.wait(POLL_SECONDS) and self.silent_seconds() > LOST_SECONDS:
+                    break
+            else:
+                return self.take(found)
+        except (ExecutorUnavailable, pa.ArrowException) as error:
+            raise self._incomplete("disconnected", error) from error
+        raise self._incomplete("stopped responding", "It did not respond to pings.")
 
     def cancel(self) -> None:
         """Abort the stream from another thread. A blocked `read` then raises an error."""
-        self._call.cancel()
+        self.call.cancel()
 
     def close(self) -> None:
         """Release the connection. If the result is incomplete, the executor stops the query."""
         if not self._is_closed:
             self._is_closed = True
-            self._call.close()
+            self.call.close()
             self._clients.ended(self.executor.address)
 
-    def _stream_error(self, error: AccelError | pa.ArrowException) -> AccelError:
-        if isinstance(error, AccelError) and not isinstance(error, ExecutorUnavailable):
-            return error
+    def _incomplete(self, event: str, cause: object) -> AccelError:
         log.warning(
-            "The result stream from the executor at %s failed: %s", self.executor.address, error
+            "The result stream from the executor at %s failed: %s", self.executor.address, cause
         )
-        happened = "stopped responding" if self._is_lost else "disconnected"
         return ExecutorUnavailable(
-            f"The executor of tenant {self.plan.tenant} {happened} before the result was "
+            f"The executor of tenant {self.plan.tenant} {event} before the result was "
             "complete. Retry the query."
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 import pyarrow as pa
@@ -12,60 +12,54 @@ from msgspec import structs
 from accel_dask.model.codec import encode
 from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket, sign, tenant_key
 from accel_dask.model.versions import PROTOCOL
-from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
+from accel_dask.query_planner.plan import Part, PartInput, QueryPlan
 
 COUNTED_ROWS: Final = 5_000_000
 """DuckDB counts the scanned rows only if a query is expected to scan at least this many rows per
 executor.
 """
 _SPARE_MS: Final = 1000
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TicketContext:
-    """The fields that all tickets of one query share."""
-
-    query_id: str
-    user: str
-    parameters: bytes
-    describe_only: bool
-    key: bytes
-    """The cluster's secret key. Each tenant's ticket signing key is derived from it."""
+_INCARNATION: Final = attrgetter("incarnation")
 
 
 def ticket_of(
-    plan: QueryPlan, fragment: Fragment, context: TicketContext, remaining_seconds: float
+    plan: QueryPlan,
+    cluster_key: bytes,
+    remaining_seconds: float,
+    query_id: str,
+    user: str,
+    *,
+    parameters: bytes = b"",
+    describe_only: bool = False,
 ) -> bytes:
-    """Return a signed ticket that lets an executor run one fragment of `plan`.
-
-    The ticket's timeout is `remaining_seconds`.
-    """
+    """Return a signed ticket that lets an executor run `plan` within `remaining_seconds`."""
+    fragment, limits = plan.fragments[0], plan.limits
     timeout_ms = max(int(remaining_seconds * 1000), 1)
     ticket = Ticket(
         version=PROTOCOL,
-        query_id=context.query_id,
+        query_id=query_id,
         tenant=plan.tenant,
-        user=context.user,
+        user=user,
         sql=fragment.sql,
-        parameters=select_parameters(context.parameters, fragment.parameters),
+        parameters=select_parameters(parameters, fragment.parameters),
         tokens=fragment.tokens,
         expires_at_ms=int(time.time() * 1000) + timeout_ms + _SPARE_MS,
         timeout_ms=timeout_ms,
-        client_idle_ms=plan.limits.client_idle_ms + _SPARE_MS,
-        max_result_rows=plan.limits.max_result_rows,
-        max_result_bytes=plan.limits.max_result_bytes,
-        max_cpu_ms=plan.limits.max_cpu_ms,
+        client_idle_ms=limits.client_idle_ms + _SPARE_MS,
+        max_result_rows=limits.max_result_rows,
+        max_result_bytes=limits.max_result_bytes,
+        max_cpu_ms=limits.max_cpu_ms,
         measure=is_worth_counting(plan),
-        describe_only=context.describe_only,
-        executors=tuple(candidate.incarnation for candidate in fragment.candidates),
+        describe_only=describe_only,
+        executors=tuple(map(_INCARNATION, fragment.candidates)),
     )
-    key = tenant_key(context.key, plan.tenant)
+    key = tenant_key(cluster_key, plan.tenant)
     if not fragment.inputs:
         return sign(encode(ticket), key)
     inputs = tuple(
         Input(
             name=source.name,
-            pieces=tuple(_piece(ticket, source, part, context) for part in source.parts),
+            pieces=tuple(_piece(ticket, source, part, parameters, key) for part in source.parts),
             max_rows=source.max_rows,
             max_bytes=source.max_bytes,
             enough_rows=source.enough_rows,
@@ -82,14 +76,14 @@ def is_worth_counting(plan: QueryPlan) -> bool:
     a rollup always counts as short, because the plan greatly overestimates how many rows such a
     query scans.
     """
-    if any(used.rollup for used in plan.datasets):
-        return False
     rows = plan.verdict.scan_rows
+    if (rows is not None and rows < COUNTED_ROWS) or any(used.rollup for used in plan.datasets):
+        return False
     engines = 1 + sum(len(source.parts) for source in plan.fragments[0].inputs)
     return rows is None or rows >= COUNTED_ROWS * engines
 
 
-def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext) -> Piece:
+def _piece(ticket: Ticket, source: PartInput, part: Part, parameters: bytes, key: bytes) -> Piece:
     """Return the signed tickets that request one part of a distributed query.
 
     The part has the same deadline as the whole query.
@@ -97,14 +91,14 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
     own = structs.replace(
         ticket,
         sql=part.sql,
-        parameters=select_parameters(context.parameters, part.parameters),
+        parameters=select_parameters(parameters, part.parameters),
         tokens=part.tokens,
         max_result_rows=source.max_rows,
         max_result_bytes=source.max_bytes,
         is_part=True,
-        executors=tuple(candidate.incarnation for candidate in part.candidates),
+        executors=tuple(map(_INCARNATION, part.candidates)),
     )
-    signed = sign(encode(own), tenant_key(context.key, ticket.tenant))
+    signed = sign(encode(own), key)
     return Piece(
         alternatives=tuple(
             Source(address=candidate.address, ticket=signed) for candidate in part.candidates

@@ -1,12 +1,12 @@
 """Detects client disconnects and timeouts while a query's thread is blocked.
 
 Flight does not notify a handler of either event. Each query therefore has a *scope*, which *ends*
-when the query is canceled or times out. One thread polls all open scopes every few milliseconds,
-and runs the callback of any scope that has ended.
+when the query is canceled or times out. One thread polls all open scopes every 25 ms, and runs the
+callback of any scope that has ended.
 
-Checking whether a Flight client is still connected takes 0.1 ms, so the check becomes less frequent
-as a query gets older. Otherwise one tenant's many long queries would slow down another tenant's
-short queries.
+Checking whether a Flight client is still connected takes 0.1 ms, so a client is checked only in
+every other round. Otherwise one tenant's many long queries would slow down another tenant's short
+queries.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from accel_dask.errors import AccelError, DeadlineExceeded, QueryCancelled
 from accel_dask.model.principal import Principal
 
 log = logging.getLogger(__name__)
 
-_POLL_SECONDS: Final = 0.01
-_MAX_CHECK_SECONDS: Final = 0.05
-"""The maximum interval between two checks of a client's connection."""
-_CHECKS_PER_AGE: Final = 8
-"""Controls how often the gateway checks whether a query's client is still connected.
-
-The interval between checks is the query's age divided by this number.
-"""
+_POLL_SECONDS: Final = 0.025
+_FIRST_CHECK_SECONDS: Final = 0.01
+"""The age below which a query's client is not checked. Most queries never reach it."""
+_CHECK_SECONDS: Final = 0.04
+"""The minimum interval between two checks of a client's connection."""
+_TASK_SECONDS: Final = 0.2
+"""The interval of the monitor's periodic task. Work that is done in batches takes less CPU time."""
 _LINGER_SECONDS: Final = 1.0
 """How long the monitor thread keeps polling after the last query has finished.
 
@@ -39,8 +39,7 @@ This avoids waking the thread for every query.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class ClientLimit:
+class ClientLimit(Struct, frozen=True):
     """The time limit for a client to read the next batch of a result."""
 
     seconds: float
@@ -58,6 +57,16 @@ class CancelScope:
     so the handler must close the scope before the call ends.
     """
 
+    _client_until: float | None = None
+    """The time by which the client must request the next batch.
+
+    None if the query is not waiting for its client.
+    """
+    _paused_at = _client_seconds = 0.0
+    _ended: AccelError | None = None
+    _on_end: Callable[[], None] | None = None
+    _is_closed = False
+
     def __init__(
         self,
         monitor: CancelMonitor,
@@ -72,21 +81,12 @@ class CancelScope:
         """
         self._clock = monitor.clock
         self._client_limit = client_limit
-        self._client_until: float | None = None
-        """The time by which the client must request the next batch.
-
-        None if the query is not waiting for its client.
-        """
-        self._monitor = monitor
+        self._open = monitor.scopes
         self.is_cancelled: Final = is_cancelled
         self._deadline_text = deadline_text
         self._lock = threading.Lock()
         self._opened_at = self._clock()
-        self._next_check = self._opened_at + _POLL_SECONDS
-        self._paused_at = self._client_seconds = 0.0
-        self._ended: AccelError | None = None
-        self._on_end: Callable[[], None] | None = None
-        self._is_closed = False
+        self._next_check = self._opened_at + _FIRST_CHECK_SECONDS
 
     def remaining(self) -> float:
         """Return the seconds until the deadline.
@@ -165,7 +165,7 @@ class CancelScope:
         with self._lock:
             self._is_closed = True
             self._on_end = None
-        self._monitor.remove(self)
+        self._open.discard(self)
 
     def _poll(self, *, checks_client: bool = True) -> AccelError | None:
         with self._lock:
@@ -186,7 +186,7 @@ class CancelScope:
         now = self._clock()
         checks_client = now >= self._next_check
         if checks_client:
-            self._next_check = now + client_check_interval(now - self._opened_at)
+            self._next_check = now + _CHECK_SECONDS
         if self._poll(checks_client=checks_client) is None:
             return False
         with self._lock:
@@ -196,34 +196,28 @@ class CancelScope:
         return True
 
 
-def client_check_interval(age_seconds: float) -> float:
-    """Return how many seconds to wait between two checks of a client's connection.
-
-    The interval depends on `age_seconds`, the age of the client's query.
-    """
-    return min(max(age_seconds / _CHECKS_PER_AGE, _POLL_SECONDS), _MAX_CHECK_SECONDS)
-
-
 class CancelMonitor:
     """Checks all running queries for cancellation and timeouts, on one background thread."""
 
     def __init__(
         self,
-        on_turn: Callable[[], None] = lambda: None,
+        task: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Start the monitor's thread.
 
-        The thread calls `on_turn` every few milliseconds while queries are running. It makes one
-        last call before it goes idle.
+        The thread calls `task` five times per second while queries are running, and once more
+        before it goes idle.
         """
         self.clock: Final = clock
-        self._on_turn = on_turn
-        self._changed = threading.Condition()
-        self._open: set[CancelScope] = set()
-        self._is_closing = False
-        self._is_parked = False
-        self._thread = threading.Thread(target=self._run, name="call-watch", daemon=True)
+        self.scopes: Final[set[CancelScope]] = set()
+        """The open scopes. Each set operation is atomic, so no lock is needed."""
+        self._task = task
+        self._wake = threading.Event()
+        self._is_closing = self._is_parked = False
+        self._was_busy = True
+        """Whether a scope was opened since the last round. It may have been closed again."""
+        self._thread = threading.Thread(target=self._run, name="cancel-monitor", daemon=True)
         self._thread.start()
 
     def open(
@@ -235,43 +229,44 @@ class CancelMonitor:
     ) -> CancelScope:
         """Start monitoring a query, and return its `CancelScope`. The caller must close it."""
         scope = CancelScope(self, is_cancelled, deadline, deadline_text, client_limit)
-        with self._changed:
-            self._open.add(scope)
-            if self._is_parked:
-                self._changed.notify_all()
+        self.scopes.add(scope)
+        self._was_busy = True
+        if self._is_parked:
+            self._wake.set()
         return scope
 
-    def remove(self, scope: CancelScope) -> None:
-        with self._changed:
-            self._open.discard(scope)
-
     def close(self) -> None:
-        with self._changed:
-            self._is_closing = True
-            self._changed.notify_all()
+        self._is_closing = True
+        self._wake.set()
 
     def _run(self) -> None:
-        busy_at = time.monotonic()
-        while True:
-            try:
-                self._on_turn()
-            except Exception:
-                log.exception("The periodic task of the cancellation monitor failed.")
-            with self._changed:
-                if not self._open and time.monotonic() - busy_at > _LINGER_SECONDS:
-                    self._is_parked = True
-                    self._changed.wait_for(lambda: bool(self._open) or self._is_closing)
-                    self._is_parked = False
-                if self._is_closing:
-                    return
-                scopes = tuple(self._open)
+        busy_at = task_at = 0.0
+        while not self._is_closing:
+            now, scopes = time.monotonic(), self.scopes.copy()
+            if scopes or self._was_busy:
+                busy_at, self._was_busy = now, False
             for scope in scopes:
-                busy_at = time.monotonic()
                 try:
                     scope.poll()
                 except Exception:  # The other scopes still need this thread.
                     log.exception("Failed to cancel a query.")
+            is_idle = now - busy_at > _LINGER_SECONDS
+            if is_idle or now - task_at >= _TASK_SECONDS:
+                task_at = now
+                try:
+                    self._task()
+                except Exception:
+                    log.exception("The periodic task of the cancellation monitor failed.")
+            if is_idle:
+                self._park()
             time.sleep(_POLL_SECONDS)
+
+    def _park(self) -> None:
+        self._wake.clear()
+        self._is_parked = True  # Set before the check, because `open` does both in reverse order.
+        if not self._was_busy and not self._is_closing:
+            self._wake.wait()
+        self._is_parked = False
 
 
 class _Flag:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Hashable
+from dataclasses import dataclass, field
 from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.query_planner.plan import FragmentKind, QueryPlan
+from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.plan import FragmentKind, QueryPlan, UsedDataset
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
 
@@ -28,8 +29,10 @@ class CachedResult:
     """The most recent data version for which the result is known to be valid."""
     query: Query
     """A query that recomputes the result. It is not tied to a session or transaction."""
-    plan: QueryPlan
-    """The plan that computed the result, without its routes and fragments."""
+    datasets: tuple[UsedDataset, ...]
+    """The datasets that the result was computed from."""
+    limits: Quota
+    """The limits under which the result was computed."""
     schema: pa.Schema
     messages: tuple[bytes, ...] = ()
     """The batches as Arrow IPC messages. They are copies, so the original buffers can be freed."""
@@ -69,26 +72,24 @@ def new_entry(
     query: Query,
     plan: QueryPlan,
     schema: pa.Schema,
-    batches: Sequence[pa.RecordBatch],
+    messages: tuple[bytes, ...],
+    rows: int,
 ) -> CachedResult:
-    """Return an entry that contains a copy of `batches`."""
-    messages = tuple(batch.serialize().to_pybytes() for batch in batches)
-    shards = sum(len(used.content) for used in plan.datasets)
-    strings = len(statement.sql) + 2 * len(query.sql) + len(query.parameters)
-    strings += len(query.authorization.statement) if query.authorization else 0
+    """Return an entry for a result with `rows` rows. See `CachedResult.messages`."""
+    size = ENTRY_BYTES + _FIELD_BYTES * len(schema) + sum(map(len, messages))
+    size += len(statement.sql) + 2 * len(query.sql) + len(query.parameters)
+    size += len(query.authorization.statement) if query.authorization else 0
+    for used in plan.datasets:
+        size += _SHARD_BYTES * len(used.content)
     return CachedResult(
         statement=statement,
         version=version,
         query=query.detached(),
-        # Routes and fragments would keep the routing tables of replaced epochs in memory.
-        plan=replace(plan, routes=(), fragments=(), reasons=()),
+        datasets=plan.datasets,
+        limits=plan.limits,
         schema=schema,
         messages=messages,
-        is_from_fallback=any(one.kind is FragmentKind.OLAP for one in plan.fragments),
-        rows=sum(batch.num_rows for batch in batches),
-        size=ENTRY_BYTES
-        + strings
-        + _FIELD_BYTES * len(schema)
-        + _SHARD_BYTES * shards
-        + sum(map(len, messages)),
+        is_from_fallback=bool(plan.fragments) and plan.fragments[0].kind is FragmentKind.OLAP,
+        rows=rows,
+        size=size,
     )

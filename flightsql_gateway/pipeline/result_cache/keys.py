@@ -8,14 +8,19 @@ translated statement.
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import NamedTuple
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
 
 from accel_dask.query_planner.plan import FragmentKind, QueryPlan
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from flightsql_gateway.pipeline.requests.query import Query
 
+_DISABLED_ROLLUPS: Final = attrgetter("disabled_rollups")
 
-class Statement(NamedTuple):
+
+class Statement(Struct, frozen=True, gc=False):
     """The part of a cache key that does not depend on the data."""
 
     sql: str
@@ -26,7 +31,7 @@ class Statement(NamedTuple):
     """Whether the SQL has expanded views or grants, which the planner treats differently."""
 
 
-class DataVersion(NamedTuple):
+class DataVersion(Struct, frozen=True):
     """Two independent descriptions of the data that a query reads.
 
     Two runs of a statement have the same result if either description matches.
@@ -62,16 +67,15 @@ def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:
 
     If the plan runs on a fallback engine, `engine` identifies that engine.
     """
-    epochs = tuple(
-        (used.dataset_id, used.same_rows_as or used.epoch, used.snapshot_id)
-        for used in plan.datasets
-    )
+    epochs, content = [], []
+    for used in plan.datasets:
+        epochs.append((used.dataset_id, used.same_rows_as or used.epoch, used.snapshot_id))
+        content.append((used.dataset_id, used.content))
     fragment = plan.fragments[0]
     if fragment.kind is FragmentKind.OLAP:
-        snapshots = (engine, fragment.sql, epochs)
+        snapshots = (engine, fragment.sql, *epochs)
         return DataVersion(snapshots, snapshots)
-    content = tuple((used.dataset_id, used.content) for used in plan.datasets)
     # Disabling a rollup changes the version. This hides the results that come from that rollup,
     # including those that are still being computed.
-    disabled = tuple(route.disabled_rollups for route in plan.routes)
-    return DataVersion((content, disabled), (epochs, disabled))
+    disabled = tuple(map(_DISABLED_ROLLUPS, plan.routes))
+    return DataVersion((tuple(content), disabled), (tuple(epochs), disabled))

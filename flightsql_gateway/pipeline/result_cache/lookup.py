@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import threading
-from dataclasses import dataclass, field
+from collections.abc import Sequence
 from typing import Any, Final
 
 import pyarrow as pa
+from msgspec import Struct
 
 from accel_dask.errors import DeadlineExceeded, QueryCancelled, ResourceExhausted
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.wire.results import Incoming
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.query import Query
@@ -38,11 +40,10 @@ succeed.
 """
 
 
-@dataclass(slots=True)
-class _Computation:
+class _Computation(Struct):
     """A running query. Identical queries do not run, but wait for this query's result."""
 
-    waiters: list[threading.Event] = field(default_factory=list)
+    waiters: list[threading.Event] = []
     has_failed: bool = False
     """Whether the query failed in a way that would probably also affect identical queries."""
 
@@ -54,25 +55,31 @@ class Computations:
         self.waiting = 0
         """The number of queries that are waiting for the result of an identical query."""
         self._lock = threading.Lock()
-        self._running: dict[object, _Computation] = {}
+        self._running: dict[int, _Computation] = {}
 
-    def begin(self, key: object) -> bool:
-        """Claim the computation of `key`, and return whether the claim succeeded.
+    def claim(self, keys: Sequence[int], claimed: list[int]) -> int | None:
+        """Claim `keys` in order, and append them to `claimed`. The caller must `release` them.
 
-        If it did, the caller must call `end` later.
+        Stop at the first key that another query has claimed, and return it.
         """
-        computation = _Computation()
         with self._lock:
-            return self._running.setdefault(key, computation) is computation
+            for key in keys:
+                if key in self._running:
+                    return key
+                self._running[key] = _Computation()
+                claimed.append(key)
+        return None
 
-    def end(self, key: object, *, has_failed: bool) -> None:
+    def release(self, claimed: list[int], *, has_failed: bool = False, keep: int = 0) -> None:
+        """Release all but the first `keep` keys in `claimed`, and wake the queries that wait."""
         with self._lock:
-            computation = self._running.pop(key)
-            computation.has_failed = has_failed
-        for waiter in computation.waiters:
-            waiter.set()
+            while len(claimed) > keep:
+                computation = self._running.pop(claimed.pop())
+                computation.has_failed = has_failed
+                for waiter in computation.waiters:
+                    waiter.set()
 
-    def wait(self, key: object, scope: CancelScope) -> bool:
+    def wait(self, key: int, scope: CancelScope) -> bool:
         """Wait until the computation of `key` ends.
 
         Return False if the caller should stop waiting and run its own query.
@@ -129,6 +136,11 @@ class Lookup:
     the waiting queries takes over.
     """
 
+    hit: HitStream | None = None
+    reason = NOT_CACHED
+    """Why the result was not found in the cache."""
+    _may_store = True
+
     def __init__(
         self,
         results: ResultStore[Any],
@@ -144,9 +156,6 @@ class Lookup:
 
         `stored_since` is a monotonic time.
         """
-        self.hit: HitStream | None = None
-        self.reason = NOT_CACHED
-        """Why the result was not found in the cache."""
         self._results = results
         self._computations = computations
         self._query = query
@@ -156,39 +165,38 @@ class Lookup:
         self._stored_since = stored_since
         self._statement: Final[Statement] = statement_of(query)
         self._version: Final = version_of(plan, engine)
-        self._may_store = True
-        self._computes: list[object] = []
+        self._computes: list[int] = []
         """The keys that this query has claimed, so that identical queries wait for its result.
 
         The first key applies to the same user's queries, and the second to those of all users.
         """
 
     def __enter__(self) -> Lookup:
-        shared = (self._statement, self._version.epochs)
-        keys = (shared, self._query.principal.user), shared
+        # If the hashes of different queries collide, one of them merely waits for the other.
+        shared = hash((self._statement, self._version.epochs))
+        keys, claimed = (hash((shared, self._query.principal.user)), shared), self._computes
         try:
             while not self._find():
-                if len(self._computes) == len(keys):
+                if len(claimed) == len(keys):
                     return self
-                key = keys[len(self._computes)]
-                if self._computations.begin(key):
-                    self._computes.append(key)
-                elif not self._computations.wait(key, self._scope):
-                    self._release(has_failed=True)
+                busy = self._computations.claim(keys[len(claimed) :], claimed)
+                if busy is not None and not self._computations.wait(busy, self._scope):
+                    self._computations.release(claimed, has_failed=True)
                     break
         except BaseException:
-            self._release()
+            self._computations.release(claimed)
             raise
-        self._release()
+        self._computations.release(claimed)
         return self
 
     def stop_sharing(self) -> None:
         """Let other users compute the result themselves, because this user has a backlog."""
-        if len(self._computes) > 1:
-            self._computations.end(self._computes.pop(), has_failed=False)
+        self._computations.release(self._computes, keep=1)
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
-        self._release(has_failed=not isinstance(error, _CALLER_SPECIFIC) and error is not None)
+        if self._computes:
+            has_failed = error is not None and not isinstance(error, _CALLER_SPECIFIC)
+            self._computations.release(self._computes, has_failed=has_failed)
 
     def store(self, stream: BatchStream) -> BatchStream:
         """Read `stream` to its end, store the result, and return a stream of the same batches.
@@ -203,27 +211,40 @@ class Lookup:
             return stream
         budget = self._plan.limits.result_cache_bytes
         limit = min(budget // _ENTRY_PARTS, _MAX_ENTRY_BYTES)
-        batches, size = self._read_ahead(stream, limit)
-        is_complete = size <= limit
-        unusable_because = ""
+        batches, messages, rows, size = [], [], 0, 0
+        try:
+            while size <= limit and (batch := stream.read()) is not None:
+                batches.append(batch)
+                message = stream.message if isinstance(stream, Incoming) else batch.serialize()
+                messages.append(bytes(message))
+                rows += batch.num_rows
+                size += len(messages[-1])
+            self._scope.remaining()  # The stream of a canceled query must not count as complete.
+        except BaseException:
+            stream.close()
+            self._scope.check()  # A cancellation or timeout breaks the stream, and is the cause.
+            raise
+        is_complete, unusable_because = size <= limit, ""
         if not is_complete:
             unusable_because = f"results of more than {limit:,} bytes are not cached"
-        elif any(map(_has_dictionary, stream.schema.types)):
+        elif stream.executor is None and any(map(_has_dictionary, stream.schema.types)):
+            # Only a fallback engine can return dictionaries.
             unusable_because = "results with dictionary-encoded columns are not cached"
         # After a retry, the query may have run on newer epochs than it was first planned on.
         plan = stream.plan
         version = self._version if plan is self._plan else version_of(plan, self._engine)
-        stored = () if unusable_because else batches
-        entry = new_entry(self._statement, version, self._query, plan, stream.schema, stored)
-        entry.result_bytes, entry.unusable_because = size, unusable_because
-        if is_complete and (measured := stream.measured) is not None:
-            entry.cpu_ms = measured.total_cpu_ms
-            entry.result_bytes = max(size, measured.bytes)
+        stored = ((), 0) if unusable_because else (tuple(messages), rows)
+        entry = new_entry(self._statement, version, self._query, plan, stream.schema, *stored)
+        entry.unusable_because = unusable_because
+        if (measured := stream.measured) is not None:
+            entry.cpu_ms, entry.result_bytes = measured.total_cpu_ms, measured.bytes
+        else:
+            entry.result_bytes = sum(batch.nbytes for batch in batches)
         self.reason = unusable_because or self.reason
-        self._results.add(entry, budget)
-        # If the entry did not fit in the budget, report a failure. Otherwise the waiting queries
+        # If the entry does not fit in the budget, report a failure. Otherwise the waiting queries
         # would run one after another.
-        self._release(has_failed=self._results.find(self._statement, version) is None)
+        is_stored = self._results.add(entry, budget)
+        self._computations.release(self._computes, has_failed=not is_stored)
         return ReadAheadStream(stream, batches, is_complete=is_complete)
 
     def _find(self) -> bool:
@@ -241,24 +262,6 @@ class Lookup:
             entry.version = self._version
             self.hit = HitStream(self._plan, entry)
         return True
-
-    def _read_ahead(self, stream: BatchStream, limit: int) -> tuple[list[pa.RecordBatch], int]:
-        """Read batches until their total size exceeds `limit`. Return them and that size."""
-        batches, size = [], 0
-        try:
-            while size <= limit and (batch := stream.read()) is not None:
-                batches.append(batch)
-                size += batch.nbytes
-            self._scope.remaining()  # The stream of a canceled query must not count as complete.
-        except BaseException:
-            stream.close()
-            self._scope.check()  # A cancellation or timeout breaks the stream, and is the cause.
-            raise
-        return batches, size
-
-    def _release(self, *, has_failed: bool = False) -> None:
-        while self._computes:
-            self._computations.end(self._computes.pop(), has_failed=has_failed)
 
 
 def why_unusable(entry: CachedResult, plan: QueryPlan) -> str:

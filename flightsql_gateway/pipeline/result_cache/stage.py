@@ -189,7 +189,8 @@ class ResultCache:
 
     def disable(self, entry: CachedResult) -> None:
         """Stop using `entry`. Its statement is not cached again until the data changes."""
-        tenant, reason = entry.plan.tenant, "a cached result of this query failed verification"
+        tenant = entry.query.principal.tenant
+        reason = "a cached result of this query failed verification"
         size = entry.size - sum(map(len, entry.messages))
         marker = replace(entry, messages=(), unusable_because=reason, size=size, shortcuts=set())
         results = self._caches[tenant].results

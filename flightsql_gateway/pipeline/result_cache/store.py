@@ -64,8 +64,11 @@ class ResultStore(Generic[S]):
                 return entry
         return None
 
-    def add(self, entry: CachedResult, budget: int) -> None:
-        """Store `entry`, and evict entries until at most `budget` bytes are in use."""
+    def add(self, entry: CachedResult, budget: int) -> bool:
+        """Store `entry`, and evict entries until at most `budget` bytes are in use.
+
+        Return False if `entry` itself was evicted.
+        """
         with self._lock:
             earlier = self._versions.get(entry.statement, ())
             if earlier:  # A popular statement stays popular when its data changes.
@@ -81,6 +84,7 @@ class ResultStore(Generic[S]):
                 self._probation[entry] = None
                 self._probation_bytes += entry.size
             self._evict(budget)
+            return entry in self._probation or entry in self._main
 
     def add_shortcut(
         self, entry: CachedResult, key: Hashable, shortcut: S, size: int, budget: int

@@ -21,7 +21,7 @@ from accel_dask.errors import VIOLATIONS, AccelError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Mismatch
 from accel_dask.model.routing import DisabledRollups, RoutingTable
-from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.plan import QueryPlan, UsedDataset
 from accel_dask.sql.lexer.redaction import without_literals
 from accel_dask.sql.log_privacy import without_text
 from flightsql_gateway.pipeline.requests.options import Options
@@ -116,7 +116,7 @@ class Verifier:
 
     def note(self, query: Query, plan: QueryPlan) -> None:
         """Remember a client's query for later verification, if the query read a rollup."""
-        rollups = _rollups_of(plan)
+        rollups = _rollups_of(plan.datasets)
         if not rollups or query.describe_only or query.options.shard is not None:
             return
         queries = self._tenants[plan.tenant].rollup_queries
@@ -188,7 +188,7 @@ class Verifier:
             self._results.disable(entry)
             self._tenants[plan.tenant].wrong_result = time.monotonic(), how
             _report_mismatch("A cached result", query, plan, how)
-            if _rollups_of(entry.plan):
+            if _rollups_of(entry.datasets):
                 self.verify_rollups(query)
         return self._count(query, "result", _outcome(how))
 
@@ -200,7 +200,7 @@ class Verifier:
         table, how = self._routing.current(), None
         try:
             plan = self._plan(query, table, _WITH_ROLLUPS)
-            if rollups := _rollups_of(plan):
+            if rollups := _rollups_of(plan.datasets):
                 how = self._difference(query, self._rows(query, plan, table), plan, table)
         except AccelError as error:
             return self._count(query, "rollup", outcome_of(error, SKIPPED))
@@ -276,17 +276,19 @@ class Verifier:
         for tenant in {dataset.tenant for dataset, _ in disabled}.intersection(
             self._results.tenants()
         ):
-            self._results.discard(tenant, lambda entry: bool(_rollups_of(entry.plan) & disabled))
+            self._results.discard(
+                tenant, lambda entry: bool(_rollups_of(entry.datasets) & disabled)
+            )
 
 
 def _outcome(how: str | None) -> str:
     return SKIPPED if how is None else MISMATCH if how else MATCH
 
 
-def _rollups_of(plan: QueryPlan) -> DisabledRollups:
+def _rollups_of(datasets: tuple[UsedDataset, ...]) -> DisabledRollups:
     return frozenset(
         (used.dataset_id, name)
-        for used in plan.datasets
+        for used in datasets
         if used.rollup
         for name in used.rollup.split(", ")
     )

@@ -72,9 +72,9 @@ class Warmer:
         popular = self._popular(tenant)
         if not popular or not self._budgets[tenant].is_available():
             return frozenset()
-        if self._queries.admission.share(tenant, popular[0].plan.limits) <= 1:
+        if self._queries.admission.share(tenant, popular[0].limits) <= 1:
             return frozenset()  # No slot will ever be spare.
-        return frozenset(used.dataset_id for entry in popular for used in entry.plan.datasets)
+        return frozenset(used.dataset_id for entry in popular for used in entry.datasets)
 
     def begin(self, deferral: Deferral) -> None:
         """Warm the caches on a new thread. End the deferral when warming ends or times out."""

@@ -3,9 +3,10 @@
 # ruff: noqa: E501 - SQL, one a line
 from __future__ import annotations
 
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 import pytest
+from msgspec import structs
 from simulated_world import World, make_dataset, shard_task
 
 from accel_dask.cli.suggest import QueryShape, Suggestion, collect_history, full_datasets, suggest
@@ -73,9 +74,12 @@ def test_the_history_adds_up_by_shape_and_tenant() -> None:
         history.add(TenantId("rival"), "select secret from t", 1.0, is_rollup=False)
     found = history.shapes(ACME)
     assert found[0].shape == "select 0 from t"
-    assert found[0].queries <= 2000
-    assert found[0].total_ms == 2.0 * found[0].queries
-    assert found[0].from_rollups <= 500
+    assert found[0].queries == pytest.approx(2000, rel=0.02)
+    assert found[0].total_ms == pytest.approx(2.0 * found[0].queries, abs=1)
+    assert found[0].from_rollups == pytest.approx(500, rel=0.3)
+    assert [(one.queries, one.total_ms) for one in history.shapes(TenantId("rival"))] == [
+        (2000, 2000)
+    ]
     assert len(found) <= 500
     assert "secret" not in str(found)
     assert history.shapes(TenantId("nobody")) == ()
@@ -157,7 +161,7 @@ def test_the_gain_is_estimated_and_large_rollups_are_omitted() -> None:
 def test_suggested_measure_has_the_constants_of_the_query() -> None:
     history = History()
     history.add(ACME, "select origin, sum(price * 7) from flights group by 1", 9.0, is_rollup=False)
-    shapes = collect_history([map(asdict, history.shapes(ACME))])
+    shapes = collect_history([map(structs.asdict, history.shapes(ACME))])
     (one,) = suggest(shapes, ACME, cluster())
     assert "7" in str(one.rollup.measures)
 

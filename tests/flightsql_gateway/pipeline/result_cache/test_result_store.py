@@ -27,8 +27,8 @@ LARGE = pa.record_batch({"x": pa.array(range(100_000))})
 def entry(number: int, version: int = 0, rows: int = 0) -> CachedResult:
     sql = f"SELECT {number}"
     query, data = Query(sql=sql, principal=PRINCIPAL), DataVersion(version, version)
-    batches = [LARGE.slice(0, rows)] if rows else []
-    return new_entry(Statement(sql, b""), data, query, PLAN, LARGE.schema, batches)
+    messages = (LARGE.slice(0, rows).serialize().to_pybytes(),) if rows else ()
+    return new_entry(Statement(sql, b""), data, query, PLAN, LARGE.schema, messages, rows)
 
 
 def is_cached(store: ResultStore[int], number: int, version: int = 0) -> bool:
