@@ -10,15 +10,19 @@ DEMO_FLAGS = $(if $(ONCE),--once) $(if $(DATA),--data $(DATA)) $(if $(MASTERS),-
 # otherwise rejected, because it can lose data if it crashes under load.
 export ACCEL_ETCD_ALLOW_FAULTY ?= 1
 
+# Container images often set this variable. Every process that a test starts would then compile the
+# package again, which adds almost half to the CPU time of starting a cluster.
+unexport PYTHONDONTWRITEBYTECODE
+
 # Print the stack of a test that hangs in an xdist worker: by signal if it hangs in Python code, and
 # later by faulthandler if it hangs in native code.
 HANGS = -o timeout_method=signal -o faulthandler_timeout=700 -o faulthandler_exit_on_timeout=true
 
-TEST = $(BIN)/python -m pytest -m "not (slow or chaos or tools or deploy)" -n 2 $(HANGS)
+TEST = $(BIN)/python -m pytest -m "not (slow or soak or chaos or tools or deploy)" -n 2 $(HANGS)
 DURATIONS = build/durations.jsonl
 
 .DEFAULT_GOAL := help
-.PHONY: help demo web examples test test-fast test-slow plans durations coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
+.PHONY: help demo web examples test test-fast test-slow soak plans durations coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
@@ -48,11 +52,15 @@ test-%:
 
 test-fast: ## run only the unit tests
 	@scripts/setup.sh $(VENV) test
-	$(BIN)/python -m pytest -q -m "not (cluster or chaos or tools or deploy or property or contract or conformance)" -n 2 $(ARGS)
+	$(BIN)/python -m pytest -q -m "not (cluster or slow or soak or chaos or tools or deploy or property or contract or conformance)" -n 2 $(ARGS)
 
-test-slow: ## run the slow cluster tests: TPC-H, the notebooks, the drill and others
+test-slow: ## run the slow tests of CI: most cluster tests, TPC-H, the notebooks and exhaustive comparisons
 	@scripts/setup.sh $(VENV) test
-	$(BIN)/python -m pytest -m "slow and not chaos" -n 2 $(HANGS) $(ARGS)
+	$(BIN)/python -m pytest -m "slow and not (soak or chaos)" -n 2 $(HANGS) $(ARGS)
+
+soak: ## run the long random and repetitive tests, of which CI runs only a part
+	@scripts/setup.sh $(VENV) test
+	$(BIN)/python -m pytest -m soak -n 2 $(HANGS) $(ARGS)
 
 plans: ## rewrite the expected plans in tests/query_planner/plans/, and show what changed
 	@scripts/setup.sh $(VENV) test
@@ -63,7 +71,7 @@ durations: ## report the slowest tests, and the time of each file and area, in t
 	@PYTHONPATH=scripts $(BIN)/python tests/support/durations.py $(DURATIONS)
 
 coverage: ## run the tests with line and branch coverage, and write a report to htmlcov/
-	@$(MAKE) --no-print-directory test ARGS='-m "not (chaos or tools or deploy)" --cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'
+	@$(MAKE) --no-print-directory test ARGS='-m "not (soak or chaos or tools or deploy)" --cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'
 
 parity: ## compare the client with pandas on many random inputs and update the parity page (about 15 minutes)
 	@scripts/setup.sh $(VENV) test

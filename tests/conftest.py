@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
+import pymysql
 import pytest
 from hypothesis import settings
 from object_store import ObjectStore
@@ -37,6 +39,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> GroupScheduling:
     return GroupScheduling(config, log)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _shared_mysql_tls_context() -> Iterator[None]:
+    """Stop PyMySQL from loading the trust store, which takes 0.1 s, for every connection."""
+    create = pymysql.Connection._create_ssl_ctx
+    default = cache(lambda: create(None, {}))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            pymysql.Connection,
+            "_create_ssl_ctx",
+            lambda connection, options: create(connection, options) if options else default(),
+        )
+        yield
 
 
 @pytest.fixture

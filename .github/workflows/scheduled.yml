@@ -15,6 +15,11 @@ jobs:
       command: make chaos
       minutes: 240
 
+  soak:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: make soak
+
   # Shows whether the next `make upgrade` would break something.
   latest-dependencies:
     uses: ./.github/workflows/run.yml

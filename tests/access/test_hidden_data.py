@@ -34,6 +34,7 @@ from access_site import (
     schema_text,
     token_of,
 )
+from batches import divided
 from http_world import client_of
 from msgspec import structs
 from postgres_server import PostgresServer
@@ -798,8 +799,7 @@ def test_comparison_fails_without_a_guard(pair: Pair, path: str, sabotage: Sabot
 # Larger samples
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [10, 20])
+@pytest.mark.parametrize("seed", divided([10, 20], quick=0, slow=1))
 def test_hidden_data_makes_no_difference_in_other_pairs(
     seed: int, tmp_path: Path, server: PostgresServer
 ) -> None:

@@ -202,6 +202,12 @@ def test_twins_agree_on_a_sample(twins: Twins) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_twins_agree_on_a_larger_sample(twins: Twins) -> None:
+    assert_twins_agree(compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + 1000))))
+
+
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_twins_agree_under_every_rewrite(twins: Twins) -> None:
     findings = compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + 5000)))

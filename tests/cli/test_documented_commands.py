@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -37,13 +38,19 @@ def commands_in(text: str) -> list[list[str]]:
     return found
 
 
-def parse_error(arguments: list[str]) -> str:
-    """Return the error from parsing `arguments`, or an empty string if they are valid."""
+@cache
+def without_actions() -> Any:
+    """Return the command line interface with commands that do nothing."""
     command = typer.main.get_command(app)
     for _, leaf in leaves(command):
         leaf.callback = lambda **_: None
+    return command
+
+
+def parse_error(arguments: list[str]) -> str:
+    """Return the error from parsing `arguments`, or an empty string if they are valid."""
     try:
-        command.main(arguments, standalone_mode=False)
+        without_actions().main(arguments, standalone_mode=False)
     except Exception as error:  # noqa: BLE001 - told by the test
         return f"{arguments}: {error}"
     return ""

@@ -13,7 +13,7 @@ from packaging.requirements import Requirement
 
 from accel_dask.system import server_extra
 
-pytestmark = pytest.mark.conformance
+pytestmark = [pytest.mark.conformance, pytest.mark.slow]
 
 COMMAND = "from accel_dask.cli.main import main; main()"
 

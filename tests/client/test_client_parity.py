@@ -21,6 +21,7 @@ LIKE_A_COLUMN = "df[['i', 'f']].rank()"
 
 @pytest.mark.property
 @pytest.mark.parametrize("types", [{"k": "str"}, NULLABLE], ids=["NumPy's types", "nullable types"])
+@pytest.mark.slow
 def test_every_probe_gives_what_pandas_gives(types: dict[str, str]) -> None:
     frame = table().to_pandas().astype(types)
     session, transport = local_session()

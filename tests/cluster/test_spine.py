@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from accounts import ACCOUNTS, make_accounts, transfer, writing
 from adbc_driver_flightsql import dbapi
+from batches import divided
 from footprint import publish_many, shard_files
 from freezing import frozen
 from olap_world import Worlds
@@ -335,9 +336,11 @@ def test_changing_database_is_served_as_consistent_snapshot(
     wait_until(lambda: not (extracts / "bank.accounts").exists())
 
 
-@pytest.mark.slow
-def test_thirty_epochs_leak_no_resources(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
-    begun, grown = publish_many(cluster, lakehouse, "many", 30)
+@pytest.mark.parametrize("count", divided([16, 30], quick=0, slow=1))
+def test_many_epochs_leak_no_resources(
+    cluster: LocalAccelCluster, lakehouse: Lakehouse, count: int
+) -> None:
+    begun, grown = publish_many(cluster, lakehouse, f"many{count}", count)
     assert grown.more_than(begun) == {}
 
 

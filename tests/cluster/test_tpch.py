@@ -50,6 +50,7 @@ def check(outcomes: list[Outcome], at_least: int) -> None:
 
 
 @pytest.mark.parametrize("hosts", [1, 4])
+@pytest.mark.soak
 def test_one_host_matches_duckdb(plain: duckdb.DuckDBPyConnection, hosts: int) -> None:
     with tpch_cluster(hosts, SCALE) as site:
         check(run_on(site, plain), MIN_SUCCEEDED)

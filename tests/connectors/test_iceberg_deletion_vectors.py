@@ -58,6 +58,7 @@ def dataset_of(table: Path) -> Dataset:
 
 
 @pytest.mark.parametrize("keys", ["", "PARTITIONED BY (day)"])
+@pytest.mark.slow
 def test_every_snapshot_reads_as_sail_reads_it(sail: SailServer, tmp_path: Path, keys: str) -> None:
     """With partitions, one Puffin file contains the vectors of several data files."""
     name, path = f"trips{len(keys)}", tmp_path / "t"

@@ -14,6 +14,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from batches import divided
 from iceberg_deletes import add_equality_deletes, add_file, add_position_deletes
 from iceberg_lake import Lake, load_snapshot, rows_of
 from pyiceberg.manifest import DataFileContent
@@ -196,7 +197,7 @@ class History:
         return sorted(rows, key=repr)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", divided(range(12), quick=3, slow=3))
 def test_random_histories_match_model(lake: Lake, seed: int) -> None:
     history = History(lake, seed)
     history.append()

@@ -61,7 +61,7 @@ from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.worker_plugin.loader.result import LoaderProgress
 from accel_dask.worker_plugin.loader.run import run_loader
 
-pytestmark = pytest.mark.contract
+pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 ROWS = 300_000
 

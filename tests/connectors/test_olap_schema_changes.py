@@ -29,7 +29,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.sql.fallback.engine_types import check_columns
 from accel_dask.sql.fallback.from_clause import Table
 
-pytestmark = pytest.mark.contract
+pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 CHANGES = ("swap", "rename", "drop and add again", "add", "append", "move")
 

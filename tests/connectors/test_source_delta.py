@@ -16,6 +16,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from batches import divided
 from bitmaps import bitmap_of
 from cold_reading import cold_engine
 from deltalake import DeltaTable, write_deltalake
@@ -81,7 +82,7 @@ def visits(first: int, count: int) -> pa.Table:
     )
 
 
-@pytest.mark.parametrize("keys", [None, ["day"], ["page", "day"]])
+@pytest.mark.parametrize("keys", divided([["day"], None, ["page", "day"]], quick=1))
 def test_every_version_reads_as_deltalake_reads_it(tmp_path: Path, keys: list[str] | None) -> None:
     path = tmp_path / "t"
     write_deltalake(path, visits(0, 60), partition_by=keys)
@@ -108,7 +109,7 @@ def sail() -> Iterator[SailServer]:
     server.close()
 
 
-@pytest.mark.parametrize("mapping", ["none", "name", "id"])
+@pytest.mark.parametrize("mapping", divided(["name", "none", "id"], quick=1))
 @pytest.mark.parametrize("keys", ["", "PARTITIONED BY (day)"])
 def test_deletion_vectors_are_applied(
     tmp_path: Path, sail: SailServer, mapping: str, keys: str

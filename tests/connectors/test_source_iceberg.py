@@ -21,6 +21,7 @@ from urllib.parse import urlparse
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from batches import divided
 from iceberg_deletes import add_file, add_position_deletes
 from iceberg_lake import Lake, rows_of
 from pyiceberg.expressions import EqualTo, GreaterThanOrEqual
@@ -220,7 +221,7 @@ CHANGES: tuple[Callable[[Table], None], ...] = (
 )
 
 
-@pytest.mark.parametrize("change", CHANGES, ids=lambda change: change.__name__)
+@pytest.mark.parametrize("change", divided(CHANGES, quick=4), ids=lambda change: change.__name__)
 def test_every_snapshot_of_an_evolving_table_reads_as_pyiceberg_reads_it(
     lake: Lake, change: Callable[[Table], None]
 ) -> None:

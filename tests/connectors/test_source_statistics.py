@@ -212,6 +212,7 @@ def check_random_table(
 @pytest.mark.property
 @pytest.mark.parametrize("connector", WRITERS)
 @pytest.mark.parametrize(("hot_shards", "is_wrong"), [(0, False), (None, True), (1, True)])
+@pytest.mark.slow
 def test_results_equal_duckdbs_whatever_the_statistics(
     tmp_path: Path, connector: str, hot_shards: int | None, is_wrong: bool
 ) -> None:

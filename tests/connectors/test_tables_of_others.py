@@ -36,6 +36,7 @@ EACH = 3
 
 
 @pytest.mark.parametrize("writer", ["clickhouse", "duckdb", "spark", "trino"])
+@pytest.mark.slow
 def test_snapshots_read_as_their_writer_reads_them(
     writer: str, object_store: ObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

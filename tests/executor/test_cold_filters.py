@@ -15,6 +15,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from batches import divided
 from cold_reading import cold_engine, query_engine, table_of
 
 from accel_dask.executor.engine.cold_engine import ColdEngine
@@ -146,7 +147,7 @@ def condition(draw: random.Random, depth: int = 2) -> str:
     return draw.choice(options)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", divided(range(6), quick=2, slow=2))
 def test_random_filters_match_an_in_memory_table(world: World, seed: int) -> None:
     draw = random.Random(seed)
     union = " UNION ALL ".join(f"SELECT * FROM {table_of(task)}" for task in world.tasks)

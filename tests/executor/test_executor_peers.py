@@ -579,6 +579,7 @@ def test_mutual_coordinators_do_not_deadlock(site: Site) -> None:
         executor.kill()
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_number_of_queries(site: Site) -> None:
     executors = [site.launch(n) for n in range(SHARDS)]
     gather = "SELECT id, d, u FROM {t} WHERE id < 20000"

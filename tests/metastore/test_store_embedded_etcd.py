@@ -26,7 +26,7 @@ from accel_dask.metastore.etcd.cluster_file import load_cluster, new_cluster, sa
 from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.metastore.etcd.store import EtcdStore
 
-pytestmark = pytest.mark.contract
+pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.metastore.etcd.store import EtcdStore
 from accel_dask.model.codec import encode
 
-pytestmark = pytest.mark.contract
+pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 TTL = 2.0
 _HOLDER = """

@@ -52,7 +52,7 @@ from accel_dask.metastore.records import delete_record, put_record, read_view
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Tenant
 
-pytestmark = pytest.mark.contract
+pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 IMPATIENT = Deadlines(read_attempt=0.5, read=1.5, write_attempt=1.0, write=3.0, bar=0.2)
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+from batches import divided
 from hypothesis import HealthCheck, note, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -417,7 +418,7 @@ def some_shards(random: Random) -> list[str]:
     return random.sample(SHARDS, random.randint(1, 4))
 
 
-@pytest.mark.parametrize("block", range(5))
+@pytest.mark.parametrize("block", divided(range(5), quick=1, slow=1))
 def test_long_random_histories(block: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the same rules at realistic frequencies, for longer than Hypothesis would."""
     monkeypatch.setattr("test_reconcile_machine.note", lambda _: None)

@@ -46,6 +46,7 @@ def test_cluster_recovers_after_fault_storm(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_nearly_full_hosts_are_never_overcommitted(seed: int) -> None:
     stormed(TIGHT, seed, is_checked=seed == 0)
 
@@ -58,6 +59,7 @@ def test_many_storms(seed: int) -> None:
     check_next_publishes(stormed(SMALL, seed, is_checked=True, firewalls=True))
 
 
+@pytest.mark.slow
 def test_cluster_recovers_after_a_storm_with_firewalls() -> None:
     check_next_publishes(stormed(SMALL, 0, is_checked=True, firewalls=True))
 

@@ -22,7 +22,7 @@ from scheduling import group_of
 LIMIT_SECONDS: Final = 120
 _START_SECONDS: Final = 10
 """An allowance for starting pytest's two processes and collecting the tests."""
-_NOT_IN_AREAS: Final = frozenset(["slow", "chaos", "tools", "deploy"])
+_NOT_IN_AREAS: Final = frozenset(["slow", "soak", "chaos", "tools", "deploy"])
 
 
 @pytest.hookimpl(tryfirst=True)

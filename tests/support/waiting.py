@@ -20,6 +20,8 @@ def wait_until(condition: Callable[[], object], seconds: float = 30.0) -> float:
     """Wait until `condition` is true and return the elapsed seconds. Fail after `seconds`."""
     started = time.monotonic()
     while not condition():
-        assert time.monotonic() - started < seconds, "timed out waiting for a condition"
-        time.sleep(0.002)
+        waited = time.monotonic() - started
+        assert waited < seconds, "timed out waiting for a condition"
+        # Frequent polls during a long wait would take CPU time from the awaited processes.
+        time.sleep(0.002 if waited < 1 else 0.02)
     return time.monotonic() - started

@@ -306,15 +306,22 @@ select s.y from (select s, x from flights) where x < 5 order by s.y limit 3
 """
 
 
+@pytest.fixture(
+    params=[slice(3), pytest.param(slice(3, None), marks=pytest.mark.slow)], ids=["first", "rest"]
+)
+def some_worlds(worlds: list[SpreadWorld], request: pytest.FixtureRequest) -> list[SpreadWorld]:
+    return worlds[request.param]
+
+
 @pytest.mark.parametrize("sql", ORDERED.strip().splitlines())
-def test_an_ordered_query_over_a_spread_dataset(worlds: list[SpreadWorld], sql: str) -> None:
-    for world in worlds:
+def test_an_ordered_query_over_a_spread_dataset(some_worlds: list[SpreadWorld], sql: str) -> None:
+    for world in some_worlds:
         check(world, sql, is_ordered=True)
 
 
 @pytest.mark.parametrize("sql", UNORDERED.strip().splitlines())
-def test_a_query_over_a_spread_dataset(worlds: list[SpreadWorld], sql: str) -> None:
-    for world in worlds:
+def test_a_query_over_a_spread_dataset(some_worlds: list[SpreadWorld], sql: str) -> None:
+    for world in some_worlds:
         check(world, sql)
 
 

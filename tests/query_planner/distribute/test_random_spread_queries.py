@@ -16,6 +16,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 import pytest
+from batches import divided
 from hypothesis import HealthCheck, given, seed, settings
 from hypothesis import strategies as st
 from planner_spread_world import ACME, TOLERATED_ERRORS, SpreadWorld, cooled, world_of
@@ -28,8 +29,6 @@ QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_SPREAD_QUERIES", "2000"))
 SEED: Final = int(os.environ.get("ACCEL_RANDOM_SEED", "1"))
 BATCHES: Final = 20
 """The batches of queries, each of which runs on its own random tables."""
-QUICK_BATCHES: Final = 4
-"""The batches that `make test` runs. `make test-slow` runs the others."""
 KNOWN: Final = frozenset(
     ["id", "k", "n", "d", "s", "moment", "m", "É", "é", "ns", "range", "Index"]
 )
@@ -82,10 +81,7 @@ def _queries(draw: st.DrawFn) -> RandomQuery:
     return QueryWriter(DrawnChoices(draw), World("WORLD", (), ())).query()
 
 
-@pytest.mark.parametrize(
-    "batch",
-    [pytest.param(n, marks=[pytest.mark.slow] * (n >= QUICK_BATCHES)) for n in range(BATCHES)],
-)
+@pytest.mark.parametrize("batch", divided(range(BATCHES), quick=4, slow=6))
 def test_random_queries_over_simulated_executors(
     plain: duckdb.DuckDBPyConnection, batch: int
 ) -> None:

@@ -555,6 +555,7 @@ def test_unresponsive_engine_times_out_at_deadline(
     ("policy", "is_cancelled_by_name"),
     [(FallbackPolicy.ON_MISS, False), (FallbackPolicy.ALWAYS, True)],
 )
+@pytest.mark.slow
 def test_disconnect_or_cancel_stops_source_query(
     policy: FallbackPolicy,
     world: FallbackWorld,

@@ -87,6 +87,7 @@ def growth_after_empty_results(count: int, budget: int) -> int:
 
 
 @pytest.mark.parametrize("count", [50_000, pytest.param(1_000_000, marks=pytest.mark.chaos)])
+@pytest.mark.slow
 def test_empty_results_stay_within_the_budget_by_resident_memory(count: int) -> None:
     with multiprocessing.get_context("spawn").Pool(1) as pool:
         assert pool.apply(growth_after_empty_results, (count, 8 * MIB)) <= 8 * MIB

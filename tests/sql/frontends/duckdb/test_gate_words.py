@@ -66,6 +66,7 @@ def is_accepted(sql: str) -> bool:
 
 @pytest.mark.property
 @pytest.mark.parametrize("place", PLACES.strip().splitlines())
+@pytest.mark.slow
 def test_names_valid_in_duckdb_are_accepted(plain: duckdb.DuckDBPyConnection, place: str) -> None:
     refused = []
     for word in words():
@@ -101,6 +102,7 @@ union window
 
 @pytest.mark.property
 @pytest.mark.parametrize("place", (PLACES + MORE_PLACES).strip().splitlines())
+@pytest.mark.slow
 def test_names_invalid_in_duckdb_are_rejected(place: str) -> None:
     passed = []
     for word in words():
