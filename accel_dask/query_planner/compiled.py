@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from accel_dask.errors import QueryError
 from accel_dask.model.datasets.rollup import rollup_name
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
@@ -46,9 +48,10 @@ from accel_dask.sql.cache import Memo, Turn
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.statement import check_complexity
 from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Values
+from accel_dask.sql.tree import Edit, Values
 
 _MAX_VARIANTS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
@@ -68,13 +71,15 @@ class CompiledQuery:
     """A statement without the values of its parameters. Thread-safe."""
 
     def __init__(self, names: Names) -> None:
-        self.names: Final = names
+        workarounds, self._reasons = workaround_edits(names)
+        self.names: Final = names.with_edits(workarounds) if workarounds else names
+        self._estimator = Estimator(names)
         self._columns = [scan.route.columns for scan in names.scans.values()]
         self._parameters = parameter_types(names) if names.parsed.marks else ()
         self._not_repeatable = why_not_repeatable(names.parsed, partial(may_read, names))
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
-        self._rollups = RollupChooser(names)
-        self._variants = Memo[Hashable, _Variant | str](_MAX_VARIANTS)
+        self._rollups = RollupChooser(self.names)
+        self._variants = Memo[Hashable, _Variant](_MAX_VARIANTS)
 
     def routes(self, context: PlanContext) -> tuple[DatasetRoute, ...] | None:
         """Return the route of each table, or None if the statement must be compiled again.
@@ -115,18 +120,24 @@ class CompiledQuery:
             QueryError: If the statement exceeds a limit or cannot be distributed.
             NotResident: If no executor can run it at the moment.
         """
-        values = fingerprint.literals
+        values, parsed = fingerprint.literals, self.names.parsed
         pruned, reasons = self.scans(routes, values, context)
-        variant, scans, rollups, why_not = self._with_rollups(pruned, values, context, compile_lock)
-        reasons += [f"rollup {rollup}" for rollup in rollups]
-        parsed = variant.names.parsed
+        chosen, why_not = self._rollups.choose(pruned, values, context, compile_lock)
+        scans = [chosen[n].scan if n in chosen else scan for n, scan in enumerate(pruned)]
         series = limited_series(parsed.series, scans, context) if parsed.series else ()
-        verdict = variant.estimator.verdict(scans, series)
+        verdict = self._estimator.verdict(scans, series)
         check_scan_limits(verdict, scans, context)
         seed = context.seed or fingerprint.text
         assignment = route(scans, context, seed, lambda: may_skip_parts(parsed))
-        fragment = variant.fragment(assignment, scans, pruned, series, values, context)
-        reasons += (*variant.reasons, *assignment.reasons, *[x.because for x in fragment.inputs])
+        variant = self._variant(chosen, compile_lock)
+        try:
+            fragment = variant.fragment(assignment, scans, pruned, series, values, context)
+        except _Rejected as error:
+            plan = self.plan(sql, fingerprint, routes, replace(context, use_rollups=False))
+            return replace(plan, rollups=(f"none: the rewritten query was rejected: {error}",))
+        rollups = [*map(str, chosen.values())]
+        reasons += [*[f"rollup {one}" for one in rollups], *self._reasons, *assignment.reasons]
+        reasons += [source.because for source in fragment.inputs]
         datasets = {one.dataset_id: one for one in routes}
         return QueryPlan(
             tenant=context.tenant,
@@ -142,69 +153,30 @@ class CompiledQuery:
             not_repeatable=self._not_repeatable,
         )
 
-    def _with_rollups(
-        self, scans: Sequence[Scan], values: Values, context: PlanContext, compile_lock: Turn
-    ) -> tuple[_Variant, Sequence[Scan], list[str], list[str]]:
-        """Choose rollups, and return (statement, scans, the rollups, why tables have none)."""
-        chosen: dict[int, Choice] = {}
-        notes: list[str] = []
-        if context.use_rollups:
-            chosen, notes = self._rollups.choose(scans, values, context.avoid, compile_lock)
-        variant = self._variant(chosen, scans, context, compile_lock)
-        if isinstance(variant, str):
-            chosen, notes = {}, [f"none: the rewritten query was rejected: {variant}"]
-            variant = self._variant(chosen, scans, context, compile_lock)
-            assert not isinstance(variant, str)
-        if chosen:
-            scans = [
-                Scan(
-                    reference=reference,
-                    route=chosen[n].files.route if n in chosen else scan.route,
-                    shards=scan.shards,
-                    edges=chosen[n].edges if n in chosen else None,
-                )
-                for n, (scan, reference) in enumerate(
-                    zip(scans, variant.names.parsed.tables, strict=True)
-                )
-            ]
-        return variant, scans, [*map(str, chosen.values())], notes
-
-    def _variant(
-        self,
-        chosen: Mapping[int, Choice],
-        scans: Sequence[Scan],
-        context: PlanContext,
-        compile_lock: Turn,
-    ) -> _Variant | str:
-        """Return the statement that reads the `chosen` rollups, or why the gate rejects it."""
+    def _variant(self, chosen: Mapping[int, Choice], compile_lock: Turn) -> _Variant:
         key = tuple([(number, choice.files.key) for number, choice in chosen.items()])
         if (known := self._variants.get(key)) is not None:
             return known
         with compile_lock():
-            names = self.names
-            if chosen:
-                edits = self._rollups.edits(chosen)
-                try:
-                    parsed = rewritten(names.parsed, edits, context.tenant, context.quota)
-                except QueryError as error:
-                    return self._variants.put(key, str(error))
-                routes = (
-                    chosen[n].files.route if n in chosen else scan.route
-                    for n, scan in enumerate(scans)
-                )
-                names = bound(parsed, routes, has_definitions=names.has_definitions)
-            return self._variants.put(key, _Variant(names))
+            columns = {number: choice.match.columns for number, choice in chosen.items()}
+            edits = self._rollups.edits(chosen) if chosen else []
+            return self._variants.put(key, _Variant(self.names, edits, columns))
+
+
+class _Rejected(Exception):
+    """Raised if the gate rejects a statement after it was rewritten to read rollups."""
 
 
 class _Variant:
-    """A compiled statement as it reads one combination of tables and rollups."""
+    """Prints a compiled statement as it reads one combination of tables and rollups."""
 
-    def __init__(self, names: Names) -> None:
-        edits, self.reasons = workaround_edits(names)
-        self.names: Final = names.with_edits(edits) if edits else names
-        self.estimator: Final = Estimator(names)
+    def __init__(
+        self, names: Names, edits: Sequence[Edit], rollups: Mapping[int, Sequence[Column]]
+    ) -> None:
+        """Take the `edits` that make `names` read `rollups`; see `local_sql`."""
+        self._names, self._edits, self._rollups = names, edits, rollups
         self._local: LocalSql | None = None
-        self._spread: SpreadQuery | None = None
+        self._spread: tuple[Names, SpreadQuery] | None = None
 
     def fragment(
         self,
@@ -217,15 +189,15 @@ class _Variant:
     ) -> Fragment:
         """Print the SQL of one run. `of_datasets` has the `scans` as they were without rollups."""
         if assignment.spread is not None:
-            self._spread = spread = self._spread or SpreadQuery(self.names, context.tenant)
+            if self._spread is None:
+                names = self._rebound(scans, context)
+                self._spread = names, SpreadQuery(names, context.tenant)
+            names, spread = self._spread
             return spread.fragment(
-                scans,
-                assignment.spread,
-                series,
-                context,
+                scans, assignment.spread, _series_in(names, series), context,
                 lambda sql: SqlTemplate.parse(sql).fill(values),
-            )
-        local = self._local or local_sql(self.names, len(values), series, context.tenant)
+            )  # fmt: skip
+        local = self._local or self._print(scans, series, len(values), context)
         if not series:  # The limit on a series depends on the number of rows in the shards.
             self._local = local
         return Fragment(
@@ -234,6 +206,38 @@ class _Variant:
             tokens=tokens_of([(scan.route, shard_ids(scan)) for scan in scans]),
             candidates=assignment.candidates,
         )
+
+    def _print(
+        self, scans: Sequence[Scan], series: Sequence[Series], literals: int, context: PlanContext
+    ) -> LocalSql:
+        names, rollups = self._names, self._rollups
+        prefixes = names.own_prefixes(SplicedText(names.parsed, ()), context.tenant)
+        others = [*names.parsed.edits, *prefixes] if self._edits else []
+        # An edit of an aggregate copies parts of it, and the copies would lack other edits.
+        if series or any(a.start < b.end and b.start < a.end for a in self._edits for b in others):
+            names, rollups = self._rebound(scans, context), {}
+        elif self._edits:
+            names = names.with_edits(self._edits)
+        return local_sql(names, literals, _series_in(names, series), context.tenant, rollups)
+
+    def _rebound(self, scans: Sequence[Scan], context: PlanContext) -> Names:
+        """Return the statement with a tree that has the aggregates over the rollups' measures."""
+        if not self._rollups:
+            return self._names
+        try:
+            parsed = rewritten(self._names.parsed, self._edits, context.tenant, context.quota)
+        except QueryError as error:
+            raise _Rejected(str(error)) from error
+        if len(parsed.series) != len(self._names.parsed.series):
+            raise _Rejected("it repeats a series")
+        routes = (scan.route for scan in scans)
+        names = bound(parsed, routes, has_definitions=self._names.has_definitions)
+        return names.with_edits(workaround_edits(names)[0])
+
+
+def _series_in(names: Names, series: Sequence[Series]) -> list[Series]:
+    """Return `series` with the calls in the tree of `names`, which may have been parsed again."""
+    return [replace(one, call=call) for one, call in zip(series, names.parsed.series, strict=True)]
 
 
 def _used(

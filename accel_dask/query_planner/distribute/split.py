@@ -5,7 +5,7 @@ The rest of the text is preserved, so that DuckDB runs what the user wrote.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -55,8 +55,17 @@ class LocalSql(NamedTuple):
         return self.template.fill([*values, *pieces])
 
 
-def local_sql(names: Names, literals: int, series: Sequence[Series], tenant: TenantId) -> LocalSql:
-    """Print the statement `names`, whose fingerprint has `literals` literals."""
+def local_sql(
+    names: Names,
+    literals: int,
+    series: Sequence[Series],
+    tenant: TenantId,
+    rollups: Mapping[int, Sequence[Column]],
+) -> LocalSql:
+    """Print the statement `names`, whose fingerprint has `literals` literals.
+
+    `rollups` has the columns to read by the index of each table that is replaced with a rollup.
+    """
     parsed, columns = names.parsed, UsedColumns(names)
     pieces: list[_ShardSql] = []
 
@@ -69,13 +78,15 @@ def local_sql(names: Names, literals: int, series: Sequence[Series], tenant: Ten
         return piece(scan, partial(_from_item, used()), reads_dataset=False)
 
     tables = [
-        table_edit(scan.reference, relation(scan, partial(columns.of, scan)))
-        for scan in names.scans.values()
+        table_edit(
+            scan.reference, relation(scan, partial(tuple, rollups.get(n) or columns.of(scan)))
+        )
+        for n, scan in enumerate(names.scans.values())
     ]
     text = SplicedText(parsed, [*parsed.edits, *tables])
     prefixes = [*names.own_prefixes(text, tenant)]
     text.edits.extend(prefixes)
-    if any(one.refusal for one in series):
+    if rollups or any(one.refusal for one in series):
         text.edits.extend(numbered_marks(parsed))
     guards = guard_edits(series, text)
     ties = [*tie_edits(text, names)]

@@ -111,6 +111,8 @@ class RollupMatch:
         """The lowercase names of the columns in USING clauses."""
         self._typed_calls: dict[str, tuple[str, Expression | None]] = {}
         """Maps the SQL text of each aggregate call to (function, typed argument)."""
+        self.measures: set[Measure] = set()
+        """The measures that the edits so far read."""
         self._check_shape()
         self._calls = [call for part in self._values() for call in _calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
@@ -316,10 +318,7 @@ class RollupMatch:
         return sql
 
     def _record(self, rewrite: AggregateRewrite) -> None:
-        """Let a subclass record the measures and dimensions that `rewrite` reads.
-
-        The default implementation does nothing.
-        """
+        self.measures |= rewrite.measures
 
     def _typed_call(self, call: exp.Expr, text: str, fact: Fact) -> tuple[str, Expression | None]:
         """Parse the aggregate `call` from its SQL `text`, and resolve its columns.
@@ -364,6 +363,7 @@ class RollupMatch:
         own = self._own_column(argument, fact)
         if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL
             self._check_inside(argument, fact)
+        self.measures.add(COUNT)
         rows = f"{quoted(fact.name)}.{quoted(COUNT.column.name)}"
         value = self._text.cut(*self._span(argument))
         return total_count(f"CASE WHEN ({value}) IS NOT NULL THEN {rows} END", suffix)

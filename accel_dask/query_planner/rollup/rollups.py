@@ -15,7 +15,10 @@ from sqlglot import exp
 
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.rollup import Dimension
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.set_orders import order_edits
+from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.periods import Limit, Period, era
 from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
@@ -47,6 +50,8 @@ class _Match(NamedTuple):
     """How a SELECT can read one rollup."""
 
     edits: tuple[Edit, ...]
+    columns: tuple[Column, ...]
+    """The columns of the rollup that the SELECT can read after the edits."""
     times: tuple[_Bucketed, ...]
 
 
@@ -55,14 +60,14 @@ class Choice(NamedTuple):
 
     files: RollupFiles
     match: _Match
-    edges: Edges | None
+    scan: Scan
     rows: int
 
     def __str__(self) -> str:
         size = f"{self.rows:,} rows"
-        if self.edges is not None:
-            buckets = counted(len(self.edges.buckets), "partial time bucket")
-            size += f", and {buckets} from the rows of {counted(len(self.edges.shards), 'shard')}"
+        if (edges := self.scan.edges) is not None:
+            buckets = counted(len(edges.buckets), "partial time bucket")
+            size += f", and {buckets} from the rows of {counted(len(edges.shards), 'shard')}"
         return f"{self.files.table.name} of {self.files.route.dataset_id} ({size})"
 
 
@@ -77,17 +82,17 @@ class RollupChooser:
         """For a table and its rollups, the match or the reason for rejecting each rollup."""
 
     def choose(
-        self, scans: Sequence[Scan], values: Values, avoid: Set[str], compile_lock: Turn
+        self, scans: Sequence[Scan], values: Values, context: PlanContext, compile_lock: Turn
     ) -> tuple[dict[int, Choice], list[str]]:
         """Return the rollup to read by the index of each scan that has one, and why others do not.
 
         A rollup has one file per shard. It is used only if the files for all required shards are in
-        memory on executors outside `avoid`. The shards themselves need not be in memory.
+        memory on executors outside `context.avoid`. The shards themselves need not be in memory.
         """
         chosen: dict[int, Choice] = {}
         notes = []
         for number, (select, scan) in enumerate(zip(self._selects, scans, strict=True)):
-            if select is None or not scan.route.rollups:
+            if select is None or not scan.route.rollups or not context.use_rollups:
                 continue
             if chosen and any(self._selects[other] is select for other in chosen):
                 continue  # joining two rollups would combine rows that do not match
@@ -100,7 +105,7 @@ class RollupChooser:
             best = (
                 matches
                 if isinstance(matches, str)
-                else _cheapest(scan, rollups, matches, values, avoid)
+                else _cheapest(scan, rollups, matches, values, context.avoid)
             )
             if isinstance(best, str):
                 notes.append(f"none for {scan.route.dataset_id}: {best}")
@@ -117,7 +122,7 @@ class RollupChooser:
     def _match(self, select: exp.Select, scan: Scan) -> list[_Match | str] | str:
         try:
             match = RollupMatch(select, scan, self._text, self._names)
-            return [_matched(match, scan, files) for files in rollups_of(scan.route).files]
+            return [self._matched(match, scan, files) for files in rollups_of(scan.route).files]
         except (NoMatch, RecursionError) as reason:
             return str(reason)
         except Exception as error:
@@ -130,19 +135,24 @@ class RollupChooser:
             )
             return "matching failed because of an error; see the gateway's log"
 
-
-def _matched(match: RollupMatch, scan: Scan, files: RollupFiles) -> _Match | str:
-    try:
-        edits = tuple(match.edits(files.table))
-    except NoMatch as reason:
-        return str(reason)
-    columns = [column.name for column in scan.route.columns]
-    times = tuple(
-        _Bucketed(columns.index(column.name), one, match.times.limits(column.name), not number)
-        for number, (one, column) in enumerate(files.table.dimensions)
-        if one.grain
-    )
-    return _Match(edits, times)
+    def _matched(self, match: RollupMatch, scan: Scan, files: RollupFiles) -> _Match | str:
+        match.measures.clear()
+        try:
+            edits = tuple(match.edits(files.table))
+        except NoMatch as reason:
+            return str(reason)
+        columns = [column.name for column in scan.route.columns]
+        times = tuple(
+            _Bucketed(columns.index(column.name), one, match.times.limits(column.name), not number)
+            for number, (one, column) in enumerate(files.table.dimensions)
+            if one.grain
+        )
+        read = {
+            column.name for measure, column in files.table.measures if measure in match.measures
+        }
+        words = self._names.parsed.words
+        used = tuple(c for c in files.table.columns if c.name in read or folded(c.name) in words)
+        return _Match(edits, used or files.table.columns, times)
 
 
 def _cheapest(
@@ -182,7 +192,12 @@ def _cheapest(
     buckets = [b for t in match.times for b in periods[t.column].cut(t.dimension.grain).edges]
     shards = frozenset([index for bucket in buckets for index in bucket.shards])
     edges = Edges(scan.route, tuple(buckets), files.row_sql, shards) if buckets else None
-    return Choice(files, match, edges, rows)
+    return Choice(
+        files,
+        match,
+        Scan(reference=scan.reference, route=files.route, shards=scan.shards, edges=edges),
+        rows,
+    )
 
 
 def _cost(

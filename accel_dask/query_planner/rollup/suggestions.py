@@ -129,7 +129,6 @@ class _Requirements(RollupMatch):
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
         super().__init__(select, scan, text, names)
         self._uses: dict[str, _Uses] = {}
-        self._measures: set[Measure] = set()
         self.periods: set[str] = set()
         """The time columns that the query compares with the start or the end of a period.
 
@@ -154,7 +153,7 @@ class _Requirements(RollupMatch):
             Dimension(columns[name].name, _coarsest(uses.grains, columns[name].type))
             for name, uses in self._uses.items()
         }
-        return frozenset(dimensions), frozenset(self._measures)
+        return frozenset(dimensions), frozenset(self.measures)
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
         super()._check_column(column, fact)
@@ -173,7 +172,7 @@ class _Requirements(RollupMatch):
         self._uses.setdefault(name, _Uses()).grains &= grains
 
     def _record(self, rewrite: AggregateRewrite) -> None:
-        self._measures |= rewrite.measures
+        super()._record(rewrite)
         for name in rewrite.dimensions:
             self._record_use(folded(name), {""})
 

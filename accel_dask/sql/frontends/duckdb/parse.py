@@ -22,7 +22,15 @@ from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.statement import check_tree, nodes_of, parse_statement
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import CATALOG, Edit, ParameterMark, ParsedQuery, TableReference, called
+from accel_dask.sql.tree import (
+    CATALOG,
+    SPAN,
+    Edit,
+    ParameterMark,
+    ParsedQuery,
+    TableReference,
+    called,
+)
 
 _NAMED: Final = (exp.Table, exp.TableAlias, exp.Anonymous)
 
@@ -81,7 +89,7 @@ def _parse(sql: str, tenant: TenantId, quota: Quota) -> ParsedQuery:
         tables=tuple(sorted(tables, key=lambda table: table.start)),
         joins=joins,
         set_operations=set_operations,
-        series=tuple(series),
+        series=tuple(sorted(series, key=lambda call: call.meta[SPAN])),
         edits=(*names.session_calls(tenant), *froms),
         marks=tuple(
             ParameterMark(
