@@ -102,7 +102,7 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
         raise InvalidQuery("The expression is empty.")
     statement = f"FROM {quoted(table.name)} WHERE ({apply_edits(sql, edits)}\n)"
     parsed = parse_definition(statement, table.tenant)
-    if any(not edit.replacement.startswith(" AS ") for edit in parsed.edits):
+    if any(not edit.alias for edit in parsed.edits):
         raise InvalidQuery(
             "Session functions are not allowed in a row policy or mask. For the user's name, "
             "use claim('sub')."

@@ -14,23 +14,19 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from accel_dask.errors import QueryError
 from accel_dask.model.datasets.rollup import rollup_name
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.distribute.limits import may_skip_parts
-from accel_dask.query_planner.distribute.split import LocalSql, local_sql
-from accel_dask.query_planner.distribute.spread import SpreadQuery
-from accel_dask.query_planner.physical import kind_at, shard_ids, tokens_of
+from accel_dask.query_planner.distribute.split import Printer, RewriteRejected
+from accel_dask.query_planner.distribute.templates import Run
+from accel_dask.query_planner.physical import shard_ids
 from accel_dask.query_planner.plan import (
     Assignment,
-    Fragment,
     PlanContext,
     QueryPlan,
-    Series,
     UsedDataset,
 )
 from accel_dask.query_planner.prune.prune import prune
@@ -41,19 +37,16 @@ from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
 from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.verdict import Estimator
 from accel_dask.sql.bind.columns import may_read
-from accel_dask.sql.bind.resolve import bound, parameter_types, resolve
+from accel_dask.sql.bind.resolve import parameter_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import Memo, Turn
-from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.statement import check_complexity
 from accel_dask.sql.lexer.fingerprint import Fingerprint
-from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
-from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Edit, Values
+from accel_dask.sql.tree import Values
 
-_MAX_VARIANTS: Final = 6
+_MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
 
 
@@ -79,7 +72,7 @@ class CompiledQuery:
         self._not_repeatable = why_not_repeatable(names.parsed, partial(may_read, names))
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
-        self._variants = Memo[Hashable, _Variant](_MAX_VARIANTS)
+        self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
 
     def routes(self, context: PlanContext) -> tuple[DatasetRoute, ...] | None:
         """Return the route of each table, or None if the statement must be compiled again.
@@ -129,10 +122,11 @@ class CompiledQuery:
         check_scan_limits(verdict, scans, context)
         seed = context.seed or fingerprint.text
         assignment = route(scans, context, seed, lambda: may_skip_parts(parsed))
-        variant = self._variant(chosen, compile_lock)
+        printer = self._printer(chosen, compile_lock)
+        run = Run(values, scans, pruned, [shard_ids(scan) for scan in scans])
         try:
-            fragment = variant.fragment(assignment, scans, pruned, series, values, context)
-        except _Rejected as error:
+            fragment = printer.fragment(run, assignment, series, context, compile_lock)
+        except RewriteRejected as error:
             plan = self.plan(sql, fingerprint, routes, replace(context, use_rollups=False))
             return replace(plan, rollups=(f"none: the rewritten query was rejected: {error}",))
         rollups = [*map(str, chosen.values())]
@@ -153,91 +147,14 @@ class CompiledQuery:
             not_repeatable=self._not_repeatable,
         )
 
-    def _variant(self, chosen: Mapping[int, Choice], compile_lock: Turn) -> _Variant:
+    def _printer(self, chosen: Mapping[int, Choice], compile_lock: Turn) -> Printer:
         key = tuple([(number, choice.files.key) for number, choice in chosen.items()])
-        if (known := self._variants.get(key)) is not None:
+        if (known := self._printers.get(key)) is not None:
             return known
         with compile_lock():
             columns = {number: choice.match.columns for number, choice in chosen.items()}
             edits = self._rollups.edits(chosen) if chosen else []
-            return self._variants.put(key, _Variant(self.names, edits, columns))
-
-
-class _Rejected(Exception):
-    """Raised if the gate rejects a statement after it was rewritten to read rollups."""
-
-
-class _Variant:
-    """Prints a compiled statement as it reads one combination of tables and rollups."""
-
-    def __init__(
-        self, names: Names, edits: Sequence[Edit], rollups: Mapping[int, Sequence[Column]]
-    ) -> None:
-        """Take the `edits` that make `names` read `rollups`; see `local_sql`."""
-        self._names, self._edits, self._rollups = names, edits, rollups
-        self._local: LocalSql | None = None
-        self._spread: tuple[Names, SpreadQuery] | None = None
-
-    def fragment(
-        self,
-        assignment: Assignment,
-        scans: Sequence[Scan],
-        of_datasets: Sequence[Scan],
-        series: Sequence[Series],
-        values: Values,
-        context: PlanContext,
-    ) -> Fragment:
-        """Print the SQL of one run. `of_datasets` has the `scans` as they were without rollups."""
-        if assignment.spread is not None:
-            if self._spread is None:
-                names = self._rebound(scans, context)
-                self._spread = names, SpreadQuery(names, context.tenant)
-            names, spread = self._spread
-            return spread.fragment(
-                scans, assignment.spread, _series_in(names, series), context,
-                lambda sql: SqlTemplate.parse(sql).fill(values),
-            )  # fmt: skip
-        local = self._local or self._print(scans, series, len(values), context)
-        if not series:  # The limit on a series depends on the number of rows in the shards.
-            self._local = local
-        return Fragment(
-            kind=kind_at(assignment.candidates),
-            sql=local.filled(values, scans, of_datasets),
-            tokens=tokens_of([(scan.route, shard_ids(scan)) for scan in scans]),
-            candidates=assignment.candidates,
-        )
-
-    def _print(
-        self, scans: Sequence[Scan], series: Sequence[Series], literals: int, context: PlanContext
-    ) -> LocalSql:
-        names, rollups = self._names, self._rollups
-        prefixes = names.own_prefixes(SplicedText(names.parsed, ()), context.tenant)
-        others = [*names.parsed.edits, *prefixes] if self._edits else []
-        # An edit of an aggregate copies parts of it, and the copies would lack other edits.
-        if series or any(a.start < b.end and b.start < a.end for a in self._edits for b in others):
-            names, rollups = self._rebound(scans, context), {}
-        elif self._edits:
-            names = names.with_edits(self._edits)
-        return local_sql(names, literals, _series_in(names, series), context.tenant, rollups)
-
-    def _rebound(self, scans: Sequence[Scan], context: PlanContext) -> Names:
-        """Return the statement with a tree that has the aggregates over the rollups' measures."""
-        if not self._rollups:
-            return self._names
-        try:
-            parsed = rewritten(self._names.parsed, self._edits, context.tenant, context.quota)
-        except QueryError as error:
-            raise _Rejected(str(error)) from error
-        if len(parsed.series) != len(self._names.parsed.series):
-            raise _Rejected("it repeats a series")
-        routes = (scan.route for scan in scans)
-        names = bound(parsed, routes, has_definitions=self._names.has_definitions)
-        return names.with_edits(workaround_edits(names)[0])
-
-
-def _series_in(names: Names, series: Sequence[Series]) -> list[Series]:
-    """Return `series` with the calls in the tree of `names`, which may have been parsed again."""
-    return [replace(one, call=call) for one, call in zip(series, names.parsed.series, strict=True)]
+            return self._printers.put(key, Printer(self.names, edits, columns))
 
 
 def _used(

@@ -222,7 +222,7 @@ class Series:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Share:
+class ShardGroup:
     """A group of shards in a distributed query, and the executors that can read the group.
 
     These shards are not on the coordinator, which is the executor that computes the final result.
@@ -242,7 +242,7 @@ class SpreadRoute:
     """The assignment of shards to executors when no single executor has all of them."""
 
     coordinator: ExecutorRoute
-    shares: tuple[Share, ...]
+    groups: tuple[ShardGroup, ...]
     """The shards that the coordinator lacks, in groups. Each shard is in exactly one group."""
     everywhere: frozenset[DatasetId]
     """The datasets that every executor of the query can read without help from the others.

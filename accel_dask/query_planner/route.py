@@ -15,10 +15,10 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.plan import Assignment, PlanContext, Share, SpreadRoute
+from accel_dask.query_planner.plan import Assignment, PlanContext, ShardGroup, SpreadRoute
 from accel_dask.sql.bind.scans import Scan
 
-_MAX_SHARES_PER_PEER: Final = 4
+_MAX_GROUPS_PER_PEER: Final = 4
 _Shards = frozenset[Attachment]
 _NONE: Final[_Shards] = frozenset()
 
@@ -67,7 +67,7 @@ def route(
     failed = context.avoid | _unreachable(placement.hot)
     avoid = failed if failed and may_skip_parts() else frozenset()
     spread = _spread(placement, missing, avoid)
-    peers = len({share.executors[0].address for share in spread.shares})
+    peers = len({group.executors[0].address for group in spread.groups})
     reason = (
         f"hot: no single executor of tenant {context.tenant} has all of {_named(scans)}; "
         f"{spread.coordinator.worker}/{spread.coordinator.generation} coordinates "
@@ -325,7 +325,7 @@ def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> S
     lacking = placement.required - placement.attached[coordinator.address]
     return SpreadRoute(
         coordinator=coordinator,
-        shares=_all_shares(
+        groups=_all_groups(
             placement, lacking, missing, whole, _excluding(peers, coordinator), coordinator
         ),
         everywhere=everywhere,
@@ -374,14 +374,14 @@ def _everywhere(
     return frozenset(chosen)
 
 
-def _all_shares(
+def _all_groups(
     placement: _Placement,
     lacking: _Shards,
     missing: _Shards,
     whole: _Shards,
     peers: list[ExecutorRoute],
     coordinator: ExecutorRoute,
-) -> tuple[Share, ...]:
+) -> tuple[ShardGroup, ...]:
     """Group the shards that the coordinator lacks, and assign each group to other executors.
 
     A shard in memory is assigned to the executors that have it. If they all fail and cold reads
@@ -402,28 +402,28 @@ def _all_shares(
     ]
     hot_peers = [peer for peer in peers if not peer.is_cold]
     cold_peers = [peer for peer in peers if peer.is_cold]
-    hot = _shares(lacking - missing, attached, hot_peers, hot_capable)
+    hot = _groups(lacking - missing, attached, hot_peers, hot_capable)
     with_substitutes = (
         replace(
-            share, executors=(*share.executors, *placement.cold_substitutes(share.shards | whole))
+            group, executors=(*group.executors, *placement.cold_substitutes(group.shards | whole))
         )
-        for share in hot
+        for group in hot
     )
-    return (*with_substitutes, *_shares(lacking & missing, attached, cold_peers, cold_capable))
+    return (*with_substitutes, *_groups(lacking & missing, attached, cold_peers, cold_capable))
 
 
-def _shares(
+def _groups(
     missing: _Shards,
     attached: dict[str, _Shards],
     peers: list[ExecutorRoute],
     capable: list[ExecutorRoute],
-) -> tuple[Share, ...]:
-    """Assign the `missing` shards to the executors in `peers`, with one `Share` per group.
+) -> tuple[ShardGroup, ...]:
+    """Assign the `missing` shards to the executors in `peers`, with one `ShardGroup` per group.
 
     The shards of each peer are grouped by which of the `capable` executors also have them. If the
     peer fails, any of those executors can then read the whole group in its place.
     """
-    shares: list[Share] = []
+    groups: list[ShardGroup] = []
     for peer in peers:
         peer_shards = missing & attached[peer.address]
         missing -= peer_shards
@@ -433,7 +433,7 @@ def _shares(
                 executor.address for executor in capable if shard in attached[executor.address]
             )
             by_holders.setdefault(holders, set()).add(shard)
-        if len(by_holders) > _MAX_SHARES_PER_PEER:
+        if len(by_holders) > _MAX_GROUPS_PER_PEER:
             common = set.intersection(*(set(holders) for holders in by_holders))
             by_holders = {tuple(common): set(peer_shards)}
         for holders, shards in sorted(by_holders.items()):
@@ -442,5 +442,5 @@ def _shares(
                 for executor in capable
                 if executor is not peer and executor.address in holders
             ]
-            shares.append(Share(shards=frozenset(shards), executors=(peer, *rest)))
-    return tuple(shares)
+            groups.append(ShardGroup(shards=frozenset(shards), executors=(peer, *rest)))
+    return tuple(groups)

@@ -1,7 +1,7 @@
 """Limits the number of values that `range` and `generate_series` produce.
 
 If the arguments are constants, the length of the series is computed during planning. If they use
-parameters or the current time, the length can change each time a cached plan runs. Such a series is
+parameters or the current time, the length can change each time the statement runs. Such a series is
 given a maximum length, which DuckDB checks before it produces the first row.
 """
 
@@ -40,7 +40,7 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
             constant.
     """
     counts = [_count(call) for call in calls]
-    share = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)
+    allowance = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)
     unnested = MAX_UNNESTED // max(sum(map(_is_unnested, calls)), 1)
     series = []
     for call, count in zip(calls, counts, strict=True):
@@ -49,7 +49,7 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
             max_values = unnested if _is_unnested(call) else MAX_LIST
             _check_list(call, count, max_values)
         series.append(
-            _open(call, max_values, share) if count is None else Series(call=call, rows=count)
+            _open(call, max_values, allowance) if count is None else Series(call=call, rows=count)
         )
     return tuple(series)
 
@@ -63,11 +63,16 @@ def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
     Raises:
         UnsupportedQuery: If the parser did not record the position of a call.
     """
-    return [_guard(one, text) for one in series if one.refusal]
+    pairs = zip(series, text.parsed.series, strict=True)  # `text` may have been parsed again
+    return [_guard(one, call, text) for one, call in pairs if one.refusal]
 
 
-def _guard(series: Series, text: SplicedText) -> Edit:
-    call = series.call
+def guard_key(series: Sequence[Series]) -> tuple[str, ...]:
+    """Return a value that is equal for two runs of a statement if their `guard_edits` are equal."""
+    return tuple([one.refusal for one in series])
+
+
+def _guard(series: Series, call: exp.Expr, text: SplicedText) -> Edit:
     start, end = _span(call, text)
     is_long = f"EXISTS (FROM {text.cut(start, end)} LIMIT 1 OFFSET {series.rows})"
     *others, last = _typed_arguments(call.expressions, text)
@@ -84,16 +89,16 @@ def _typed_arguments(arguments: list[exp.Expr], text: SplicedText) -> list[str]:
     spans = (_span(argument, text) for argument in arguments)
     # Include one more character to capture an edit that inserts directly after the argument.
     typed = [text.cut(start, end + 1)[:-1] for start, end in spans]
-    for place in reversed(range(len(arguments))):
-        argument = arguments[place].unnest()
+    for index in reversed(range(len(arguments))):
+        argument = arguments[index].unnest()
         if not argument.is_string:
             continue
         if len(arguments) != 3 or argument.name.lstrip("-").isdigit():
-            typed[place] = f"CAST({typed[place]} AS BIGINT)"
-        elif place == 2:
-            typed[place] = f"CAST({typed[place]} AS INTERVAL)"
+            typed[index] = f"CAST({typed[index]} AS BIGINT)"
+        elif index == 2:
+            typed[index] = f"CAST({typed[index]} AS INTERVAL)"
         else:  # take the time zone from the other bound, if it has one
-            typed[place] = f"if(true, {typed[place]}, ({typed[1 - place]}) + INTERVAL 0 DAY)"
+            typed[index] = f"if(true, {typed[index]}, ({typed[1 - index]}) + INTERVAL 0 DAY)"
     return typed
 
 
@@ -107,11 +112,11 @@ def _span(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
     return span
 
 
-def _open(call: exp.Expr, max_values: int, share: int) -> Series:
-    rows = min(max_values, share)
+def _open(call: exp.Expr, max_values: int, allowance: int) -> Series:
+    rows = min(max_values, allowance)
     limit = (
         "the remainder of max_scan_rows"
-        if share < max_values
+        if allowance < max_values
         else "the limit for bounds that are not constant"
     )
     refusal = (

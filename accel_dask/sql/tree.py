@@ -74,6 +74,8 @@ class Edit:
     start: int
     end: int
     replacement: str
+    alias: str = ""
+    """The quoted name, if the edit only gives a select-list item its implicit name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -63,7 +63,7 @@ REWRITES = {
     "distribute/merge: partial aggregates": r"partial results of",
     "distribute/items: merged result columns": r"accel_p\d",
     "distribute/disjoint: groups that lie on one executor": r"complete results of",
-    "distribute/spread: gathered rows": r"rows of acme\.spread",
+    "distribute/exchanges: gathered rows": r"rows of acme\.spread",
     "distribute/limits: a limit without an order": r"complete after any",
     "distribute/samples: a distributed sample": r"random\(\) AS sample_",
     "distribute/set_orders: the order of a union": r"UNION ALL .* ORDER BY 1$",

@@ -57,7 +57,6 @@ distinct expressions from_ group having joins limit offset order qualify where
 """
 _CLAUSES: Final = frozenset(_CLAUSE_LIST.split())
 _SOURCE_CLAUSES: Final = _CLAUSES | {"windows"}
-_WORDS: Final = re.compile(r"[^\W\d][\w$]*")
 _MAX_DISTINCT: Final = 2
 _NUMBERS: Final = re.compile(
     r"U?(?:TINY|SMALL|BIG|HUGE)?INT|U?INTEGER|DOUBLE|DECIMAL\(\d+,\d+\)|a number"
@@ -269,11 +268,8 @@ class BlockReader:
         for node in parts:
             if isinstance(node, exp.Distinct):
                 continue
-            words = {
-                word.lower()
-                for word in _WORDS.findall(self._text.text[slice(*span_of(node, self._text))])
-            }
-            if unrepeatable := words & UNREPEATABLE:
+            span_of(node, self._text)
+            if unrepeatable := UNREPEATABLE.intersection(map(called, node.walk())):
                 raise NotMergeable(
                     f"the value of {min(unrepeatable)} might differ between executors"
                 )
@@ -346,13 +342,15 @@ class BlockReader:
         text = self._text.text[slice(*span_of(node, self._text))]
         argument = distinct_argument(node, text)
         if argument is not None:
-            if argument not in block.keys[len(block.keys) - block.hidden :]:
+            first = len(block.keys) - block.hidden
+            hidden = [identity(key, block.scope) for key in block.keys[first:]]
+            if (wanted := identity(argument, block.scope)) not in hidden:
+                hidden.append(wanted)
                 block.keys.append(argument)
                 block.hidden += 1
             if block.hidden > _MAX_DISTINCT:
                 raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
-            hidden = block.keys[len(block.keys) - block.hidden :]
-            position = len(block.keys) - block.hidden + hidden.index(argument)
+            position = first + hidden.index(wanted)
             block.calls.append(AggregateCall(node, None, position))
             return
         kind = type_of(function_of(node).this, block.scope)

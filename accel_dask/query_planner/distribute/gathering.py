@@ -26,6 +26,7 @@ from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes, own_sel
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.types import Type
 
 _MAX_DEPTH: Final = 4
 _INEXACT: Final = ("FLOAT", "DOUBLE", "INTERVAL")
@@ -159,9 +160,7 @@ def may_be_distinct(types: Iterator[str]) -> bool:
 
     Information is lost if two different values compare as equal, such as 0.0 and -0.0.
     """
-    return not any(
-        kind in _INEXACT or "[" in kind or ("(" in kind and "DECIMAL" not in kind) for kind in types
-    )
+    return not any(kind in _INEXACT or Type.of(kind).parts for kind in types)
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:

@@ -59,9 +59,8 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
             block.scope.spelling_of(column) if isinstance(column, exp.Column) else last.name
         )
     span = span_of(item, text)
-    given = _given_name(span[1], text)
-    if given:
-        return given.removeprefix(" AS ")
+    if given := _given_name(span[1], text):
+        return given
     name = derived_name(text.cut(*span))
     if name is None:
         raise NotMergeable("the name of a result column is unknown (add an alias with AS)")
@@ -95,14 +94,8 @@ def check_order(block: Block, names: Sequence[str]) -> None:
 
 
 def _given_name(end: int, text: SplicedText) -> str:
-    """Return the alias that an earlier edit inserted at the offset `end` of the SQL text.
-
-    The result has the form ` AS name`. It is empty if no alias was inserted there.
-    """
-    return next(
-        (e.replacement for e in text.edits
-         if e.start == e.end == end and e.replacement.startswith(" AS ")), ""
-    )  # fmt: skip
+    """Return the quoted alias that an earlier edit inserted at the offset `end`, or ''."""
+    return next((edit.alias for edit in text.edits if edit.alias and edit.end == end), "")
 
 
 class SourceWriter:

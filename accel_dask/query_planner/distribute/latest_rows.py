@@ -21,7 +21,8 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.ranges import FromShards, column_range
+from accel_dask.query_planner.distribute.ranges import column_range
+from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.physical import relation_of
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
@@ -67,10 +68,12 @@ class Probe(NamedTuple):
         """Whether `where` is known to reject every row in which `column` is NULL."""
         return any(True for _ in self._limits())
 
-    def sql(self, text: SplicedText, from_shards: FromShards) -> str:
+    def sql(self, text: SplicedText, placeholders: Placeholders) -> str:
         """Return a scalar subquery that computes the lower bound. Its result is never NULL."""
         relation, latest, length = (
-            from_shards(self.scan, partial(_part, index, self.column, self.columns))
+            placeholders.from_statistics(
+                self.scan, partial(_part, index, self.column, self.columns)
+            )
             for index in range(len(_Window._fields))
         )
         table, kind = quoted(self.scan.reference.node.alias_or_name), self.column.type

@@ -182,8 +182,7 @@ def part_sql(
         select_ = "SELECT DISTINCT" if merge.is_distinct else "SELECT"
         clauses = [f"{select_} {selected}", spliced.cut(*_from_span(select, spliced))]
         if merge.first is not None:
-            relation = placeholders.table(merge.first.scan, merge.first.columns())
-            condition = merge.first.condition(spliced, relation)
+            condition = merge.first.condition(spliced, placeholders)
             given = merge.first.where
             own = f"({spliced.cut(*span_of(given, spliced))}) AND " if given is not None else ""
             clauses.append(f"WHERE {own}{condition}")

@@ -5,7 +5,7 @@ The rewrites apply to statements that a single executor runs. They do not change
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -15,6 +15,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
+from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.prune.shards import value_range
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
@@ -23,14 +24,6 @@ from accel_dask.sql.constants import DAY_MICROSECONDS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery
-
-FromShards = Callable[[Scan, Callable[[Scan], str]], str]
-"""A function that takes a scan and a callback, and returns the SQL that the callback writes.
-
-The callback generates SQL from the shards of a scan. It always receives the dataset's scan, even if
-the statement reads a rollup. The SQL that it generates must not depend on the statement's literals,
-because the plan cache reuses the callback for other statements.
-"""
 
 _MIN_ROWS: Final = 20_000
 """A time zone conversion is optimized only if it applies to at least this many rows.
@@ -46,17 +39,17 @@ Below this range, a hash table is small enough to fit in the CPU's cache.
 """
 
 
-def range_edits(text: SplicedText, names: Names, from_shards: FromShards) -> Iterator[Edit]:
+def range_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
     """Yield edits that speed up time zone conversions and `count(DISTINCT ...)`."""
     if not names.bindings.is_complete:
         return
-    yield from _zone_edits(text, names, from_shards)
+    yield from _zone_edits(text, names, placeholders)
     # Each group would need a bitmap of its own, and so would each run of a correlated subquery.
     if isinstance(tree := text.parsed.tree, exp.Select) and not tree.args.get("group"):
-        yield from _distinct_edits(tree, text, names, from_shards)
+        yield from _distinct_edits(tree, text, names, placeholders)
 
 
-def _zone_edits(text: SplicedText, names: Names, from_shards: FromShards) -> list[Edit]:
+def _zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> list[Edit]:
     """Return edits that speed up expressions such as `ts AT TIME ZONE 'Europe/Paris'`.
 
     Each edit adds a hint to the conversion. If any conversion of a column cannot be edited, the
@@ -75,7 +68,7 @@ def _zone_edits(text: SplicedText, names: Names, from_shards: FromShards) -> lis
             return []
         found.append((span, source[0], partial(_local_time, zone.name, _sql(column), source[1])))
     return [
-        Edit(start=start, end=end, replacement=f"({from_shards(scan, write)})")
+        Edit(start=start, end=end, replacement=f"({placeholders.from_statistics(scan, write)})")
         for (start, end), scan, write in found
     ]
 
@@ -112,7 +105,7 @@ def _local_time(zone: str, sql: str, column: Column, scan: Scan) -> str:
 
 
 def _distinct_edits(
-    select: exp.Select, text: SplicedText, names: Names, from_shards: FromShards
+    select: exp.Select, text: SplicedText, names: Names, placeholders: Placeholders
 ) -> Iterator[Edit]:
     """Yield edits that use a bitmap to compute `count(DISTINCT x)` for an integer column."""
     # With SELECT DISTINCT, ORDER BY must repeat the select list's expressions exactly.
@@ -133,7 +126,11 @@ def _distinct_edits(
         source, span = names.table_column(column), _editable_span(call, text)
         if source and span and source[1].type in _BITMAP_TYPES:
             write = partial(_distinct_count, _sql(column), source[1])
-            yield Edit(start=span[0], end=span[1], replacement=from_shards(source[0], write))
+            yield Edit(
+                start=span[0],
+                end=span[1],
+                replacement=placeholders.from_statistics(source[0], write),
+            )
 
 
 def _distinct_count(sql: str, column: Column, scan: Scan) -> str:

@@ -1,86 +1,128 @@
-"""Prints the SQL for an executor that has all shards, by replacing table names with shards.
+"""Prints the executors' SQL, by replacing table names with shards.
 
-The rest of the text is preserved, so that DuckDB runs what the user wrote.
+The rest of the text is preserved, so that DuckDB runs what the user wrote. If no executor has all
+shards, `SpreadQuery` divides the statement among several executors.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from typing import NamedTuple
+from collections.abc import Hashable, Mapping, Sequence
 
+from accel_dask.errors import QueryError
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.query_planner.distribute.ranges import range_edits
+from accel_dask.query_planner.distribute.spread import SpreadQuery
+from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
 from accel_dask.query_planner.distribute.ties import first_rows_edits, tie_edits
-from accel_dask.query_planner.physical import scan_relation, shard_ids
-from accel_dask.query_planner.plan import Series
-from accel_dask.query_planner.series import guard_edits
+from accel_dask.query_planner.physical import kind_at
+from accel_dask.query_planner.plan import Assignment, Fragment, PlanContext, Series
+from accel_dask.query_planner.series import guard_edits, guard_key
 from accel_dask.sql.bind.columns import UsedColumns
+from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.cache import Memo, Turn
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.printers.duckdb import (
     SplicedText,
     numbered_marks,
     restore_parameters,
     table_edit,
 )
-from accel_dask.sql.templates import SqlTemplate, marker
-from accel_dask.sql.tree import Values
+from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
+from accel_dask.sql.tree import Edit
 
 
-class _ShardSql(NamedTuple):
-    """A piece of SQL that depends on the shards that one table reads."""
-
-    table: int
-    write: Callable[[Scan], str]
-    reads_dataset: bool
-    """Whether `write` takes the dataset's scan even if the statement reads a rollup."""
+class RewriteRejected(Exception):
+    """Raised if the gate rejects a statement after it was rewritten to read rollups."""
 
 
-class LocalSql(NamedTuple):
-    """The SQL of a compiled statement for one executor, without its values and its shards."""
+class Printer:
+    """Prints a compiled statement for one combination of tables and rollups. Thread-safe."""
 
-    template: SqlTemplate
-    """The first markers stand for the statement's literals, and the others for `pieces`."""
-    pieces: tuple[_ShardSql, ...]
+    def __init__(
+        self, names: Names, edits: Sequence[Edit], rollups: Mapping[int, Sequence[Column]]
+    ) -> None:
+        """Take the `edits` that make `names` read `rollups`.
 
-    def filled(self, values: Values, scans: Sequence[Scan], of_datasets: Sequence[Scan]) -> str:
-        """Return the SQL of one run. `of_datasets` has the `scans` as they were without rollups."""
-        pieces = [
-            write((of_datasets if reads_dataset else scans)[table])
-            for table, write, reads_dataset in self.pieces
-        ]
-        return self.template.fill([*values, *pieces])
+        `rollups` has the columns to read, by the index of each table that a rollup replaces.
+        """
+        self._names, self._edits, self._rollups = names, edits, rollups
+        self._local = Memo[Hashable, Template](1)
+        self._spread: SpreadQuery | None = None
+
+    def fragment(
+        self,
+        run: Run,
+        assignment: Assignment,
+        series: Sequence[Series],
+        context: PlanContext,
+        compile_lock: Turn,
+    ) -> Fragment:
+        """Return the SQL with which the executors of `assignment` read all shards of `run`.
+
+        Raises:
+            QueryError: See `SpreadQuery.fragment`.
+            RewriteRejected: If the statement cannot read the rollups.
+        """
+        if assignment.spread is not None:
+            if self._spread is None:
+                with compile_lock():
+                    self._spread = SpreadQuery(self._rebound(run.scans, context))
+            return self._spread.fragment(run, assignment.spread, series, context, compile_lock)
+        key = guard_key(series)
+        template = self._local.get(key) or self._local.put(
+            key, self._compile_local(run.scans, series, context)
+        )
+        sql = template.fill(run)
+        return Fragment(
+            kind=kind_at(assignment.candidates),
+            sql=restore_parameters(sql) if self._names.parsed.marks else sql,
+            tokens=run.tokens(template.tables),
+            candidates=assignment.candidates,
+        )
+
+    def _compile_local(
+        self, scans: Sequence[Scan], series: Sequence[Series], context: PlanContext
+    ) -> Template:
+        names, rollups = self._names, self._rollups
+        prefixes = names.own_prefixes(SplicedText(names.parsed, ()), context.tenant)
+        others = [*names.parsed.edits, *prefixes] if self._edits else []
+        # An edit of an aggregate copies parts of it, and the copies would lack other edits.
+        if series or any(a.start < b.end and b.start < a.end for a in self._edits for b in others):
+            names, rollups = self._rebound(scans, context), {}
+        elif self._edits:
+            names = names.with_edits(self._edits)
+        return _local_template(names, series, context.tenant, rollups)
+
+    def _rebound(self, scans: Sequence[Scan], context: PlanContext) -> Names:
+        """Return the statement with a tree that has the aggregates over the rollups' measures."""
+        if not self._rollups:
+            return self._names
+        try:
+            parsed = rewritten(self._names.parsed, self._edits, context.tenant, context.quota)
+        except QueryError as error:
+            raise RewriteRejected(str(error)) from error
+        if len(parsed.series) != len(self._names.parsed.series):
+            raise RewriteRejected("it repeats a series")
+        routes = (scan.route for scan in scans)
+        names = bound(parsed, routes, has_definitions=self._names.has_definitions)
+        return names.with_edits(workaround_edits(names)[0])
 
 
-def local_sql(
+def _local_template(
     names: Names,
-    literals: int,
     series: Sequence[Series],
     tenant: TenantId,
     rollups: Mapping[int, Sequence[Column]],
-) -> LocalSql:
-    """Print the statement `names`, whose fingerprint has `literals` literals.
-
-    `rollups` has the columns to read by the index of each table that is replaced with a rollup.
-    """
+) -> Template:
+    """Compile the SQL for an executor that has all shards."""
     parsed, columns = names.parsed, UsedColumns(names)
-    pieces: list[_ShardSql] = []
-
-    def piece(scan: Scan, write: Callable[[Scan], str], *, reads_dataset: bool = True) -> str:
-        table = list(names.scans).index(id(scan.reference.node))
-        pieces.append(_ShardSql(table, write, reads_dataset))
-        return marker(literals + len(pieces) - 1)
-
-    def relation(scan: Scan, used: Callable[[], Sequence[Column]]) -> str:
-        return piece(scan, partial(_from_item, used()), reads_dataset=False)
-
+    placeholders = Placeholders(names.scans.values())
     tables = [
-        table_edit(
-            scan.reference, relation(scan, partial(tuple, rollups.get(n) or columns.of(scan)))
-        )
+        table_edit(scan.reference, placeholders.table(scan, rollups.get(n) or columns.of(scan)))
         for n, scan in enumerate(names.scans.values())
     ]
     text = SplicedText(parsed, [*parsed.edits, *tables])
@@ -91,12 +133,7 @@ def local_sql(
     guards = guard_edits(series, text)
     ties = [*tie_edits(text, names)]
     text.edits.extend([*guards, *name_preserving_edits(parsed, [*prefixes, *guards, *ties])])
-    text.edits.extend([*range_edits(text, names, piece)])
+    text.edits.extend([*range_edits(text, names, placeholders)])
     if ties:
-        text.edits.extend([*ties, *first_rows_edits(parsed.tree, text, names, relation, piece)])
-    return LocalSql(SqlTemplate.parse(text.all()), tuple(pieces))
-
-
-def _from_item(columns: Sequence[Column], scan: Scan) -> str:
-    named = columns if len(scan.shards) > 1 or scan.edges else None
-    return restore_parameters(scan_relation(scan, shard_ids(scan), named))
+        text.edits.extend([*ties, *first_rows_edits(text, names, placeholders)])
+    return placeholders.template(text.all())

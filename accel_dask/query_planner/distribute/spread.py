@@ -6,19 +6,19 @@ limits on gathered data, and fills in the compiled templates.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from itertools import count
 from typing import Final, NamedTuple
 
 from accel_dask.errors import ScanLimit
 from accel_dask.model.counted import counted
-from accel_dask.model.ids import ShardId, TenantId
+from accel_dask.model.ids import ShardId
 from accel_dask.model.routing import ExecutorRoute
 from accel_dask.query_planner.distribute.blocks import partitioning_columns
 from accel_dask.query_planner.distribute.disjoint import disjoint_columns
 from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange, Layout, distribute
 from accel_dask.query_planner.distribute.templates import Run, Template
-from accel_dask.query_planner.physical import kind_at, tokens_of
+from accel_dask.query_planner.physical import kind_at
 from accel_dask.query_planner.plan import (
     Fragment,
     Part,
@@ -27,9 +27,11 @@ from accel_dask.query_planner.plan import (
     Series,
     SpreadRoute,
 )
+from accel_dask.query_planner.series import guard_key
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.cache import Memo, Turn
 from accel_dask.sql.printers.duckdb import number_parameters
 
 _MAX_LAYOUTS: Final = 8
@@ -55,34 +57,39 @@ class _Assignment(NamedTuple):
 
 
 class SpreadQuery:
-    """A statement that can run on several executors. Threads can share this object."""
+    """A statement that can run on several executors. Thread-safe."""
 
-    def __init__(self, names: Names, tenant: TenantId) -> None:
+    def __init__(self, names: Names) -> None:
         self._names = names
-        self._tenant = tenant
         self._partitioning = [_partitioning(scan, names) for scan in names.scans.values()]
-        self._compiled: dict[Hashable, Distribution] = {}
+        self._compiled = Memo[Hashable, Distribution](_MAX_LAYOUTS)
 
     def fragment(
         self,
-        scans: Sequence[Scan],
+        run: Run,
         route: SpreadRoute,
         series: Sequence[Series],
         context: PlanContext,
-        with_values: Callable[[str], str],
+        compile_lock: Turn,
     ) -> Fragment:
         """Return the SQL for the coordinator and for the other executors.
 
-        `with_values` takes SQL and replaces the markers in it with the statement's literals.
+        The first run with each `Layout` compiles the statement, inside `compile_lock`.
 
         Raises:
             ScanLimit: If the statistics show that the query would gather more data than allowed.
             UnsupportedQuery: If the result depends on the order of the rows.
         """
+        scans, quota = run.scans, context.quota
         assignments = [_assign(scan, route) for scan in scans]
-        compiled = self._distribution(self._layout(scans, assignments, route), series)
+        layout = self._layout(scans, assignments, route)
+        compiled = self._compiled.get(compiled_key := (layout, guard_key(series)))
+        if compiled is None:
+            with compile_lock():
+                compiled = distribute(self._names, context.tenant, layout, series)
+            self._compiled.put(compiled_key, compiled)
         _check_gather_limits(compiled.exchanges, scans, assignments, context)
-        run, quota = Run(scans, [one.local for one in assignments]), context.quota
+        run = run._replace(shards=[one.local for one in assignments])
         free_names = (
             name for n in count() if (name := f"input_{n}") not in self._names.parsed.words
         )
@@ -94,7 +101,7 @@ class SpreadQuery:
             if local and enough is not None and enough <= max_rows:
                 local, remote = (), [((route.coordinator,), local), *remote]
             parts = tuple(
-                _part(exchange.part, _reading(run, exchange.table, shards), executors, with_values)
+                _part(exchange.part, _reading(run, exchange.table, shards), executors)
                 for executors, shards in remote
             )
             # Identical queries run only once.
@@ -107,11 +114,11 @@ class SpreadQuery:
                 union = f"{exchange.local.fill(run)} UNION ALL {union}"
                 tables |= exchange.local.tables
             unions.append(union)
-        sql, parameters = number_parameters(compiled.sql.fill(Run(scans, run.shards, unions)))
+        sql, parameters = number_parameters(compiled.sql.fill(run._replace(exchanges=unions)))
         return Fragment(
             kind=kind_at((route.coordinator,)),
-            sql=with_values(sql),
-            tokens=tokens_of((scans[table].route, run.shards[table]) for table in tables),
+            sql=sql,
+            tokens=run.tokens(tables),
             candidates=(route.coordinator,),
             inputs=tuple(inputs.values()),
             parameters=parameters,
@@ -133,16 +140,6 @@ class SpreadQuery:
             ),
         )
 
-    def _distribution(self, layout: Layout, series: Sequence[Series]) -> Distribution:
-        key = (layout, *(one.rows for one in series))
-        compiled = self._compiled.get(key)
-        if compiled is None:
-            # Two threads can compile the same layout at once, and get equivalent results.
-            compiled = distribute(self._names, self._tenant, layout, series)
-            kept = list(self._compiled.items())[1 - _MAX_LAYOUTS :]
-            self._compiled = dict([*kept, (key, compiled)])
-        return compiled
-
 
 def _partitioning(scan: Scan, names: Names) -> set[str]:
     """Return the columns of `scan` whose statistics can affect how the statement is distributed."""
@@ -155,7 +152,7 @@ def _partitioning(scan: Scan, names: Names) -> set[str]:
 def _assign(scan: Scan, route: SpreadRoute) -> _Assignment:
     attached, shards = route.coordinator.attachments, scan.attachments
     remote: _Remote = []
-    for group in route.shares:
+    for group in route.groups:
         if found := tuple([shard.shard_id for shard in shards if shard in group.shards]):
             remote.append((group.executors, found))
     return _Assignment(tuple([shard.shard_id for shard in shards if shard in attached]), remote)
@@ -163,20 +160,15 @@ def _assign(scan: Scan, route: SpreadRoute) -> _Assignment:
 
 def _reading(run: Run, table: int, shards: Sequence[ShardId]) -> Run:
     """Return `run` for an executor that reads the given shards of one table."""
-    return Run(run.scans, [*run.shards[:table], shards, *run.shards[table + 1 :]])
+    return run._replace(shards=[*run.shards[:table], shards, *run.shards[table + 1 :]])
 
 
-def _part(
-    template: Template,
-    run: Run,
-    executors: tuple[ExecutorRoute, ...],
-    with_values: Callable[[str], str],
-) -> Part:
+def _part(template: Template, run: Run, executors: tuple[ExecutorRoute, ...]) -> Part:
     sql, parameters = number_parameters(template.fill(run))
     return Part(
         kind=kind_at(executors),
-        sql=with_values(sql),
-        tokens=tokens_of((run.scans[table].route, run.shards[table]) for table in template.tables),
+        sql=sql,
+        tokens=run.tokens(template.tables),
         parameters=parameters,
         candidates=executors,
     )

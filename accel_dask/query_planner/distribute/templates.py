@@ -2,45 +2,52 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
-from accel_dask.query_planner.physical import scan_relation
+from accel_dask.model.serving.ticket import EpochToken
+from accel_dask.query_planner.physical import scan_relation, tokens_of
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.templates import SqlTemplate, marker
+from accel_dask.sql.tree import Values
 
-_MARKER: Final = re.compile("\0@([0-9]+)\0")
-"""Matches a placeholder. The gate rejects NUL characters, so no statement can contain one."""
+_FIRST: Final = 1_000_000
+"""The number of the first placeholder. Lower markers stand for the statement's literals."""
 
 
 class Run(NamedTuple):
-    """The data that one executor reads in one run of a statement."""
+    """The inputs of one executor's SQL in one run of a statement."""
 
+    values: Values
     scans: Sequence[Scan]
     """The scan of each table of the statement."""
+    datasets: Sequence[Scan]
+    """The `scans` as they were before rollups were chosen."""
     shards: Sequence[Sequence[ShardId]]
     """For each scan, the shards that the executor reads."""
     exchanges: Sequence[str] = ()
     """On the coordinator of a distributed query, the SQL that reads each `Exchange`."""
 
+    def tokens(self, tables: Iterable[int]) -> tuple[EpochToken, ...]:
+        """Return the tokens that let the executor read its shards of the given scans."""
+        return tokens_of([(self.scans[table].route, self.shards[table]) for table in tables])
+
 
 class Template(NamedTuple):
     """SQL text with placeholders, each of which is a function of the run."""
 
-    pieces: tuple[str, ...]
-    """The SQL text, with the fixed pieces at the even indexes."""
-    writers: tuple[Callable[[Run], str], ...]
-    """The functions that write the pieces at the odd indexes."""
+    sql: SqlTemplate
+    writers: tuple[tuple[int, Callable[[Run], str]], ...]
+    """The number of each marker in `sql`, with the function that writes its replacement."""
     tables: frozenset[int]
     """The indexes of the scans that the SQL reads."""
 
     def fill(self, run: Run) -> str:
         """Return the SQL for `run`."""
-        pieces = list(self.pieces)
-        pieces[1::2] = [write(run) for write in self.writers]
-        return "".join(pieces)
+        return self.sql.fill({number: write(run) for number, write in self.writers})
 
 
 class Placeholders:
@@ -48,9 +55,9 @@ class Placeholders:
 
     def __init__(self, scans: Iterable[Scan]) -> None:
         self._indexes = {id(scan): index for index, scan in enumerate(scans)}
-        self._writers: list[Callable[[Run], str]] = []
+        self._writers: dict[int, Callable[[Run], str]] = {}
         self._tables: dict[int, int] = {}
-        """Maps the number of each placeholder that reads shards to the index of its scan."""
+        """Maps the number of each placeholder for a table to the index of its scan."""
 
     def index(self, scan: Scan) -> int:
         """Return the index in `Run.scans` that corresponds to the compiled `scan`."""
@@ -58,20 +65,33 @@ class Placeholders:
 
     def add(self, write: Callable[[Run], str]) -> str:
         """Return a placeholder for the SQL that `write` returns."""
-        self._writers.append(write)
-        return f"\0@{len(self._writers) - 1}\0"
+        number = _FIRST + len(self._writers)
+        self._writers[number] = write
+        return marker(number)
 
     def table(self, scan: Scan, columns: Sequence[Column] | None = None) -> str:
         """Return a placeholder for a FROM item with at least the given columns of `scan`."""
-        index = self._tables[len(self._writers)] = self.index(scan)
+        index = self._tables[_FIRST + len(self._writers)] = self.index(scan)
         return self.add(lambda run: scan_relation(run.scans[index], run.shards[index], columns))
 
+    def from_statistics(self, scan: Scan, write: Callable[[Scan], str]) -> str:
+        """Return a placeholder for SQL that depends on the statistics of the shards of `scan`.
+
+        `write` receives the scan of the dataset, because a rollup has no statistics.
+        """
+        index = self.index(scan)
+        return self.add(lambda run: write(run.datasets[index]))
+
     def template(self, sql: str) -> Template:
-        """Return the template of `sql`, which can contain the placeholders of this object."""
-        pieces = _MARKER.split(sql)
-        numbers = [int(number) for number in pieces[1::2]]
+        """Return the template of `sql`, which can contain placeholders and literals' markers."""
+        parsed = SqlTemplate.parse(sql)
+        numbers = set(parsed.slots)
         return Template(
-            tuple(pieces),
-            tuple(self._writers[number] for number in numbers),
-            frozenset(self._tables[number] for number in numbers if number in self._tables),
+            parsed,
+            tuple((n, self._writers.get(n) or partial(_literal, n)) for n in numbers),
+            frozenset(self._tables[n] for n in numbers if n in self._tables),
         )
+
+
+def _literal(number: int, run: Run) -> str:
+    return run.values[number]

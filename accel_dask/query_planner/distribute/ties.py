@@ -9,8 +9,7 @@ that cannot be within the LIMIT.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -19,24 +18,18 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
-from accel_dask.query_planner.distribute.ranges import FromShards
+from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.sql.bind.nodes import count_of, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Output
-from accel_dask.sql.functions.table import UNREPEATABLE
+from accel_dask.sql.functions.table import FUNCTIONS, UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit
+from accel_dask.sql.tree import Edit, called
+from accel_dask.sql.types import Type
 
-_WORDS: Final = re.compile(r"[^\W\d][\w$]*")
 _NOT_ROWS: Final = ("distinct", "group", "having", "joins", "qualify", "sample", "windows")
-
-Relation = Callable[[Scan, Callable[[], Sequence[Column]]], str]
-"""A function that takes a scan and a callback, and returns the SQL of the scan's FROM item.
-
-The callback returns the columns that the FROM item must have. Calling it can be expensive.
-"""
 
 
 class FirstRows(NamedTuple):
@@ -69,14 +62,14 @@ class FirstRows(NamedTuple):
         is_useful = is_latest and self.rows in LIMITS
         return Probe(self.scan, column, columns, self.rows, self.where) if is_useful else None
 
-    def condition(self, text: SplicedText, relation: str, bound: str = "") -> str:
+    def condition(self, text: SplicedText, placeholders: Placeholders, bound: str = "") -> str:
         """Return a WHERE condition that discards the rows beyond the LIMIT.
 
-        The condition has a subquery that sorts the FROM item `relation` and returns the first
+        The condition has a subquery that sorts the executor's rows and returns the first
         `self.rows` values of the sort column. A row is kept if its sort column has one of these
         values or is NULL. `bound` is an optional SQL expression for a lower bound on these values.
         """
-        where = self.where
+        where, relation = self.where, placeholders.table(self.scan, self.columns())
         name = quoted(self.scan.reference.node.alias_or_name)
         span = text.span(where) if where is not None else None
         given = text.cut(*span) if span else ""
@@ -102,23 +95,22 @@ def tie_edits(text: SplicedText, names: Names) -> Iterator[Edit]:
             yield Edit(start=span[1], end=span[1], replacement=more)
 
 
-def first_rows_edits(
-    tree: exp.Expr, text: SplicedText, names: Names, relation: Relation, from_shards: FromShards
-) -> Iterator[Edit]:
+def first_rows_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
     """Yield edits that add `FirstRows.condition` to the WHERE clause of the outermost query.
 
     The condition discards most rows cheaply, so that few rows have to be sorted.
     """
+    tree = text.parsed.tree
     first = first_rows(tree, text, names) if isinstance(tree, exp.Select) else None
     if first is None:
         return
     probe = first.probe()
-    bound = probe.sql(text, from_shards) if probe else ""
+    bound = probe.sql(text, placeholders) if probe else ""
     if probe and probe.rejects_nulls:
         # DuckDB skips row groups with this comparison only if it is not inside an OR.
         condition = f"{first.column} >= {bound}"
     else:
-        condition = first.condition(text, relation(first.scan, first.columns), bound)
+        condition = first.condition(text, placeholders, bound)
     if first.where is None:
         span = text.span(tree.args["from_"])
         if span is not None:
@@ -188,8 +180,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     # FROM comes first, as in `FROM t SELECT x`
     if start is None or from_ is None or start == from_[0]:
         return None
-    is_rowwise = "unnest" not in text.text.lower()  # unnest has several node types
-    if not is_rowwise or any(
+    if any(map(_returns_rows, select.walk())) or any(
         item.find(exp.Window) or any(calls_in(item)) for item in select.expressions
     ):
         return None
@@ -205,7 +196,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     column = _column(ordered.this, scope, result) if is_clear else None
     if column is None:
         return None
-    if "[" in column.type or ("(" in column.type and not column.type.startswith("DECIMAL")):
+    if Type.of(column.type).parts:
         return None  # a NULL inside a nested value makes IN return NULL
     key = folded(column.name)
     name = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(key)}"
@@ -224,8 +215,12 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
     span = text.span(where)
     if span is None or where.find(exp.Query, exp.Placeholder):
         return False
-    words = {word.lower() for word in _WORDS.findall(text.text[slice(*span)])}
-    return not words & UNREPEATABLE
+    return UNREPEATABLE.isdisjoint(map(called, where.walk()))
+
+
+def _returns_rows(node: exp.Expr) -> bool:
+    row = FUNCTIONS.get(called(node))
+    return isinstance(node, exp.Unnest) or (row is not None and row.returns_rows)
 
 
 def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:

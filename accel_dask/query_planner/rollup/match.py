@@ -393,7 +393,7 @@ class RollupMatch:
                 raise NoMatch("the name of a result column is unknown (add an alias with AS)")
             if folded(name) in self._scope.aliases:
                 raise NoMatch("two result columns have the same name")
-            yield Edit(start=end, end=end, replacement=f" AS {quoted(name)}")
+            yield Edit(start=end, end=end, replacement=f" AS {quoted(name)}", alias=quoted(name))
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         span = self._text.span(node)

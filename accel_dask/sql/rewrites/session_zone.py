@@ -128,7 +128,7 @@ def in_zone(
     except RecursionError as error:
         raise not_in_zone("Such a deeply nested statement", zone) from error
     check_field_names(parsed, edits)
-    aliases = [edit for edit in parsed.edits if edit.replacement.startswith(" AS ")]
+    aliases = [edit for edit in parsed.edits if edit.alias]
     return apply_edits(parsed.text, [*edits, *aliases, *name_preserving_edits(parsed, edits)])
 
 

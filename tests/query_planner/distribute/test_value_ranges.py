@@ -54,6 +54,10 @@ def _checked(site: Site, sql: str) -> str:
         ),
         "SELECT\"ts\"AT TIME ZONE'Asia/Kathmandu'AS t FROM events ORDER BY k",
         f"SELECT k FROM events WHERE {BERLIN} < '2022-10-30 02:30' ORDER BY ts DESC, k LIMIT 9",
+        (
+            f"SELECT {BERLIN} + INTERVAL 1 DAY AS t FROM events "
+            "GROUP BY timezone('Europe/Berlin', ts) ORDER BY 1"
+        ),
     ],
 )
 def test_time_zone_conversion_becomes_an_addition(site: Site, sql: str) -> None:
@@ -66,10 +70,6 @@ def test_time_zone_conversion_becomes_an_addition(site: Site, sql: str) -> None:
         f"SELECT {BERLIN} FROM events ORDER BY k",
         "SELECT naive AT TIME ZONE 'Europe/Berlin' AS t FROM events ORDER BY k",
         f"SELECT {BERLIN} AS t FROM (SELECT k, naive AS ts FROM events) ORDER BY k",
-        (
-            f"SELECT {BERLIN} + INTERVAL 1 DAY AS t FROM events "
-            "GROUP BY timezone('Europe/Berlin', ts) ORDER BY 1"
-        ),
         (
             "SELECT g, max(naive) AS ts FROM events GROUP BY g "
             f"HAVING typeof({BERLIN}) <> 'TIMESTAMP' ORDER BY g"

@@ -67,11 +67,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
             the name, as with UNPIVOT.
     """
     text = SplicedText(parsed, numbered_marks(parsed))
-    given = {
-        edit.start
-        for edit in parsed.edits
-        if edit.start == edit.end and edit.replacement.startswith(" AS ")
-    }
+    given = {edit.start for edit in parsed.edits if edit.alias}
     marks = {(mark.start, mark.end) for mark in parsed.marks}
     for owner in parsed.find_all(exp.Select, exp.Pivot) if edits else ():
         for item in filter(_is_named_by_text, owner.expressions):
@@ -94,7 +90,8 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
                 )
             if name is None and all((edit.start, edit.end) in marks for edit in inside):
                 continue  # the edits change at most a parameter number in the name
-            yield Edit(start=span[1], end=span[1], replacement=f" AS {quoted(name or written)}")
+            alias = quoted(name or written)
+            yield Edit(start=span[1], end=span[1], replacement=f" AS {alias}", alias=alias)
 
 
 def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:

@@ -113,7 +113,7 @@ def rewritten(
     Raises:
         QueryError: If the gate rejects the new statement.
     """
-    names = [edit for edit in parsed.edits if edit.replacement.startswith(" AS ")]
+    names = [edit for edit in parsed.edits if edit.alias]
     edits = list(edits)
     replaced = {(edit.start, edit.end) for edit in edits}
     marks = [mark for mark in numbered_marks(parsed) if (mark.start, mark.end) not in replaced]
