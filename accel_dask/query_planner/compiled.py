@@ -94,7 +94,11 @@ class CompiledQuery:
         self, routes: Sequence[DatasetRoute], values: Values, context: PlanContext
     ) -> tuple[list[Scan], list[str]]:
         """Return the shards that the statement must read, and notes for EXPLAIN; see `prune`."""
-        return prune(self._pruning, self.names.parsed.tables, routes, values, context.only)
+        tables = self.names.parsed.tables
+        if not context.reads_rows:
+            pairs = zip(tables, routes, strict=True)
+            return [Scan(reference=table, route=one, shards=()) for table, one in pairs], []
+        return prune(self._pruning, tables, routes, values, context.only)
 
     def plan(
         self,

@@ -35,7 +35,7 @@ def kinds(world: SpreadWorld, sql: str, plan: QueryPlan) -> list[str]:
 # ruff: noqa: E501
 SPELLINGS = """
 partial results|select (F.gap + 1) as g, count(*) as n from flights f group by GAP + (1) order by (g)
-partial results|select gap::varchar as g, count(*) as n from flights f group by cast(f.gap as text)
+partial results|select gap::varchar as g, count(*) as n from flights f group by CAST(f.gap AS VARCHAR)
 partial results|select UPPER(name) || '!' as u, count(*) as n from flights group by upper(flights.name)
 partial results|select (gap) as gap, count(*) as n from flights group by 1 having (gap) > 3
 partial results|select count(distinct gap) as a, sum(distinct (f.gap)) as b, max(distinct GAP) as c, count(distinct name) as d from flights f

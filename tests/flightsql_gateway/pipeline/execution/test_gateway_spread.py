@@ -20,6 +20,7 @@ from spread_site import SpreadSite as Site
 from accel_dask.errors import (
     CpuLimit,
     ExecutorUnavailable,
+    InvalidQuery,
     ReadOnly,
     RowLimit,
     ScanLimit,
@@ -171,6 +172,10 @@ def test_query_over_gather_limit_is_rejected_before_running(tmp_path: Path) -> N
         kind, message = site.refusal("select median(id) m from sales where id > 500")
         assert kind is RowLimit
         assert "2000 rows" in message
+        for where in ("", "where id > 500"):
+            kind, message = site.refusal(f"select stor, max(id) from sales {where} group by 1")
+            assert kind is InvalidQuery
+            assert '"stor"' in message
         assert site.ask("select count(*) n from sales")["n"].to_pylist() == [ROWS]
     finally:
         site.close()
