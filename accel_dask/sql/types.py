@@ -25,6 +25,7 @@ INTEGERS: Final = frozenset(
 )
 """The names of the integer types of up to 64 bits."""
 _DECIMAL: Final = re.compile(r"(?:DECIMAL|NUMERIC) ?\( ?(\d{1,9}) ?, ?(\d{1,9}) ?\)")
+_SCIENTIFIC: Final = re.compile(r"-?[\d.]+[eE][+-]?\d+")
 _LABEL: Final = re.compile(STRING)
 _ENUM: Final = re.compile(
     rf"ENUM ?\(\s*{_LABEL.pattern}(\s*,\s*{_LABEL.pattern})*\s*\)", re.IGNORECASE
@@ -172,6 +173,8 @@ class Type:
 
 UNKNOWN: Final = Type("", Kind.UNKNOWN)
 NUMBER: Final = Type("", Kind.NUMBER)
+_SOME_INTEGER: Final = Type("", Kind.INTEGER)
+SOME_DECIMAL: Final = Type("", Kind.DECIMAL)
 NULL: Final = Type('"NULL"', Kind.NULL)
 BOOLEAN: Final = Type("BOOLEAN", Kind.BOOLEAN, 8)
 INTEGER: Final = Type("INTEGER", Kind.INTEGER, 32, 10)
@@ -232,12 +235,10 @@ def nested_name(kind: Kind, parts: Sequence[tuple[str, str]]) -> str:
 
 
 def number_type(text: str) -> Type:
-    """Return the type of the number literal `text`, which can have a minus sign."""
+    """Return the type of the number literal `text`, or `NUMBER` for a parameter's marker."""
     whole, point, fraction = text.removeprefix("-").partition(".")
-    if "e" in text.lower():
-        return DOUBLE
     if not (whole + fraction).isdecimal() or len(whole + fraction) > MAX_DIGITS:
-        return NUMBER
+        return DOUBLE if _SCIENTIFIC.fullmatch(text) else NUMBER
     if point:
         return decimal(len(whole + fraction), len(fraction))
     kind = INTEGER if int(whole) < 2**31 else BIGINT if int(whole) < 2**63 else HUGEINT
@@ -285,11 +286,7 @@ def _common_number(left: Type, right: Type) -> Type:
     digits = scale + max(left.precision - left.scale, right.precision - right.scale)
     # If the digits do not fit, DuckDB gives up either decimal places or leading digits.
     is_known = left.name and right.name and digits <= MAX_DIGITS
-    return decimal(digits, scale) if is_known else _SOME_DECIMAL
-
-
-_SOME_INTEGER: Final = Type("", Kind.INTEGER)
-_SOME_DECIMAL: Final = Type("", Kind.DECIMAL)
+    return decimal(digits, scale) if is_known else SOME_DECIMAL
 
 
 def arithmetic_type(operator: str, left: Type, right: Type) -> Type:
@@ -312,7 +309,7 @@ def arithmetic_type(operator: str, left: Type, right: Type) -> Type:
     else:
         scale = max(left.scale, right.scale)
         digits = scale + max(left.precision - left.scale, right.precision - right.scale) + 1
-    return decimal(min(digits, MAX_DIGITS), scale) if scale <= MAX_DIGITS else _SOME_DECIMAL
+    return decimal(min(digits, MAX_DIGITS), scale) if scale <= MAX_DIGITS else SOME_DECIMAL
 
 
 def sum_type(argument: Type) -> Type:

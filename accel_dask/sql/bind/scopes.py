@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from copy import copy
 from dataclasses import replace
+from functools import cached_property
 
 from sqlglot import exp
 
@@ -13,12 +14,14 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.binder import bind
+from accel_dask.sql.bind.inference import Inference
 from accel_dask.sql.bind.nodes import column_at, is_joined_list, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
+from accel_dask.sql.types import Type
 
 Key = tuple[str, str]
 """The identity of a column: the pair (table name or alias, column name), in lowercase.
@@ -57,6 +60,14 @@ class Names:
     def columns_of(self, query: exp.Expr) -> Output:
         """Return the output columns of a SELECT or set operation."""
         return self.bindings.outputs.get(id(query), UNKNOWN_OUTPUT)
+
+    @cached_property
+    def types(self) -> Inference:
+        return Inference(self.bindings)
+
+    def type_of(self, node: exp.Expr) -> Type:
+        """Return the type of the expression `node`, which can be `UNKNOWN`."""
+        return self.types.of(node)
 
     def table_column(self, column: exp.Expr) -> tuple[Scan, Column] | None:
         """Return the scan and dataset column that `column` refers to, or None if uncertain."""

@@ -409,6 +409,12 @@ class Joined:
         if self.outer is not None:
             yield from self.outer.sources()
 
+    def enclosing(self) -> Iterator[Joined]:
+        """Yield the join trees of the enclosing SELECTs, innermost first."""
+        if self.outer is not None:
+            yield self.outer
+            yield from self.outer.enclosing()
+
     def named(self, name: str) -> list[Source]:
         """Return the visible sources called `name`, innermost first."""
         return [source for source in self.sources() if source.name == name]

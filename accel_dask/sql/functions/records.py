@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
+from accel_dask.sql.functions.results import Rule
+from accel_dask.sql.types import UNKNOWN, Type
+
 
 class Group(Enum):
     """A section of the SQL reference."""
@@ -42,6 +45,8 @@ class Function:
     name: str
     aliases: tuple[str, ...] = ()
     group: Group
+    returns: Type | Rule = UNKNOWN
+    """The type of the result, or a rule that derives it from the types of the arguments."""
     volatility: Volatility = Volatility.IMMUTABLE
     is_sized: bool = False
     """Whether the arguments determine the size of the result, so that each call must be checked."""
@@ -58,12 +63,14 @@ class Function:
         return self.group is Group.WINDOWS
 
 
-def rows(group: Group, names: str, **columns: Any) -> list[Function]:
+def rows(
+    group: Group, names: str, returns: Type | Rule = UNKNOWN, **columns: Any
+) -> list[Function]:
     """Return a row with the same `columns` for each word of `names`.
 
     A word lists the names of one function, as in `lower/lcase`. The first is the canonical name.
     """
     return [
-        Function(name=name, aliases=tuple(aliases), group=group, **columns)
+        Function(name=name, aliases=tuple(aliases), group=group, returns=returns, **columns)
         for name, *aliases in (word.split("/") for word in names.split())
     ]

@@ -13,80 +13,136 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from accel_dask.sql.functions import results
 from accel_dask.sql.functions.records import Group, Volatility, rows
+from accel_dask.sql.types import (
+    BIGINT,
+    BLOB,
+    BOOLEAN,
+    DATE,
+    DOUBLE,
+    INTEGER,
+    INTERVAL,
+    JSON,
+    NUMBER,
+    TIME,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    TIMETZ,
+    UUID,
+    VARCHAR,
+    Type,
+    common_type,
+    list_of,
+)
 
 _numbers = partial(rows, Group.NUMBERS)
 _strings = partial(rows, Group.STRINGS)
 _times = partial(rows, Group.TIMES)
+_clock = partial(_times, volatility=Volatility.CLOCK)
 _nested = partial(rows, Group.NESTED)
 _others = partial(rows, Group.OTHERS)
 
 # fmt: off
 SCALAR_ROWS: Final = (
     *_numbers("""acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees even exp gamma
-        lgamma ln log log10 log2 pi pow/power radians sin sinh sqrt tan tanh"""),
-    *_numbers("""abs add bit_count ceil/ceiling divide factorial fdiv floor fmod
-        gcd/greatest_common_divisor lcm/least_common_multiple mod multiply nextafter round
-        round_even/roundbankers sign subtract trunc xor"""),
-    *_numbers("greatest least"),
-    *_numbers("isfinite isinf isnan signbit"),
-    *_numbers("random", volatility=Volatility.VOLATILE),
+        lgamma ln log log10 log2 pi pow/power radians sin sinh sqrt tan tanh""", DOUBLE),
+    *_numbers("abs", results.magnitude),
+    *_numbers("ceil/ceiling floor", results.whole),
+    *_numbers("round trunc", results.rounded),
+    *_numbers("add", results.operator("+")),
+    *_numbers("subtract", results.operator("-")),
+    *_numbers("multiply", results.operator("*")),
+    *_numbers("divide", results.operator("//")),
+    *_numbers("mod", results.operator("%")),
+    *_numbers("sign", Type.of("TINYINT")),
+    *_numbers("""bit_count factorial fdiv fmod gcd/greatest_common_divisor lcm/least_common_multiple
+        nextafter round_even/roundbankers""", NUMBER),
+    *_numbers("xor"),
+    *_numbers("greatest least", common_type),
+    *_numbers("isfinite isinf isnan signbit", BOOLEAN),
+    *_numbers("random", DOUBLE, volatility=Volatility.VOLATILE),
 
-    *_strings("""bin chr concat concat_ws decode format_bytes formatreadabledecimalsize
+    *_strings("""bin chr concat_ws decode format_bytes formatreadabledecimalsize
         formatreadablesize hex/to_hex icu_sort_key left left_grapheme lower/lcase ltrim md5
         nfc_normalize overlay regexp_escape regexp_replace replace reverse right right_grapheme
         rtrim sha1 sha256 split_part strip_accents substring/substr substring_grapheme
-        to_base64/base64 translate trim upper/ucase url_decode url_encode"""),
+        to_base64/base64 translate trim upper/ucase url_decode url_encode""", VARCHAR),
+    *_strings("concat", results.concatenated),
     *_strings("""bit_length length/len/char_length/character_length length_grapheme octet_length
-        strlen strpos/instr/position"""),
-    *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches starts_with"),
-    *_strings("""ascii encode from_base64 hash regexp_extract regexp_extract_all
-        string_split/split/str_split/string_to_array
-        string_split_regex/regexp_split_to_array/str_split_regex unhex unicode/ord"""),
-    *_strings("format lpad printf rpad", is_sized=True),
+        strlen strpos/instr/position""", BIGINT),
+    *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches starts_with",
+        BOOLEAN),
+    *_strings("ascii unicode/ord", INTEGER),
+    *_strings("encode from_base64 unhex", BLOB),
+    *_strings("hash", Type.of("UBIGINT")),
+    *_strings("regexp_extract", results.concatenated),
+    *_strings("regexp_extract_all"),
+    *_strings("""string_split/split/str_split/string_to_array
+        string_split_regex/regexp_split_to_array/str_split_regex""", list_of(VARCHAR)),
+    *_strings("format lpad printf rpad", VARCHAR, is_sized=True),
 
     *_times("""century date_diff/datediff date_sub/datesub day/dayofmonth dayofweek/weekday
-        dayofyear days_in_month decade epoch_ns epoch_us era hour isodow isoyear microsecond
+        dayofyear decade epoch_ns epoch_us era hour isodow isoyear microsecond
         millennium millisecond minute month nanosecond quarter second timezone_hour timezone_minute
-        week/weekofyear year yearweek"""),
+        week/weekofyear year yearweek days_in_month""", BIGINT),
     *_times("""normalized_interval to_centuries to_days to_decades to_hours to_microseconds
         to_millennia to_milliseconds to_minutes to_months to_quarters to_seconds to_weeks
-        to_years"""),
-    *_times("""date date_add date_part/datepart date_trunc/datetrunc dayname epoch epoch_ms extract
-        julian last_day make_date make_time make_timestamp make_timestamp_ms make_timestamp_ns
-        make_timestamptz monthname strftime strptime time_bucket timezone to_timestamp
-        try_strptime"""),
-    *_times("""age ago current_date/today current_localtime current_localtimestamp get_current_time
-        now/current_timestamp/get_current_timestamp/transaction_timestamp""",
-        volatility=Volatility.CLOCK),
+        to_years""", INTERVAL),
+    *_times("date last_day make_date", DATE),
+    *_times("date_add", results.operator("+")),
+    *_times("date_part/datepart extract", results.date_part),
+    *_times("date_trunc/datetrunc", results.truncated),
+    *_times("dayname monthname strftime", VARCHAR),
+    *_times("epoch julian", DOUBLE),
+    *_times("epoch_ms", results.epoch_ms),
+    *_times("make_time", TIME),
+    *_times("make_timestamp make_timestamp_ms", TIMESTAMP),
+    *_times("make_timestamptz to_timestamp", TIMESTAMPTZ),
+    *_times("make_timestamp_ns strptime try_strptime"),
+    *_times("time_bucket", results.bucket),
+    *_times("timezone", results.other_zone),
+    *_clock("age", INTERVAL),
+    *_clock("current_date/today", DATE),
+    *_clock("current_localtime", TIME),
+    *_clock("current_localtimestamp", TIMESTAMP),
+    *_clock("get_current_time", TIMETZ),
+    *_clock("ago now/current_timestamp/get_current_timestamp/transaction_timestamp", TIMESTAMPTZ),
 
-    *_nested("""array_extract array_length array_to_string array_value cardinality flatten
-        list_append/array_append list_concat/array_cat/array_concat/list_cat
-        list_contains/array_contains/array_has/list_has list_distinct/array_distinct
-        list_extract/list_element list_filter/array_filter list_has_all/array_has_all
-        list_has_any/array_has_any list_intersect/array_intersect
-        list_position/array_indexof/array_position/list_indexof list_prepend/array_prepend
-        list_reverse/array_reverse list_reverse_sort/array_reverse_sort list_slice/array_slice
-        list_sort/array_sort list_transform/array_transform list_unique/array_unique
-        list_value/list_pack"""),
-    *_nested("""list_any_value list_avg list_bool_and list_bool_or list_cosine_distance
-        list_cosine_similarity list_count list_distance list_first
-        list_inner_product/list_dot_product list_last list_max list_median list_min list_mode
-        list_product list_stddev_pop list_stddev_samp list_string_agg list_sum list_var_pop
-        list_var_samp"""),
-    *_nested("""map map_concat map_contains map_entries map_extract/element_at map_extract_value
-        map_from_entries map_keys map_values row struct_concat struct_contains/struct_has
-        struct_extract struct_extract_at struct_insert struct_keys struct_pack struct_position
+    *_nested("array_extract list_extract/list_element map_extract_value struct_extract",
+        results.subscript),
+    *_nested("list_any_value list_first list_last list_max list_min list_mode", results.element),
+    *_nested("""list_distinct/array_distinct list_filter/array_filter list_reverse/array_reverse
+        list_reverse_sort/array_reverse_sort list_slice/array_slice list_sort/array_sort""",
+        results.same_list),
+    *_nested("""json_contains json_valid list_bool_and list_bool_or
+        list_contains/array_contains/array_has/list_has list_has_all/array_has_all
+        list_has_any/array_has_any map_contains struct_contains/struct_has""", BOOLEAN),
+    *_nested("array_length list_count", BIGINT),
+    *_nested("list_position/array_indexof/array_position/list_indexof struct_position", INTEGER),
+    *_nested("cardinality list_unique/array_unique", Type.of("UBIGINT")),
+    *_nested("""list_cosine_distance list_cosine_similarity list_distance
+        list_inner_product/list_dot_product list_product list_stddev_pop list_stddev_samp list_sum
+        list_var_pop list_var_samp""", NUMBER),
+    *_nested("array_to_string list_string_agg", VARCHAR),
+    *_nested("""array_value flatten list_append/array_append list_avg
+        list_concat/array_cat/array_concat/list_cat list_intersect/array_intersect list_median
+        list_prepend/array_prepend list_transform/array_transform list_value/list_pack"""),
+    *_nested("""map map_concat map_entries map_extract/element_at map_from_entries map_keys
+        map_values row struct_concat struct_extract_at struct_insert struct_keys struct_pack
         struct_values"""),
-    *_nested("""json json_array json_array_length json_contains json_exists
-        json_extract/json_extract_path json_extract_string/json_extract_path_text json_keys
-        json_object json_quote json_type json_valid json_value row_to_json to_json"""),
-    *_nested("unnest", returns_rows=True),
+    *_nested("json json_array json_object json_quote row_to_json to_json", JSON),
+    *_nested("""json_array_length json_exists json_extract/json_extract_path
+        json_extract_string/json_extract_path_text json_keys json_type json_value"""),
+    *_nested("unnest", results.unnested, returns_rows=True),
     *_nested("generate_series range", is_sized=True),
 
-    *_others("array cast coalesce/ifnull enum_code if nullif try try_cast typeof"),
-    *_others("current_catalog current_database current_schema current_user session_user"),
-    *_others("uuid/gen_random_uuid/uuidv4 uuidv7", volatility=Volatility.VOLATILE),
-    *_others("version", volatility=Volatility.STABLE),
+    *_others("array cast enum_code if try try_cast"),
+    *_others("coalesce/ifnull", common_type),
+    *_others("nullif", results.first),
+    *_others("current_catalog current_database current_schema current_user session_user typeof",
+        VARCHAR),
+    *_others("uuid/gen_random_uuid/uuidv4 uuidv7", UUID, volatility=Volatility.VOLATILE),
+    *_others("version", VARCHAR, volatility=Volatility.STABLE),
 )
 # fmt: on
