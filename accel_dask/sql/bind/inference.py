@@ -72,10 +72,7 @@ class Inference:
         """Return the type of the expression `node`."""
         known = self._known.get(id(node))
         if known is None:
-            try:
-                known = self._known[id(node)] = node, self._infer(node)
-            except RecursionError:
-                return UNKNOWN
+            known = self._known[id(node)] = node, self._infer(node)
         return known[1]
 
     def of_result(self, query: exp.Expr, position: int) -> Type:
@@ -91,14 +88,13 @@ class Inference:
 
     def of_columns(self, columns: Sequence[OutputColumn]) -> Type:
         """Return the type of a column that has the values of all `columns`."""
-        computed = [column for column in columns if not column.type]
-        if not all(column.expressions for column in computed):
-            return UNKNOWN
-        nodes = [node for column in computed for node in column.expressions]
-        found = self._union([Type.of(column.type) for column in columns if column.type], nodes)
+        known = [Type.of(one.type) for one in columns if one.type or not one.expressions]
+        nodes = [node for one in columns if not one.type for node in one.expressions]
+        found = self._union(known, nodes)
         return UNKNOWN if found == types.NULL else found
 
     def _union(self, known: Sequence[Type], nodes: Sequence[exp.Expr]) -> Type:
+        """Return the type of a column whose branches have the types `known` or compute `nodes`."""
         found = [*known, *(self.of(node).plain for node in nodes)]
         # A recursive CTE has the types of its first branch.
         clauses = nodes[0].root().find_all(exp.With) if nodes and len(set(found)) > 1 else ()

@@ -21,7 +21,7 @@ from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, 
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import UNKNOWN, Type
 
 Key = tuple[str, str]
 """The identity of a column: the pair (table name or alias, column name), in lowercase.
@@ -67,7 +67,10 @@ class Names:
 
     def type_of(self, node: exp.Expr) -> Type:
         """Return the type of the expression `node`, which can be `UNKNOWN`."""
-        return self.types.of(node)
+        try:
+            return self.types.of(node)
+        except RecursionError:
+            return UNKNOWN
 
     def table_column(self, column: exp.Expr) -> tuple[Scan, Column] | None:
         """Return the scan and dataset column that `column` refers to, or None if uncertain."""

@@ -37,6 +37,11 @@ def element(arguments: Sequence[Type]) -> Type:
     return arguments[0].element
 
 
+def of_numbers(arguments: Sequence[Type]) -> Type:
+    """Return the type of a number that is computed from the elements of a list."""
+    return types.NUMBER if arguments[0].element.is_number else types.UNKNOWN
+
+
 def same_list(arguments: Sequence[Type]) -> Type:
     """Return the type of some elements of a list or array, or of a slice of a string."""
     found = arguments[0]

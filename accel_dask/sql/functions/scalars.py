@@ -123,7 +123,7 @@ SCALAR_ROWS: Final = (
     *_nested("cardinality list_unique/array_unique", Type.of("UBIGINT")),
     *_nested("""list_cosine_distance list_cosine_similarity list_distance
         list_inner_product/list_dot_product list_product list_stddev_pop list_stddev_samp list_sum
-        list_var_pop list_var_samp""", NUMBER),
+        list_var_pop list_var_samp""", results.of_numbers),
     *_nested("array_to_string list_string_agg", VARCHAR),
     *_nested("""array_value flatten list_append/array_append list_avg
         list_concat/array_cat/array_concat/list_cat list_intersect/array_intersect list_median
@@ -137,7 +137,8 @@ SCALAR_ROWS: Final = (
     *_nested("unnest", results.unnested, returns_rows=True),
     *_nested("generate_series range", is_sized=True),
 
-    *_others("array cast enum_code if try try_cast"),
+    *_others("array cast if try try_cast"),
+    *_others("enum_code", NUMBER),
     *_others("coalesce/ifnull", common_type),
     *_others("nullif", results.first),
     *_others("current_catalog current_database current_schema current_user session_user typeof",

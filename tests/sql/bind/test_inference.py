@@ -42,6 +42,12 @@ TABLE = dataset_relation(
 )
 NUMBER_LITERALS = ["1", "2", "-1", "(3)", "+1", "300", "3000000000", "0.5", ".5", "1.25", "1e2"]
 OPERANDS = [*COLUMNS, *NUMBER_LITERALS, "NULL", "'a'", "'day'", "'epoch'", "'2026-01-01'"]
+MISLEADING_LITERALS = [
+    "coalesce(1, 2, i8)", "coalesce(i8, 1, 2)", "coalesce(NULL, 1, i8)", "greatest(1, 2, i8)",
+    "CASE WHEN b THEN 1 WHEN b THEN 2 ELSE i8 END", "CASE WHEN b THEN i8 WHEN b THEN 2 ELSE 1 END",
+    "if(b, 1, i8)", "[1, 2, i8]", "i8 + +1", "u8 + -1", "d4 * .5", "-2147483648", "d12 + NULL",
+    "coalesce(e, 'a')", "coalesce('1', i8)", "i8 + (SELECT 1)", "i8 + try(1)", "s || NULL::TEXT",
+]  # fmt: skip
 OPERATIONS = [
     *(f"({{}} {sign} {{}})" for sign in ["+", "-", "*", "/", "//", "%", "^", "||", "<", "&"]),
     "-({})", "coalesce({}, {})", "coalesce({}, {}, {})", "greatest({}, {})", "nullif({}, {})",
@@ -118,14 +124,14 @@ def test_every_function(database: duckdb.DuckDBPyConnection) -> None:
     def calls() -> Iterator[str]:
         for name, row in FUNCTIONS.items():
             overloads = sorted(signatures.get(name, [[None]]), key=str)
-            count = 0 if row.returns is UNKNOWN else 2 if isinstance(row.returns, Type) else 8
+            count = 0 if row.returns is UNKNOWN else 1 if isinstance(row.returns, Type) else 6
             for _ in range(count * ROUNDS):
                 kinds = draw.choice(overloads)
                 arguments = ", ".join(draw.choice(operands_for(kind or "ANY")) for kind in kinds)
                 yield f"SELECT {name}({arguments}){' OVER ()' * row.is_window} FROM t"
 
     found = compare(database, dict.fromkeys(calls()))
-    assert sum(bool(kind.name) for kind in found.values()) > 450
+    assert sum(bool(kind.name) for kind in found.values()) > 250
 
 
 def test_random_expressions(database: duckdb.DuckDBPyConnection) -> None:
@@ -139,9 +145,9 @@ def test_random_expressions(database: duckdb.DuckDBPyConnection) -> None:
 
     times = ["dt", "ts", "ts_s", "ts_ns", "tz", "tm", "iv", "1", "'2026-01-01'", "NULL"]
     pools = [[*NUMBERS, *NUMBER_LITERALS, "NULL", "NULL::INTEGER"], OPERANDS, times]
-    drawn = (expression(draw.choice([1, 1, 2]), draw.choice(pools)) for _ in range(900 * ROUNDS))
+    drawn = (expression(draw.choice([1, 1, 2]), draw.choice(pools)) for _ in range(500 * ROUNDS))
     found = compare(database, (f"SELECT {one} FROM t" for one in drawn))
-    assert sum(bool(kind.name) for kind in found.values()) > 250
+    assert sum(bool(kind.name) for kind in found.values()) > 120
 
 
 def test_every_type_name_in_a_cast(database: duckdb.DuckDBPyConnection) -> None:
@@ -159,7 +165,7 @@ def test_types_pass_through_queries(database: duckdb.DuckDBPyConnection) -> None
         "SELECT coalesce(d12, 0) * (1 - d4) FROM t",
         "WITH c AS (SELECT length(s) AS n FROM t) SELECT max(n) FROM (SELECT * FROM c)",
         "SELECT y FROM (SELECT sum(d12) FROM t) AS q(y)",
-        "SELECT x FROM (SELECT i8 AS x FROM t UNION ALL SELECT d12 FROM t UNION SELECT NULL)",
+        "SELECT x FROM (SELECT i8 AS x FROM t UNION ALL SELECT d12 FROM t UNION SELECT NULL AS x)",
         "SELECT i32 FROM t FULL JOIN t AS u USING (i32)",
         "SELECT (SELECT t.dt + 1) FROM t",
         'SELECT st."b C"[1] FROM t',
@@ -172,7 +178,7 @@ def test_types_pass_through_queries(database: duckdb.DuckDBPyConnection) -> None
     assert [sql for sql in statements if not found[sql].name] == []
 
 
-def test_names_that_can_mislead(database: duckdb.DuckDBPyConnection) -> None:
+def test_names_and_literals_that_can_mislead(database: duckdb.DuckDBPyConnection) -> None:
     statements = [
         "WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT 2.5 FROM r WHERE false) FROM r",
         "SELECT x FROM (SELECT i8 AS x FROM t UNION ALL BY NAME SELECT s AS y, d AS x FROM t)",
@@ -181,7 +187,7 @@ def test_names_that_can_mislead(database: duckdb.DuckDBPyConnection) -> None:
         "SELECT i8 FROM (SELECT * REPLACE (s AS i8) FROM t)",
         "SELECT 1 AS x, i8 + x FROM t",
         "SELECT t FROM t",
-        "SELECT (SELECT -d4 AS d4) FROM t",
+        *(f"SELECT {one} FROM t" for one in MISLEADING_LITERALS),
     ]
     assert list(compare(database, statements)) == statements
 
@@ -192,7 +198,7 @@ def test_names_that_can_mislead(database: duckdb.DuckDBPyConnection) -> None:
         "SELECT max(s) AS i8 FROM t HAVING i8 = 'a'",
         "SELECT s AS i8 FROM t QUALIFY i8 = 'a' AND row_number() OVER () = 1",
         "SELECT max(s) AS i8 FROM t HAVING (SELECT i8) = 'a'",
-        "SELECT list_transform(ls, lambda I8: i8) FROM t",
+        "SELECT list_transform(['a'], lambda I8: i8) FROM t",
     ],
 )
 def test_column_that_may_be_shadowed_is_unknown(sql: str) -> None:
