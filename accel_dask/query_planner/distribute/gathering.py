@@ -69,7 +69,7 @@ class Conditions:
         return [*self._own(scan), *self._joined(scan, frozenset([id(scan.reference.node)]))]
 
     def _own(self, scan: Scan) -> Iterator[Condition]:
-        for row_filter in row_filters(scan, self._names.bindings):
+        for row_filter in row_filters(scan, self._names):
             span = self._text.span(row_filter)
             if span is not None:
                 stays = row_filter.find(exp.Placeholder) is not None

@@ -12,8 +12,9 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.types import VARCHAR, Kind
 
 _COMPARISONS: Final = (
     exp.EQ,
@@ -40,21 +41,26 @@ _CONSTANT_PARTS: Final = (
     exp.Null,
     exp.Placeholder,
 )
-_NUMBER, _TEXT, _TIME, _BOOL, _ANY = "number", "text", "time", "bool", "any"
-_TIME_TYPES: Final = frozenset([exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ])
+_COMPARABLE: Final = {
+    **dict.fromkeys([Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.NUMBER], Kind.NUMBER),
+    **dict.fromkeys([Kind.DATE, Kind.TIMESTAMP], Kind.TIMESTAMP),
+    Kind.TEXT: Kind.TEXT,
+    Kind.BOOLEAN: Kind.BOOLEAN,
+}
+"""Maps the kinds of type that can be compared with each other to the same key."""
 
 
-def row_filters(scan: Scan, bindings: Bindings) -> list[exp.Expr]:
+def row_filters(scan: Scan, names: Names) -> list[exp.Expr]:
     """Return the query's conditions that can be copied unchanged into a WHERE clause on `scan`."""
     table = scan.reference.node
     alias = table.args.get("alias")
     if alias is not None and alias.args.get("columns"):
         return []
     filters = {}
-    for condition in bindings.filters:
+    for condition in names.bindings.filters:
         source = condition.resolver.source_of(table)
         if source is not None:
-            reader = _Reader(partial(condition.resolver.type_in, source))
+            reader = _Reader(names, partial(condition.resolver.is_column_of, source))
             if reader.can_push_down(condition.expression):
                 filters[id(condition.expression)] = condition.expression
     return list(filters.values())
@@ -63,12 +69,9 @@ def row_filters(scan: Scan, bindings: Bindings) -> list[exp.Expr]:
 class _Reader:
     """Checks whether conditions refer to a single table."""
 
-    def __init__(self, type_of: Callable[[exp.Expr], str]) -> None:
-        """Create a reader for one table.
-
-        `type_of` returns the type of a column of that table, and '' for any other expression.
-        """
-        self._type = type_of
+    def __init__(self, names: Names, is_own: Callable[[exp.Expr], bool]) -> None:
+        """Create a reader for one table. `is_own` recognizes the columns of that table."""
+        self._type_of, self._is_own = names.type_of, is_own
 
     def can_push_down(self, node: exp.Expr) -> bool:
         """Return whether the condition `node` can be pushed down to the table.
@@ -80,7 +83,7 @@ class _Reader:
         if isinstance(node, exp.Paren | exp.Not):
             return self.can_push_down(node.this)
         if isinstance(node, exp.Is):
-            return bool(self._type(node.this)) and isinstance(node.expression, exp.Null)
+            return self._is_own(node.this) and isinstance(node.expression, exp.Null)
         if isinstance(node, _COMPARISONS):
             return self._compares(node.this, [node.expression]) or self._compares(
                 node.expression, [node.this]
@@ -93,40 +96,19 @@ class _Reader:
                 node.this, node.expressions
             )
         if isinstance(node, exp.Like | exp.ILike):
-            is_text = self._type(node.this) == "VARCHAR"
+            is_text = self._is_own(node.this) and self._type_of(node.this) == VARCHAR
             return is_text and isinstance(node.expression, exp.Literal)
         return False
 
     def _compares(self, column: exp.Expr, values: list[exp.Expr]) -> bool:
-        kind = _class_of(self._type(column))
-        if not kind or not values:
+        kind = _COMPARABLE.get(self._type_of(column).kind) if self._is_own(column) else None
+        if kind is None or not values:
             return False
-        if len(values) == 1 and isinstance(values[0], exp.Column):
-            return _class_of(self._type(values[0])) == kind
-        classes = {_constant_class(value) for value in values} - {_ANY}
-        allowed = {_NUMBER: {_NUMBER}, _TEXT: {_TEXT}, _TIME: {_TIME, _TEXT}, _BOOL: {_BOOL}}
-        return len(classes) <= 1 and classes <= allowed[kind]
-
-
-def _class_of(kind: str) -> str:
-    if kind in {"DATE", "TIMESTAMP", "TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS"}:
-        return _TIME
-    if kind.endswith("INT") or kind in {"INTEGER", "FLOAT", "DOUBLE"} or kind[:7] == "DECIMAL":
-        return _NUMBER
-    return {"VARCHAR": _TEXT, "BOOLEAN": _BOOL}.get(kind, "")
-
-
-def _constant_class(node: exp.Expr) -> str:
-    """Return the category of a constant's type, such as "number" or "text", or '' if unknown."""
-    if not all(isinstance(part, _CONSTANT_PARTS) for part in node.walk()):
-        return ""
-    while isinstance(node, exp.Paren | exp.Neg | exp.Add | exp.Sub):
-        node = node.this
-    if isinstance(node, exp.Literal):
-        return _TEXT if node.is_string else _NUMBER
-    if isinstance(node, exp.Cast):
-        is_plain = isinstance(node.this, exp.Literal) and node.this.is_string
-        return _TIME if is_plain and node.to.this in _TIME_TYPES else ""
-    if isinstance(node, exp.Boolean):
-        return _BOOL
-    return _ANY if isinstance(node, exp.Null | exp.Placeholder) else ""
+        if len(values) == 1 and self._is_own(values[0]):
+            return _COMPARABLE.get(self._type_of(values[0]).kind) is kind
+        if not all(isinstance(part, _CONSTANT_PARTS) for value in values for part in value.walk()):
+            return False
+        # DuckDB gives NULL and a placeholder the type of the column.
+        typed = (v for v in values if v.find(exp.Cast) or not v.find(exp.Null, exp.Placeholder))
+        kinds = {_COMPARABLE.get(self._type_of(value).kind) for value in typed}
+        return kinds <= {kind} or (kind is Kind.TIMESTAMP and kinds == {Kind.TEXT})

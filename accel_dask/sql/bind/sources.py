@@ -604,10 +604,10 @@ class Resolver:
             None,
         )
 
-    def type_in(self, source: Source, column: exp.Expr) -> str:
-        """Return the type of `column`, or an empty string if it is not a column of `source`."""
-        key = self._scope.key_of(column) if isinstance(column, exp.Column) else None
-        return type_of(key) if key is not None and key[0] is source else ""
+    def is_column_of(self, source: Source, node: exp.Expr) -> bool:
+        """Return whether `node` refers to a column of `source`."""
+        key = self._scope.key_of(node) if isinstance(node, exp.Column) else None
+        return key is not None and key[0] is source
 
     def operand(self, column: exp.Column) -> Operand | None:
         """Trace the reference `column` to the table columns that supply its values.

@@ -93,7 +93,7 @@ def operator(sign: str) -> Rule:
 def _time_arithmetic(sign: str, left: Type, right: Type) -> Type:
     if left == types.INTERVAL and (right.is_number if sign in "*/" else right == left):
         return left
-    if left == types.DATE and right.kind is Kind.INTEGER:
+    if left == types.DATE and right.is_number:
         return left
     if left in {types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ} and right == types.INTERVAL:
         return types.TIMESTAMP if left == types.DATE else left
