@@ -9,7 +9,7 @@ rejects `<`, `>` and similar operators between an ENUM and any other type. Equal
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
@@ -22,45 +22,26 @@ from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.bind.nodes import bare, column_at
+from accel_dask.sql.bind.inference import Inference
+from accel_dask.sql.bind.nodes import bare
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, OutputColumn
+from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks, placeholders
 from accel_dask.sql.tree import Edit, ParsedQuery
-from accel_dask.sql.types import Type, enum_of
+from accel_dask.sql.types import UNKNOWN, Kind, Type
 
-_OTHER: Final = ""
-"""The type marker for a value that certainly contains no ENUM."""
-_UNKNOWN: Final = "?"
-"""The type marker for a value whose type is unknown and may contain an ENUM."""
+_OTHER: Final = Type("", Kind.OTHER)
+"""The type of a value that certainly contains no ENUM. In this pass, `UNKNOWN` may contain one."""
 
 _ORDERING: Final = (exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.Greatest, exp.Least)
 _COMBINING: Final = (exp.Coalesce, exp.Case, exp.If, exp.Array, exp.Greatest, exp.Least)
-_SAME_TYPE: Final = (
-    exp.Alias, exp.All, exp.Any, exp.AnyValue, exp.ArgMax, exp.ArgMin, exp.Filter, exp.First,
-    exp.FirstValue, exp.IgnoreNulls, exp.Lag, exp.Last, exp.LastValue, exp.Lead, exp.Max,
-    exp.Median, exp.Min, exp.Mode, exp.NthValue, exp.Nullif, exp.Order, exp.Ordered, exp.Paren,
-    exp.PercentileDisc, exp.Quantile, exp.RespectNulls, exp.Subquery, exp.Try, exp.Window,
-)  # fmt: skip
-"""The kinds of expression whose result has the same type as their first operand."""
-_ELEMENT: Final = (exp.Bracket, exp.Explode, exp.ArrayMax, exp.ArrayMin)
-_ELEMENT_NAMES: Final = frozenset(["array_extract", "list_element", "list_extract"])
-_NESTING: Final = (exp.ApproxTopK, exp.Dot, exp.Map, exp.Struct, exp.ToMap, exp.Tuple)
-_NESTING_NAMES: Final = re.compile(r"arbitrary|histogram|row|(array|list|map|struct)_\w+")
-"""Matches the names of functions that can wrap an ENUM argument in a list, map or struct.
-
-`_NESTING` lists the sqlglot node types that can do the same.
-"""
-_NEVER_ENUM: Final = (
-    exp.Add, exp.ArraySize, exp.Avg, exp.Count, exp.Div, exp.Length, exp.Mul, exp.Predicate,
-    exp.Sub, exp.Sum,
-)  # fmt: skip
+_NEVER_ENUM: Final = (exp.Add, exp.Avg, exp.Div, exp.Mul, exp.Sub)
 _MAY_ORDER: Final = re.compile(r"[<>]|between|greatest|least|max|min|sort", re.IGNORECASE)
 _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 
@@ -165,29 +146,31 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
     return apply_edits(parsed.text, edits, len(_FILTER_QUERY)) if edits else row_filter
 
 
-class _Casts:
-    """Infers the types of a statement's expressions to find the ENUM casts that are needed."""
+class _Casts(Inference):
+    """Finds the ENUM casts that a statement needs, and infers the types that result from them."""
 
     def __init__(self, names: Names) -> None:
-        self._parsed, self._bindings = names.parsed, names.bindings
-        self._columns = [column for scan in names.scans.values() for column in scan.route.columns]
-        self._labels = {label for column in self._columns for label in _labels_in(column.type)}
-        self._types: dict[int, str] = {}
-        self._casts: dict[int, tuple[exp.Expr, str]] = {}
+        super().__init__(names.bindings)
+        self._parsed = names.parsed
+        self._columns = [
+            (folded(column.name), _relevant(Type.of(column.type)), Type.of(column.type))
+            for scan in names.scans.values()
+            for column in scan.route.columns
+        ]
+        self._casts: dict[int, tuple[exp.Expr, Type]] = {}
         self._depends_on_values = False
 
     def found(self) -> EnumCasts:
         for node in self._parsed.tree.find_all(*_ORDERING, *_COMBINING, exp.SetOperation):
             if isinstance(node, exp.SetOperation):
-                for position in range(
-                    len(self._bindings.outputs.get(id(node), UNKNOWN_OUTPUT).columns)
-                ):
-                    self._of_result(node, position)
+                output = self._bindings.outputs.get(id(node), UNKNOWN_OUTPUT)
+                for position in range(len(output.columns)):
+                    self.of_result(node, position)
             elif isinstance(node, _COMBINING):
-                self._type(node)
+                self.of(node)
             else:
                 self._unify(list(node.iter_expressions()), is_ordered=True)
-        types = {self._span(node): kind for node, kind in self._casts.values()}
+        types = {self._span(node): kind.name for node, kind in self._casts.values()}
         return EnumCasts(self._parsed.text, types, self._depends_on_values)
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
@@ -205,26 +188,29 @@ class _Casts:
             )
         return span
 
-    def _unify(self, operands: Sequence[exp.Expr], *, is_ordered: bool) -> str:
-        """Return the common type of `operands`, and record the casts that it requires."""
+    def _choice(self, node: exp.Expr, values: Sequence[exp.Expr]) -> Type:
+        return self._unify(values, is_ordered=isinstance(node, _ORDERING))
+
+    def _union(self, known: Sequence[Type], nodes: Sequence[exp.Expr]) -> Type:
+        return self._unify(nodes, [kind or self._of_any_column for kind in known], is_ordered=False)
+
+    def _unify(
+        self, operands: Sequence[exp.Expr], known: Sequence[Type] = (), *, is_ordered: bool
+    ) -> Type:
+        """Return the common type of `operands` and `known`, and record the required casts."""
         operands = [_unwrapped(node) for node in operands if not isinstance(node, exp.Null)]
         if operands and all(isinstance(node, exp.Tuple) for node in operands):
             for column in zip(*(node.expressions for node in operands), strict=False):
                 self._unify(column, is_ordered=is_ordered)
-            return _UNKNOWN
+            return UNKNOWN
         strings = [node for node in operands if _is_untyped(node)]
-        typed = [node for node in operands if not _is_untyped(node)]
-        return self._common([self._type(node) for node in typed], strings, is_ordered=is_ordered)
-
-    def _common(
-        self, types: Sequence[str], strings: Sequence[exp.Expr], *, is_ordered: bool
-    ) -> str:
-        kinds = set(types)
-        enums = sorted(kinds - {_OTHER, _UNKNOWN})
-        if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
+        typed = (self.of(node) for node in operands if not _is_untyped(node))
+        kinds = set(map(_relevant, (*known, *typed)))
+        enums = sorted(kinds - {_OTHER, UNKNOWN}, key=str)
+        if enums and len(kinds - {UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
-                f"A value of type {Type.of(enums[0]).abbreviated} cannot be compared with a value "
-                "of another type by using <, > or BETWEEN. Cast the other value to the same ENUM "
+                f"A value of type {enums[0].abbreviated} cannot be compared with a value of "
+                "another type by using <, > or BETWEEN. Cast the other value to the same ENUM "
                 "type, or cast both to VARCHAR."
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
@@ -232,23 +218,23 @@ class _Casts:
         self._depends_on_values |= bool(strings)
         if not enums:
             self._check_unknown(strings)
-            return _UNKNOWN
-        labels = Type.of(enums[0]).labels
+            return UNKNOWN
         for node in strings:
-            if not node.is_string or node.name in labels:
+            if not node.is_string or node.name in enums[0].labels:
                 continue
             if not is_ordered:
                 return _OTHER
             raise InvalidQuery(
-                f"{node.name[:60]!r} is not a label of {Type.of(enums[0]).abbreviated}. Use one "
-                "of the labels, or cast the ENUM to VARCHAR to compare it as a string."
+                f"{node.name[:60]!r} is not a label of {enums[0].abbreviated}. Use one of the "
+                "labels, or cast the ENUM to VARCHAR to compare it as a string."
             )
         self._casts.update({id(node): (node, enums[0]) for node in strings})
-        return _UNKNOWN if _UNKNOWN in kinds else enums[0]
+        return UNKNOWN if UNKNOWN in kinds else enums[0]
 
     def _check_unknown(self, strings: Sequence[exp.Expr]) -> None:
+        labels = {one for *_, kind in self._columns for part in kind.walk() for one in part.labels}
         for node in strings:
-            if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
+            if isinstance(node, exp.Placeholder) or (node.is_string and node.name in labels):
                 raise UnsupportedQuery(
                     f"{node.sql('duckdb')[:60]} is used with an expression whose type cannot be "
                     "determined. The expression might be an ENUM, which sorts differently from a "
@@ -256,82 +242,50 @@ class _Casts:
                     "ENUM('low', 'high')."
                 )
 
-    def _type(self, node: exp.Expr) -> str:
-        if id(node) not in self._types:
-            self._types[id(node)] = _UNKNOWN  # ends the recursion for a self-referencing name
-            self._types[id(node)] = self._infer(node)
-        return self._types[id(node)]
-
-    def _infer(self, node: exp.Expr) -> str:  # noqa: PLR0911 - one case per kind of node
-        match node:
-            case exp.Column():
-                return self._of_column(node)
-            case exp.Identifier() if node.parent is not None and column_at(node.parent):
-                kind = self._bindings.type_of(node.parent)  # the type of `x` in `x.max()`
-                return _relevant(kind) if kind else self._of_any_column()
-            case exp.Identifier():  # a lambda's parameter
-                return _UNKNOWN if self._has_lists else _OTHER
-            case exp.Cast():
-                return _declared(node.to)
-            case exp.Select() | exp.SetOperation():
-                return self._of_result(node, 0)
-            case exp.Distinct():
-                return self._type(node.expressions[0]) if node.expressions else _OTHER
-            case exp.WithinGroup() if isinstance(node.this, _SAME_TYPE):
-                return self._type(node.expression.expressions[0])
-            case exp.Max() | exp.Min() if node.expressions:
-                return _list_of(self._type(node.this))
-            case exp.ArgMax() | exp.ArgMin() if node.args.get("count"):
-                return _list_of(self._type(node.this))
-            case exp.ArrayAgg():
-                return _list_of(self._type(node.this))
-            case _:
-                return self._of_call(node)
-
-    def _of_call(self, node: exp.Expr) -> str:
-        if isinstance(node, _SAME_TYPE):
-            kind = self._type(node.this) if node.this is not None else _OTHER
-            return kind.removesuffix("[]") if isinstance(node, exp.Any | exp.All) else kind
-        if isinstance(node, _COMBINING):
-            kind = self._unify(_branches(node), is_ordered=isinstance(node, _ORDERING))
-            return _list_of(kind) if isinstance(node, exp.Array) else kind
+    def _infer(self, node: exp.Expr) -> Type:
+        self._known[id(node)] = node, UNKNOWN  # `_column` can follow a name back to itself.
         if isinstance(node, _NEVER_ENUM):
             return _OTHER
-        name = folded(node.name) if isinstance(node, exp.Anonymous) else ""
-        if (isinstance(node, _ELEMENT) and not node.find(exp.Slice)) or name in _ELEMENT_NAMES:
-            kind = self._type(next(node.iter_expressions(), exp.Null()))
-            return kind[:-2] if kind.endswith("[]") else kind if kind == _UNKNOWN else _OTHER
-        nests = isinstance(node, _NESTING) or bool(_NESTING_NAMES.fullmatch(name))
-        nests = nests or isinstance(node, exp.PropertyEQ) or type(node).__name__.startswith("Array")
-        kinds = {self._type(operand) for operand in node.iter_expressions()} - {_OTHER}
-        return _UNKNOWN if any(nests or not Type.of(kind).labels for kind in kinds) else _OTHER
+        if isinstance(node, exp.Any | exp.All):
+            return self.of(node.this).element or self.of(node.this)
+        found = super()._infer(node)
+        if found or isinstance(node, (exp.Column, *_COMBINING)):
+            return found
+        if isinstance(node, exp.Query):
+            return found if self.result_columns(node, 0) else self._of_any_column
+        if isinstance(node, exp.Identifier):  # a lambda's parameter, or `x` in `x.max()`
+            is_column = node.arg_key == "this" and isinstance(node.parent, exp.Dot)
+            return UNKNOWN if self._has_lists else self._of_any_column if is_column else _OTHER
+        operands = {_relevant(self.of(operand)) for operand in node.iter_expressions()}
+        return _OTHER if operands <= {_OTHER} else UNKNOWN
 
     @cached_property
     def _has_lists(self) -> bool:
         """Whether the statement may contain a list of ENUM values."""
-        lists = self._parsed.tree.find_all(exp.ArrayAgg, exp.Array)
-        return any(_labels_in(c.type) and Type.of(c.type).parts for c in self._columns) or any(
-            self._type(node) for node in lists
+        lists = self._parsed.find_all(exp.ArrayAgg, exp.Array)
+        return any(relevant != _OTHER and kind.parts for _, relevant, kind in self._columns) or any(
+            _relevant(self.of(node)) != _OTHER for node in lists
         )
 
-    def _of_column(self, node: exp.Column) -> str:
-        if kind := self._bindings.type_of(node):
-            return _relevant(kind)
+    def _column(self, node: exp.Expr) -> Type:
+        if found := Type.of(self._bindings.type_of(node)):
+            return super()._column(node) or found
         key, name = self._bindings.find(node), folded(node.name)
-        if key is not None and key[1] in key[0].columns:
-            column = key[0].columns[key[1]]
-            if column.expressions:
-                return self._of_output([column])
+        column = key[0].columns.get(key[1]) if key is not None else None
+        if column is not None and column.expressions:
+            return self.of_columns([column])
+        if not isinstance(node, exp.Column):
+            return UNKNOWN
         # Infer the type from the name if every column and alias of that name has the same type.
-        kinds = {_relevant(column.type) for column in self._columns if folded(column.name) == name}
+        kinds = {relevant for own, relevant, _ in self._columns if own == name}
         for alias in self._aliases.get(name, ()):
             if isinstance(alias, exp.TableAlias):
                 source = alias.parent or alias
                 is_constant = is_generated(source) and not source.find(exp.Column, exp.Select)
-                kinds.add(_OTHER if is_constant else self._of_any_column())
+                kinds.add(_OTHER if is_constant else self._of_any_column)
             elif all(part is not node for part in alias.walk()):
-                kinds.add(self._type(alias))
-        return kinds.pop() if len(kinds) == 1 else self._of_any_column()
+                kinds.add(_relevant(self.of(alias)))
+        return kinds.pop() if len(kinds) == 1 else self._of_any_column
 
     @cached_property
     def _aliases(self) -> dict[str, list[exp.Expr]]:
@@ -343,63 +297,13 @@ class _Casts:
                 found.setdefault(folded(name.name), []).append(alias)
         return found
 
-    def _of_any_column(self) -> str:
-        """Return the type to assume for an unresolved column.
-
-        Return `_UNKNOWN` if any column available to the query may contain an ENUM. Otherwise return
-        `_OTHER`.
-        """
-        words = folded(self._parsed.text)
-        is_named = any(folded(c.name) in words for c in self._columns if _labels_in(c.type))
+    @cached_property
+    def _of_any_column(self) -> Type:
+        """The type of an unresolved column. It is unknown if the query might read any ENUM."""
+        words = {folded(word.name) for word in self._parsed.find_all(exp.Identifier)}
+        is_named = any(name in words and kind != _OTHER for name, kind, _ in self._columns)
         sees_all = self._bindings.whole or not self._bindings.is_complete
-        return _UNKNOWN if is_named or sees_all else _OTHER
-
-    def _of_result(self, query: exp.Expr, position: int) -> str:
-        """Return the type of the result column of `query` at the 0-based `position`.
-
-        For a set operation, this is the common type of all branches.
-        """
-        columns = []
-        for select in _selects(query):
-            output = self._bindings.outputs.get(id(select), UNKNOWN_OUTPUT)
-            if query.args.get("by_name") or position >= len(output.columns):
-                return self._of_any_column()
-            columns.append(output.columns[position])
-        return self._of_output(columns)
-
-    def _of_output(self, columns: Sequence[OutputColumn]) -> str:
-        nodes = [_unwrapped(n) for column in columns if not column.type for n in column.expressions]
-        kinds = [_relevant(column.type) for column in columns if column.type]
-        kinds += [self._of_any_column() for c in columns if not c.type and not c.expressions]
-        kinds += [self._type(n) for n in nodes if not (_is_untyped(n) or isinstance(n, exp.Null))]
-        return self._common(kinds, list(filter(_is_untyped, nodes)), is_ordered=False)
-
-
-def _selects(query: exp.Expr) -> Iterator[exp.Expr]:
-    pending = [query]
-    while pending:
-        node = pending.pop()
-        if isinstance(node, exp.SetOperation):
-            pending += (node.expression, node.this)
-        elif isinstance(node, exp.Subquery):
-            pending.append(node.this)
-        else:
-            yield node
-
-
-def _branches(node: exp.Expr) -> list[exp.Expr]:
-    """Return the operands that can become the result of `node`.
-
-    Examples are the THEN and ELSE values of a CASE, and the arguments of `coalesce`.
-    """
-    if isinstance(node, exp.Case):
-        found = [*(branch.args["true"] for branch in node.args["ifs"]), node.args.get("default")]
-    elif isinstance(node, exp.If):
-        is_branch = isinstance(node.parent, exp.Case) and node.arg_key == "ifs"
-        found = [] if is_branch else [node.args.get("true"), node.args.get("false")]
-    else:
-        found = list(node.iter_expressions())
-    return [branch for branch in found if branch is not None]
+        return UNKNOWN if is_named or sees_all else _OTHER
 
 
 def _unwrapped(node: exp.Expr) -> exp.Expr:
@@ -415,29 +319,9 @@ def _is_untyped(node: exp.Expr) -> bool:
     return isinstance(node, exp.Placeholder) or node.is_string
 
 
-def _declared(kind: exp.Expr) -> str:
-    if kind.this is exp.DType.ENUM:
-        return enum_of(label.name for label in kind.expressions).name
-    if kind.this is exp.DType.ARRAY and kind.expressions:
-        return _list_of(_declared(kind.expressions[0]))
-    return _OTHER
-
-
-def _relevant(kind: str) -> str:
-    """Reduce a DuckDB type to the information that this pass needs.
-
-    An ENUM or a list of ENUM values is returned unchanged. Any other type becomes `_UNKNOWN` if it
-    contains an ENUM, and `_OTHER` if it does not.
-    """
-    if not _labels_in(kind):
+def _relevant(kind: Type) -> Type:
+    """Return `kind` for an ENUM or a list of them, and otherwise `UNKNOWN` or `_OTHER`."""
+    parts = list(kind.walk())
+    if all(part and not part.labels for part in parts):
         return _OTHER
-    return kind if kind.startswith("ENUM(") else _UNKNOWN
-
-
-def _list_of(kind: str) -> str:
-    return kind if kind in {_OTHER, _UNKNOWN} else f"{kind}[]"
-
-
-def _labels_in(kind: str) -> tuple[str, ...]:
-    nested = (label for _, part in Type.of(kind).parts for label in _labels_in(part.name))
-    return Type.of(kind).labels or tuple(nested)
+    return kind if parts[-1].labels and all(part.element for part in parts[:-1]) else UNKNOWN

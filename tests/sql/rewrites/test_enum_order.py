@@ -177,7 +177,7 @@ def test_rollups_keep_the_order(plain: duckdb.DuckDBPyConnection) -> None:
         ("p > CAST('low' AS ENUM('high', 'low'))", InvalidQuery, "ENUM"),
         ("{'a': p}.a > 'low'", UnsupportedQuery, "'low'"),
         ("list_filter([p], lambda x: x > 'low') = []", UnsupportedQuery, "'low'"),
-        ("p.coalesce(p) > 'low'", UnsupportedQuery, "'low'"),
+        ("p.list_value()[1] > 'low'", UnsupportedQuery, "'low'"),
         ("p > CAST('low' AS ENUM(SELECT s FROM tickets))", (InvalidQuery, UnsupportedQuery), ""),
     ],
 )
