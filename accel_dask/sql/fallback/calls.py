@@ -14,13 +14,13 @@ from sqlglot import exp
 
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import Node, signed
-from accel_dask.sql.fallback.types import (
+from accel_dask.sql.types import (
     BIGINT,
-    BOOL,
+    BOOLEAN,
     DATE,
-    TEXT,
     TIMESTAMP,
-    TypeKind,
+    VARCHAR,
+    Kind,
 )
 
 Read = Callable[[exp.Expr], Node]
@@ -174,7 +174,7 @@ def _abs(node: exp.Expr, read: Read) -> Node:
 def _length(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this")
     value = read(node.this)
-    if value.type != TEXT:
+    if value.type != VARCHAR:
         refuse(describe(node))
     return Node("length", BIGINT, (value,), size=40)
 
@@ -194,22 +194,22 @@ def _left(node: exp.Expr, read: Read) -> Node:
 
 def _slice(value: Node, start: Node, length: Node | None, what: str) -> Node:
     numbers = [start] if length is None else [start, length]
-    if value.type != TEXT or any(
-        number.op != "literal" or number.type.kind is not TypeKind.INT for number in numbers
+    if value.type != VARCHAR or any(
+        number.op != "literal" or number.type.kind is not Kind.INTEGER for number in numbers
     ):
         refuse(what, "the arguments must be a string and literal positions")
     if int(start.text) < 1 or (length is not None and int(length.text) < 0):
         refuse(what, "databases treat zero and negative positions differently")
     text = start.text if length is None else f"{start.text},{length.text}"
-    return Node("substring", TEXT, (value,), text=text)
+    return Node("substring", VARCHAR, (value,), text=text)
 
 
 def _concatenated(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this", "expression", "safe")
     left, right = read(node.this), read(node.expression)
-    if left.type != TEXT or right.type != TEXT:
+    if left.type != VARCHAR or right.type != VARCHAR:
         refuse(describe(node), "|| is supported only for strings; cast the operands to VARCHAR")
-    return Node("concat", TEXT, (left, right))
+    return Node("concat", VARCHAR, (left, right))
 
 
 def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
@@ -221,10 +221,10 @@ def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
     def read_test(node: exp.Expr, read: Read) -> Node:
         check_arguments(node, "this", "expression")
         value, part = read(node.this), read(node.expression)
-        if value.type != TEXT or part.type != TEXT or part.op != "literal":
+        if value.type != VARCHAR or part.type != VARCHAR or part.op != "literal":
             refuse(describe(node), "the arguments must be a string and a string literal")
         plain = "".join("\\" + letter if letter in "%_\\" else letter for letter in part.text)
-        return Node("like", BOOL, (value,), text=before + plain + after)
+        return Node("like", BOOLEAN, (value,), text=before + plain + after)
 
     return read_test
 

@@ -12,8 +12,8 @@ from typing import Final
 
 from accel_dask.errors import ConfigError, NotPortable
 from accel_dask.sql.fallback.tree import Node, OrderKey, ScannedColumn
-from accel_dask.sql.fallback.types import TEXT, TIMESTAMP, SqlType, TypeKind
 from accel_dask.sql.fallback.write import Writer
+from accel_dask.sql.types import BIGINT, TIMESTAMP, VARCHAR, Kind, Type
 
 
 class PostgresWriter(Writer):
@@ -27,22 +27,22 @@ class PostgresWriter(Writer):
     name = "postgres"
     division = "/"
 
-    def type_name(self, kind: SqlType, size: int) -> str:
-        plain = {TypeKind.DOUBLE: "DOUBLE PRECISION", TypeKind.TEXT: "TEXT"}
+    def type_name(self, kind: Type, size: int) -> str:
+        plain = {Kind.FLOAT: "DOUBLE PRECISION", Kind.TEXT: "TEXT"}
         return plain.get(kind.kind) or super().type_name(kind, size)
 
     def text_literal(self, value: str) -> str:
         return f'({self.text(value)} COLLATE "C")'
 
-    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
+    def cast(self, text: str, kind: Type, size: int = 63) -> str:
         written = super().cast(text, kind, size)
-        return f'({written} COLLATE "C")' if kind == TEXT else written
+        return f'({written} COLLATE "C")' if kind == VARCHAR else written
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is TypeKind.TEXT:
+        if column.type.kind is Kind.TEXT:
             return f'({name} COLLATE "C")'
-        if column.type.kind is TypeKind.DOUBLE:
+        if column.type.kind is Kind.FLOAT:
             return f"NULLIF({name}, CAST('NaN' AS DOUBLE PRECISION))"
         return name
 
@@ -78,8 +78,8 @@ class SparkWriter(Writer):
     def text(self, value: str) -> str:
         return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
-    def type_name(self, kind: SqlType, size: int) -> str:
-        plain = {TypeKind.TEXT: "STRING", TypeKind.TIMESTAMP: "TIMESTAMP_NTZ"}
+    def type_name(self, kind: Type, size: int) -> str:
+        plain = {Kind.TEXT: "STRING", Kind.TIMESTAMP: "TIMESTAMP_NTZ"}
         return plain.get(kind.kind) or super().type_name(kind, size)
 
     def timestamp(self, value: str) -> str:
@@ -87,7 +87,7 @@ class SparkWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is TypeKind.DOUBLE:
+        if column.type.kind is Kind.FLOAT:
             return f"CASE WHEN isnan({name}) THEN NULL ELSE {self._unsigned(name)} END"
         return name
 
@@ -113,7 +113,7 @@ class SparkWriter(Writer):
 
     def expression(self, node: Node) -> str:
         written = super().expression(node)
-        is_signed = node.op in {"neg", "mul", "div"} and node.type.kind is TypeKind.DOUBLE
+        is_signed = node.op in {"neg", "mul", "div"} and node.type.kind is Kind.FLOAT
         return self._unsigned(written) if is_signed else written
 
     def part(self, node: Node) -> str:
@@ -124,7 +124,7 @@ class SparkWriter(Writer):
             "DOY": f"dayofyear({value})",
             "WEEK": f"weekofyear({value})",
         }
-        return self.cast(spellings.get(node.text) or f"{node.text.lower()}({value})", _BIGINT)
+        return self.cast(spellings.get(node.text) or f"{node.text.lower()}({value})", BIGINT)
 
     def shifted(self, node: Node) -> str:
         number, unit = node.text.split()
@@ -139,10 +139,7 @@ class SparkWriter(Writer):
 
     def days_between(self, node: Node) -> str:
         left, right = (self.expression(argument) for argument in node.args)
-        return self.cast(f"datediff({left}, {right})", _BIGINT)
-
-
-_BIGINT: Final = SqlType(TypeKind.INT, 64)
+        return self.cast(f"datediff({left}, {right})", BIGINT)
 
 
 _INT_CHARACTERS: Final = 40
@@ -167,17 +164,17 @@ class MariaDbWriter(Writer):
     def text_literal(self, value: str) -> str:
         return f"(_utf8mb4{self.text(value)} COLLATE {self.collation})"
 
-    def type_name(self, kind: SqlType, size: int) -> str:
+    def type_name(self, kind: Type, size: int) -> str:
         plain = {
-            TypeKind.INT: "SIGNED",
-            TypeKind.BOOL: "SIGNED",
-            TypeKind.TEXT: "CHAR",
-            TypeKind.TIMESTAMP: "DATETIME(6)",
+            Kind.INTEGER: "SIGNED",
+            Kind.BOOLEAN: "SIGNED",
+            Kind.TEXT: "CHAR",
+            Kind.TIMESTAMP: "DATETIME(6)",
         }
         return plain.get(kind.kind) or super().type_name(kind, size)
 
-    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
-        if kind == TEXT:  # without a length, MariaDB truncates to its own estimate
+    def cast(self, text: str, kind: Type, size: int = 63) -> str:
+        if kind == VARCHAR:  # without a length, MariaDB truncates to its own estimate
             return self._plain_text(f"CAST({text} AS CHAR({_INT_CHARACTERS}))")
         return super().cast(text, kind, size)
 
@@ -186,9 +183,9 @@ class MariaDbWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is TypeKind.TEXT:
+        if column.type.kind is Kind.TEXT:
             return self._plain_text(name)
-        return f"({name} <> 0)" if column.type.kind is TypeKind.BOOL else name
+        return f"({name} <> 0)" if column.type.kind is Kind.BOOLEAN else name
 
     def order_key(self, text: str, key: OrderKey) -> str:
         nulls = "DESC" if key.nulls_first else "ASC"
@@ -247,7 +244,7 @@ class MariaDbWriter(Writer):
         value = self.expression(node.args[0])
         return self._in_calendar(f"DATE_ADD({value}, INTERVAL ({node.text}) DAY)", value, node.type)
 
-    def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:
+    def _in_calendar(self, moved: str, value: str, kind: Type) -> str:
         """Wrap the date arithmetic `moved` in SQL that fails if the result is out of range.
 
         MariaDB returns NULL for a result outside the years 1 to 9999. The wrapper raises an
@@ -285,16 +282,16 @@ class StarRocksWriter(MariaDbWriter):
     def text_literal(self, value: str) -> str:
         return self.text(value)
 
-    def type_name(self, kind: SqlType, size: int) -> str:
+    def type_name(self, kind: Type, size: int) -> str:
         plain = {
-            TypeKind.INT: "BIGINT",
-            TypeKind.BOOL: "BOOLEAN",
-            TypeKind.TEXT: "VARCHAR",
-            TypeKind.TIMESTAMP: "DATETIME",
+            Kind.INTEGER: "BIGINT",
+            Kind.BOOLEAN: "BOOLEAN",
+            Kind.TEXT: "VARCHAR",
+            Kind.TIMESTAMP: "DATETIME",
         }
         return plain.get(kind.kind) or super().type_name(kind, size)
 
-    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
+    def cast(self, text: str, kind: Type, size: int = 63) -> str:
         return f"CAST({text} AS {self.type_name(kind, size)})"
 
     def scanned(self, column: ScannedColumn) -> str:
@@ -303,7 +300,7 @@ class StarRocksWriter(MariaDbWriter):
     def timestamp(self, value: str) -> str:
         return f"CAST('{value}' AS DATETIME)"
 
-    def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:  # noqa: ARG002
+    def _in_calendar(self, moved: str, value: str, kind: Type) -> str:  # noqa: ARG002
         return moved
 
     def order_key(self, text: str, key: OrderKey) -> str:
@@ -349,7 +346,7 @@ class DremioWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is TypeKind.DOUBLE:
+        if column.type.kind is Kind.FLOAT:
             return f"CASE WHEN IS_NAN({name}) THEN NULL ELSE {self.cast(name, column.type)} END"
         return name
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from accel_dask.errors import EngineDisagrees
 from accel_dask.sql.fallback.tree import Scan
-from accel_dask.sql.fallback.types import SqlType, TypeKind
+from accel_dask.sql.types import Kind, Type
 
 _NUMBER: Final = re.compile(r"(?:decimal\d*|numeric)\((\d+), ?(\d+)\)")
 _INTS: Final = frozenset({"smallint", "integer", "bigint"})
@@ -18,7 +18,7 @@ _MYSQL_TEXT: Final = re.compile(r"varchar\(\d+\)|(?:tiny|medium|long)?text|strin
 _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 
 
-def _decimal(kind: SqlType, name: str) -> bool:
+def _decimal(kind: Type, name: str) -> bool:
     """Return whether the fallback engine's type `name` is compatible with the decimal `kind`.
 
     `name` must be a decimal type with no more decimal places than `kind`. If it had more, the
@@ -29,48 +29,48 @@ def _decimal(kind: SqlType, name: str) -> bool:
     return match is not None and int(match[2]) <= kind.scale
 
 
-def _postgres(kind: SqlType, name: str) -> bool:
+def _postgres(kind: Type, name: str) -> bool:
     fits = {
-        TypeKind.INT: name in _INTS,
-        TypeKind.DOUBLE: name == "double precision",
-        TypeKind.TEXT: name == "text" or name.startswith("character varying"),
-        TypeKind.BOOL: name == "boolean",
-        TypeKind.DATE: name == "date",
-        TypeKind.TIMESTAMP: name == "timestamp without time zone",
+        Kind.INTEGER: name in _INTS,
+        Kind.FLOAT: name == "double precision",
+        Kind.TEXT: name == "text" or name.startswith("character varying"),
+        Kind.BOOLEAN: name == "boolean",
+        Kind.DATE: name == "date",
+        Kind.TIMESTAMP: name == "timestamp without time zone",
     }
-    return fits.get(kind.kind, False) or (kind.kind is TypeKind.DECIMAL and _decimal(kind, name))
+    return fits.get(kind.kind, False) or (kind.kind is Kind.DECIMAL and _decimal(kind, name))
 
 
-def _mysql(kind: SqlType, name: str) -> bool:
+def _mysql(kind: Type, name: str) -> bool:
     fits = {
-        TypeKind.INT: bool(_MYSQL_INT.fullmatch(name)),
-        TypeKind.DOUBLE: name == "double",
-        TypeKind.TEXT: bool(_MYSQL_TEXT.fullmatch(name)),
-        TypeKind.BOOL: name in {"tinyint(1)", "boolean"},
-        TypeKind.DATE: name == "date",
-        TypeKind.TIMESTAMP: name == "datetime(6)",
+        Kind.INTEGER: bool(_MYSQL_INT.fullmatch(name)),
+        Kind.FLOAT: name == "double",
+        Kind.TEXT: bool(_MYSQL_TEXT.fullmatch(name)),
+        Kind.BOOLEAN: name in {"tinyint(1)", "boolean"},
+        Kind.DATE: name == "date",
+        Kind.TIMESTAMP: name == "datetime(6)",
     }
-    return fits.get(kind.kind, False) or (kind.kind is TypeKind.DECIMAL and _decimal(kind, name))
+    return fits.get(kind.kind, False) or (kind.kind is Kind.DECIMAL and _decimal(kind, name))
 
 
-def _starrocks(kind: SqlType, name: str) -> bool:
-    return _mysql(kind, name) or (kind.kind is TypeKind.TIMESTAMP and name == "datetime")
+def _starrocks(kind: Type, name: str) -> bool:
+    return _mysql(kind, name) or (kind.kind is Kind.TIMESTAMP and name == "datetime")
 
 
-def _arrow(kind: SqlType, name: str) -> bool:
+def _arrow(kind: Type, name: str) -> bool:
     fits = {
-        TypeKind.INT: bool(_ARROW_INT.fullmatch(name)),
-        TypeKind.DOUBLE: name == "double",
-        TypeKind.TEXT: name in {"string", "large_string", "string_view"},
-        TypeKind.BOOL: name == "bool",
-        TypeKind.DATE: name == "date32[day]",
-        TypeKind.TIMESTAMP: name in {"timestamp[us]", "timestamp[ms]", "timestamp[s]"},
+        Kind.INTEGER: bool(_ARROW_INT.fullmatch(name)),
+        Kind.FLOAT: name == "double",
+        Kind.TEXT: name in {"string", "large_string", "string_view"},
+        Kind.BOOLEAN: name == "bool",
+        Kind.DATE: name == "date32[day]",
+        Kind.TIMESTAMP: name in {"timestamp[us]", "timestamp[ms]", "timestamp[s]"},
     }
-    is_decimal = kind.kind is TypeKind.DECIMAL
+    is_decimal = kind.kind is Kind.DECIMAL
     return fits.get(kind.kind, False) or (is_decimal and _decimal(kind, name))
 
 
-_ACCEPTS: Final[Mapping[str, Callable[[SqlType, str], bool]]] = MappingProxyType(
+_ACCEPTS: Final[Mapping[str, Callable[[Type, str], bool]]] = MappingProxyType(
     {
         "postgres": _postgres,
         "mariadb": _mysql,
@@ -121,7 +121,7 @@ def check_columns(
             )
         # In an older snapshot, a DOUBLE column may still be a FLOAT, because Iceberg allows
         # widening the type. The values are the same.
-        is_promoted = is_pinned and column.type.kind is TypeKind.DOUBLE and name.lower() == "float"
+        is_promoted = is_pinned and column.type.kind is Kind.FLOAT and name.lower() == "float"
         if not (is_promoted or accepts(column.type, name.lower())):
             raise EngineDisagrees(
                 f"Dataset {scan.dataset}: column {column.name} is {column.type} in memory but "

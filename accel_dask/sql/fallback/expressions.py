@@ -13,6 +13,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.fallback import literals
 from accel_dask.sql.fallback.calls import CALLS, only_handles_infinity, shift
 from accel_dask.sql.fallback.coerce import adapted, cast, coerced, compared, unified
@@ -23,22 +24,22 @@ from accel_dask.sql.fallback.tree import (
     Node,
     Query,
     digits_of_bits,
+    is_portable,
     signed,
 )
-from accel_dask.sql.fallback.types import (
+from accel_dask.sql.types import (
     BIGINT,
-    BOOL,
+    BOOLEAN,
     DATE,
     DOUBLE,
     MAX_DIGITS,
     NULL,
-    TEXT,
-    SqlType,
-    TypeKind,
+    VARCHAR,
+    Kind,
+    Type,
     arithmetic_type,
     decimal,
     sum_type,
-    type_named,
 )
 
 _COMPARISONS: Final[dict[type[exp.Expr], tuple[str, str]]] = {
@@ -158,10 +159,10 @@ class Reader:
         """Compile the condition of a WHERE, HAVING or ON clause."""
         found = self.read(node)
         if found.type == NULL:
-            return literals.null(BOOL)
+            return literals.null(BOOLEAN)
         return (
             found
-            if found.type == BOOL
+            if found.type == BOOLEAN
             else refuse(describe(node), "the condition is not a boolean")
         )
 
@@ -190,26 +191,26 @@ class Reader:
         left, right = compared(self.read(node.this), self.read(node.expression), sign)
         if op in {"eq", "ne"}:
             _check_equality(left, right)
-        return Node(op, BOOL, (left, right))
+        return Node(op, BOOLEAN, (left, right))
 
     def _logic(self, node: exp.Expr) -> Node:
         check_arguments(node, "this", "expression")
         parts = [node.this] if isinstance(node, exp.Not) else [node.this, node.expression]
         args = tuple(self.condition(part) for part in parts)
-        return Node(type(node).__name__.lower(), BOOL, args)
+        return Node(type(node).__name__.lower(), BOOLEAN, args)
 
     def _is(self, node: exp.Is) -> Node:
         check_arguments(node, "this", "expression")
         if not isinstance(node.expression, exp.Null):
             refuse(describe(node), "only IS NULL is supported; use x = true or x = false")
-        return Node("is_null", BOOL, (self.read(node.this),))
+        return Node("is_null", BOOLEAN, (self.read(node.this),))
 
     def _between(self, node: exp.Between) -> Node:
         check_arguments(node, "this", "low", "high")
         value = self.read(node.this)
         low = compared(value, self.read(node.args["low"]), "BETWEEN")
         high = compared(value, self.read(node.args["high"]), "BETWEEN")
-        return Node("and", BOOL, (Node("ge", BOOL, low), Node("le", BOOL, high)))
+        return Node("and", BOOLEAN, (Node("ge", BOOLEAN, low), Node("le", BOOLEAN, high)))
 
     def _in(self, node: exp.In) -> Node:
         check_arguments(node, "this", "expressions", "query")
@@ -222,8 +223,8 @@ class Reader:
         for left, right in pairs:
             _check_equality(left, right)
         if all(left == pairs[0][0] for left, _ in pairs):
-            return Node("in", BOOL, (pairs[0][0], *(right for _, right in pairs)))
-        return Node("or", BOOL, tuple(Node("eq", BOOL, pair) for pair in pairs))
+            return Node("in", BOOLEAN, (pairs[0][0], *(right for _, right in pairs)))
+        return Node("or", BOOLEAN, tuple(Node("eq", BOOLEAN, pair) for pair in pairs))
 
     def _in_query(self, value: Node, query: exp.Expr) -> Node:
         found = self.query_of(query)
@@ -236,7 +237,7 @@ class Reader:
                 "the types differ; cast both sides to the same type",
             )
         _check_equality(value, value)
-        return Node("in_query", BOOL, (value,), query=found)
+        return Node("in_query", BOOLEAN, (value,), query=found)
 
     def _scalar(self, node: exp.Subquery) -> Node:
         check_arguments(node, "this")
@@ -250,8 +251,8 @@ class Reader:
         check_arguments(node, "this", "expression")
         left, right = compared(self.read(node.this), self.read(node.expression), "IS DISTINCT")
         _check_equality(left, right)
-        same = Node("same", BOOL, (left, right))
-        return same if isinstance(node, exp.NullSafeEQ) else Node("not", BOOL, (same,))
+        same = Node("same", BOOLEAN, (left, right))
+        return same if isinstance(node, exp.NullSafeEQ) else Node("not", BOOLEAN, (same,))
 
     def _negated(self, node: exp.Neg) -> Node:
         value = self.read(node.this)
@@ -306,14 +307,13 @@ class Reader:
         if len(sides) != 2:
             refuse(describe(node))
         value, divisor = adapted([self.read(side) for side in sides])
-        is_integer = value.type.kind is TypeKind.INT and divisor.type.kind is TypeKind.INT
+        is_integer = value.type.kind is Kind.INTEGER and divisor.type.kind is Kind.INTEGER
         if not is_integer or divisor.op != "literal" or int(divisor.text) == 0 or value.is_wide:
             refuse(
                 describe(node),
                 "the dividend must be an integer, and the divisor a nonzero integer literal",
             )
         kind = arithmetic_type("+", value.type, divisor.type)
-        assert kind is not None
         size = min(value.size, divisor.size) if op == "mod" else value.size
         return Node(op, kind, (value, divisor), size=size)
 
@@ -321,8 +321,8 @@ class Reader:
         check_arguments(node, "this", "to")
         if type(node) is not exp.Cast:
             refuse(describe(node), "only plain CAST is supported")
-        kind = type_named(node.to.sql(dialect="duckdb").replace(" ", ""))
-        if kind is None or node.to.args.get("nested"):
+        kind = declared_type(node.to)
+        if not is_portable(kind):
             return refuse(f"CAST to {node.to.sql(dialect='duckdb')}")
         return cast(self.read(node.this), kind)
 
@@ -369,10 +369,10 @@ class Reader:
             escape, node = mark.text, node.this
         check_arguments(node, "this", "expression", "negate")
         value, pattern = self.read(node.this), self.read(node.expression)
-        if value.type != TEXT or pattern.type != TEXT or pattern.op != "literal":
+        if value.type != VARCHAR or pattern.type != VARCHAR or pattern.op != "literal":
             refuse(describe(node), "LIKE requires a string and a literal pattern")
-        found = Node("like", BOOL, (value,), text=plain_pattern(pattern.text, escape))
-        return Node("not", BOOL, (found,)) if node.args.get("negate") else found
+        found = Node("like", BOOLEAN, (value,), text=plain_pattern(pattern.text, escape))
+        return Node("not", BOOLEAN, (found,)) if node.args.get("negate") else found
 
     def _filtered(self, node: exp.Filter) -> Node:
         check_arguments(node, "this", "expression")
@@ -389,13 +389,13 @@ class Reader:
         value = self.condition(node.this)
         if contains_aggregate(value) or not reads_column(value):
             refuse(describe(node))
-        deciding = value if isinstance(node, exp.LogicalOr) else Node("not", BOOL, (value,))
+        deciding = value if isinstance(node, exp.LogicalOr) else Node("not", BOOLEAN, (value,))
         one, zero = literals.integer(1), literals.integer(0)
         found = Node("count", BIGINT, (_case_of([deciding], [one]),), size=63)
         non_null = Node("count", BIGINT, (value,), size=63)
         op = "gt" if isinstance(node, exp.LogicalOr) else "eq"
-        result = Node(op, BOOL, compared(found, zero, "="))
-        return _case_of([Node("gt", BOOL, compared(non_null, zero, ">"))], [result])
+        result = Node(op, BOOLEAN, compared(found, zero, "="))
+        return _case_of([Node("gt", BOOLEAN, compared(non_null, zero, ">"))], [result])
 
     def _aggregate(self, node: exp.Expr, where: Node | None) -> Node:
         check_arguments(node, "this", "big_int")
@@ -486,7 +486,7 @@ def _check_equality(left: Node, right: Node) -> None:
         )
 
 
-def _joined(op: str, kind: SqlType, values: list[Node], args: list[Node]) -> Node:
+def _joined(op: str, kind: Type, values: list[Node], args: list[Node]) -> Node:
     return Node(
         op,
         kind,
@@ -517,7 +517,7 @@ def _aggregate_of(node: exp.Expr, value: Node, is_distinct: bool) -> Node:
     if isinstance(node, exp.Count):
         return Node("count", BIGINT, (value,), text=text, size=63)
     if isinstance(node, exp.Min | exp.Max):
-        if value.type == BOOL:
+        if value.type == BOOLEAN:
             refuse(describe(node), "not all databases support this aggregate for booleans")
         return replace(value, op=type(node).__name__.lower(), args=(value,), text="", query=None)
     if not value.type.is_number:
@@ -537,10 +537,10 @@ def _sum(value: Node, text: str) -> Node:
     kind = sum_type(value.type)
     if kind == DOUBLE:
         return Node("sum", DOUBLE, (value,), text=text, is_exact=False)
-    if kind.kind is TypeKind.DECIMAL and value.size + _SUM_DIGITS > MAX_DIGITS:
+    if kind.kind is Kind.DECIMAL and value.size + _SUM_DIGITS > MAX_DIGITS:
         value = _narrowed(value)
-    size = value.size + (_SUM_BITS if kind.kind is TypeKind.INT else _SUM_DIGITS)
-    digits = digits_of_bits(size) if kind.kind is TypeKind.INT else size
+    size = value.size + (_SUM_BITS if kind.kind is Kind.INTEGER else _SUM_DIGITS)
+    digits = digits_of_bits(size) if kind.kind is Kind.INTEGER else size
     if digits > MAX_DIGITS:
         refuse(f"a sum of {value.type}", f"the result might have more than {MAX_DIGITS} digits")
     return Node("sum", kind, (value,), text=text, size=size)
@@ -548,12 +548,12 @@ def _sum(value: Node, text: str) -> Node:
 
 def _number_arithmetic(op: str, sign: str, left: Node, right: Node, construct: str) -> Node:
     kind = arithmetic_type(sign, left.type, right.type)
-    if kind is None:
+    if not kind.name:
         return refuse(construct, f"the result might have more than {MAX_DIGITS} digits")
     if kind == DOUBLE:
         left, right = coerced(left, DOUBLE), coerced(right, DOUBLE)
         return Node(op, DOUBLE, (left, right), is_exact=left.is_exact and right.is_exact)
-    if kind.kind is TypeKind.INT:
+    if kind.kind is Kind.INTEGER:
         size = left.size + right.size if op == "mul" else max(left.size, right.size) + 1
         if digits_of_bits(size) > MAX_DIGITS:
             refuse(construct, f"the result might have more than {MAX_DIGITS} digits")
@@ -583,13 +583,13 @@ def _narrowed(node: Node) -> Node:
     The cast is added only if the fallback engine could produce more digits than DuckDB. The cast
     fails on overflow. This is acceptable because the expression would also overflow in DuckDB.
     """
-    if node.type.kind is not TypeKind.DECIMAL or node.size <= node.type.width:
+    if node.type.kind is not Kind.DECIMAL or node.size <= node.type.precision:
         return node
-    return Node("narrow", node.type, (node,), size=node.type.width)
+    return Node("narrow", node.type, (node,), size=node.type.precision)
 
 
 def _decimal_operand(node: Node) -> Node:
-    if node.type.kind is TypeKind.DECIMAL:
+    if node.type.kind is Kind.DECIMAL:
         return node
     return coerced(node, decimal(min(max(node.digits, 1), MAX_DIGITS), 0))
 
@@ -599,7 +599,7 @@ def _day_arithmetic(op: str, left: Node, right: Node, construct: str) -> Node:
         return Node("days_between", BIGINT, (left, right), size=32)
     day, days = (left, right) if left.type == DATE else (right, left)
     is_plain = (
-        days.op == "literal" and days.type.kind is TypeKind.INT and abs(int(days.text)) < 10**6
+        days.op == "literal" and days.type.kind is Kind.INTEGER and abs(int(days.text)) < 10**6
     )
     if op == "mul" or not is_plain or (op == "sub" and day is right):
         refuse(construct)
@@ -607,10 +607,8 @@ def _day_arithmetic(op: str, left: Node, right: Node, construct: str) -> Node:
     return Node("add_days", DATE, (day,), text=str(count))
 
 
-def _full_size(kind: SqlType) -> int:
-    if kind.kind is TypeKind.INT:
-        return min(kind.width - 1, 120)
-    return kind.width
+def _full_size(kind: Type) -> int:
+    return min(kind.bits - 1, 120) if kind.kind is Kind.INTEGER else kind.precision
 
 
 def plain_pattern(pattern: str, escape: str) -> str:

@@ -28,8 +28,9 @@ from accel_dask.sql.fallback.tree import (
     Query,
     Scan,
     ScannedColumn,
+    is_portable,
 )
-from accel_dask.sql.fallback.types import BOOL, NULL, SqlType, TypeKind, type_named
+from accel_dask.sql.types import BOOLEAN, NULL, Kind, Type
 
 Relation = Scan | Derived
 _KINDS: Final = {"": "INNER", "INNER": "INNER", "CROSS": "CROSS", "OUTER": "INNER"}
@@ -68,12 +69,12 @@ class Queries(Protocol):
     def next_alias(self) -> str: ...
 
 
-def full_size(kind: SqlType) -> int:
+def full_size(kind: Type) -> int:
     """Return the maximum size of a value of the type `kind`.
 
     An integer's size is in bits, excluding the sign. A decimal's size is in digits.
     """
-    return kind.width - 1 if kind.kind is TypeKind.INT else kind.width
+    return kind.bits - 1 if kind.kind is Kind.INTEGER else kind.precision
 
 
 class FromReader:
@@ -134,9 +135,9 @@ class FromReader:
         columns: list[Named] = []
         scanned = []
         for index, column in enumerate(table.columns):
-            kind = type_named(column.type)
+            kind = Type.of(column.type)
             node = Node("unread", NULL, text=f"{column.name} of type {column.type}")
-            if kind is not None:
+            if is_portable(kind):
                 scanned.append(ScannedColumn(f"c{index}", column.name, kind))
                 text = f"{alias}.c{index}"
                 node = Node("column", kind, text=text, size=full_size(kind))
@@ -183,8 +184,8 @@ class FromReader:
                     f"USING ({name})",
                     "the columns must have the same type and must not be rounded doubles",
                 )
-            equal = Node("eq", BOOL, compared(ours, theirs, "="))
-            condition = equal if condition is None else Node("and", BOOL, (condition, equal))
+            equal = Node("eq", BOOLEAN, compared(ours, theirs, "="))
+            condition = equal if condition is None else Node("and", BOOLEAN, (condition, equal))
         return condition
 
 

@@ -9,18 +9,19 @@ from typing import Final
 
 from accel_dask.sql.fallback.refusals import refuse
 from accel_dask.sql.fallback.tree import Node
-from accel_dask.sql.fallback.types import (
-    BOOL,
+from accel_dask.sql.types import (
+    BIGINT,
+    BOOLEAN,
     DATE,
     DOUBLE,
+    INTEGER,
     MAX_DIGITS,
     NULL,
-    TEXT,
     TIMESTAMP,
-    SqlType,
-    TypeKind,
+    VARCHAR,
+    Kind,
+    Type,
     decimal,
-    int_of_bits,
 )
 
 _MAX_BITS: Final = 63
@@ -31,22 +32,22 @@ _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d)(:\d\d(?:\.\d{1,6})?)?)?")
 
 
-def null(kind: SqlType = NULL) -> Node:
+def null(kind: Type = NULL) -> Node:
     return Node("null", kind, size=_size(kind))
 
 
-def _size(kind: SqlType) -> int:
-    return kind.width
+def _size(kind: Type) -> int:
+    return kind.bits if kind.kind is Kind.INTEGER else kind.precision
 
 
 def boolean(value: bool) -> Node:
-    return Node("literal", BOOL, text="true" if value else "false")
+    return Node("literal", BOOLEAN, text="true" if value else "false")
 
 
 def text(value: str) -> Node:
     if "\0" in value:
         refuse("a string with a NUL character")
-    return Node("literal", TEXT, text=value)
+    return Node("literal", VARCHAR, text=value)
 
 
 def integer(value: int) -> Node:
@@ -54,7 +55,7 @@ def integer(value: int) -> Node:
     bits = (value if value >= 0 else ~value).bit_length()
     if bits > _MAX_BITS:
         refuse(f"the number {value}", "the value does not fit in 64 bits")
-    kind = int_of_bits(bits)
+    kind = INTEGER if value in INTEGER.integers else BIGINT
     return Node("literal", kind, text=str(value), size=max(bits, 1), is_adaptable=True)
 
 
@@ -83,9 +84,9 @@ def double(value: float) -> Node:
 def negated(node: Node) -> Node:
     """Return the negation of the numeric literal `node`."""
     opposite = node.text[1:] if node.text.startswith("-") else "-" + node.text
-    if node.type.kind is TypeKind.INT:
+    if node.type.kind is Kind.INTEGER:
         constant = integer(int(opposite))
-        if not fits(constant, node.type):
+        if not int(constant.text) in node.type.integers:
             refuse(f"-({node.text}) as {node.type}", "the value does not fit the type")
         # DuckDB infers the type from the digits before it applies the sign.
         return replace(constant, type=node.type, is_adaptable=node.is_adaptable)
@@ -119,7 +120,7 @@ def timestamp_of(value: str) -> Node:
     return refuse(f"the timestamp {value!r}", "timestamps must have the format 2023-01-31 12:00:00")
 
 
-def of_type(value: Node, kind: SqlType) -> Node | None:
+def of_type(value: Node, kind: Type) -> Node | None:
     """Convert the string literal `value` to a DATE or TIMESTAMP literal.
 
     Return None if `kind` is any other type.
@@ -127,9 +128,3 @@ def of_type(value: Node, kind: SqlType) -> Node | None:
     if kind == DATE:
         return date_of(value.text)
     return timestamp_of(value.text) if kind == TIMESTAMP else None
-
-
-def fits(value: Node, kind: SqlType) -> bool:
-    """Return whether an integer literal is within the range of the integer type `kind`."""
-    least = -(1 << (kind.width - 1))
-    return least <= int(value.text) < -least

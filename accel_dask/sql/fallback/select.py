@@ -41,9 +41,9 @@ from accel_dask.sql.fallback.tree import (
     Query,
     UnionBlock,
 )
-from accel_dask.sql.fallback.types import NULL, TypeKind, common_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.statement import position_of
+from accel_dask.sql.types import NULL, Kind, common_type
 
 NameOf = Callable[[exp.Expr], str]
 _SELECT_PARTS: Final = (
@@ -196,18 +196,15 @@ class QueryReader:
             refuse("a UNION of queries with different numbers of columns")
         outputs = []
         for columns in zip(*(branch.outputs for branch in branches), strict=True):
-            kind = common_of(column.type for column in columns)
-            if kind is None or (
-                kind.kind is TypeKind.DECIMAL and len({c.type for c in columns}) > 1
-            ):
+            kind = common_type(column.type for column in columns)
+            if not kind.name or (kind.kind is Kind.DECIMAL and len({c.type for c in columns}) > 1):
                 refuse(
                     "a UNION of columns with different types",
                     "databases convert them differently; cast them to the same type",
                 )
-            assert kind is not None
             outputs.append(Output(columns[0].name, kind))
         is_distinct = bool(node.args.get("distinct"))
-        if is_distinct and any(output.type.kind is TypeKind.DOUBLE for output in outputs):
+        if is_distinct and any(output.type.kind is Kind.FLOAT for output in outputs):
             refuse("a UNION of doubles", "it compares doubles for equality; use UNION ALL")
         casted = tuple(self._cast(branch, outputs) for branch in branches)
         block = UnionBlock(casted, tuple(outputs), is_distinct)
@@ -442,5 +439,5 @@ class _Clauses:
 
 def _same_but_type(key: Node, node: Node) -> bool:
     """Return whether two integer expressions differ at most in type, such as INTEGER and BIGINT."""
-    both_ints = key.type.kind is TypeKind.INT and node.type.kind is TypeKind.INT
+    both_ints = key.type.kind is Kind.INTEGER and node.type.kind is Kind.INTEGER
     return both_ints and replace(key, type=node.type) == node

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.model.ids import DatasetId
-from accel_dask.sql.fallback.types import SqlType, TypeKind
+from accel_dask.sql.types import BOOLEAN, DATE, DOUBLE, TIMESTAMP, VARCHAR, Kind, Type
 
 AGGREGATES: Final = frozenset({"count_star", "count", "sum", "min", "max"})
 NARROW_BITS: Final = 63
@@ -22,7 +22,7 @@ class Node:
     """An expression. `write.py` lists the possible values of `op`."""
 
     op: str
-    type: SqlType
+    type: Type
     args: tuple[Node, ...] = ()
     text: str = ""
     """The value of a literal, the name of a column, or a time unit such as DAY, depending on `op`.
@@ -43,18 +43,24 @@ class Node:
     @property
     def is_wide(self) -> bool:
         """Whether this is an integer that fallback engines must compute as a decimal."""
-        return self.type.kind is TypeKind.INT and self.size > NARROW_BITS
+        return self.type.kind is Kind.INTEGER and self.size > NARROW_BITS
 
     @property
     def digits(self) -> int:
         """The maximum number of decimal digits of an integer or decimal value."""
-        return digits_of_bits(self.size) if self.type.kind is TypeKind.INT else self.size
+        return digits_of_bits(self.size) if self.type.kind is Kind.INTEGER else self.size
+
+
+def is_portable(kind: Type) -> bool:
+    """Return whether values of the type `kind` can be sent to a fallback engine."""
+    is_signed = kind.is_exact and not kind.is_unsigned
+    return is_signed or kind in {BOOLEAN, DOUBLE, VARCHAR, DATE, TIMESTAMP}
 
 
 def signed(value: Node, op: str) -> Node:
     """Return the node that applies `neg` or `abs` to a number."""
     size = value.size
-    if value.type.kind is TypeKind.INT and size >= NARROW_BITS:
+    if value.type.kind is Kind.INTEGER and size >= NARROW_BITS:
         size += 1  # the minimum integer has no negation of the same width
     return replace(value, op=op, args=(value,), text="", query=None, size=size, is_adaptable=False)
 
@@ -68,7 +74,7 @@ class Output:
     """A result column."""
 
     name: str
-    type: SqlType
+    type: Type
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +82,7 @@ class ScannedColumn:
     alias: str
     name: str
     """The column's name in the dataset's source. The fallback engine uses the same name."""
-    type: SqlType
+    type: Type
 
 
 @dataclass(frozen=True, slots=True)

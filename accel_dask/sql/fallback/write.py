@@ -26,7 +26,7 @@ from accel_dask.sql.fallback.tree import (
     ScannedColumn,
     UnionBlock,
 )
-from accel_dask.sql.fallback.types import BIGINT, SqlType, TypeKind
+from accel_dask.sql.types import BIGINT, Kind, Type, decimal
 
 _INFIX: Final = {
     "eq": "=", "ne": "<>", "lt": "<", "le": "<=", "gt": ">", "ge": ">=", "and": "AND",
@@ -81,18 +81,18 @@ class Writer:
     def text(self, value: str) -> str:
         return quoted_text(value)
 
-    def type_name(self, kind: SqlType, size: int) -> str:
+    def type_name(self, kind: Type, size: int) -> str:
         """Return the SQL type to use for `kind`. For a decimal, `size` is the number of digits."""
-        if kind.kind is TypeKind.DECIMAL:
+        if kind.kind is Kind.DECIMAL:
             return f"DECIMAL({max(size, kind.scale, 1)},{kind.scale})"
         return {
-            TypeKind.INT: "BIGINT",
-            TypeKind.DOUBLE: "DOUBLE",
-            TypeKind.TEXT: "VARCHAR",
-            TypeKind.BOOL: "BOOLEAN",
-        }.get(kind.kind, kind.kind.value)
+            Kind.INTEGER: "BIGINT",
+            Kind.FLOAT: "DOUBLE",
+            Kind.TEXT: "VARCHAR",
+            Kind.BOOLEAN: "BOOLEAN",
+        }.get(kind.kind, kind.name)
 
-    def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
+    def cast(self, text: str, kind: Type, size: int = 63) -> str:
         return f"CAST({text} AS {self.type_name(kind, size)})"
 
     # Queries
@@ -254,17 +254,17 @@ class Writer:
 
     def literal(self, node: Node) -> str:
         match node.type.kind:
-            case TypeKind.TEXT:
+            case Kind.TEXT:
                 return self.text_literal(node.text)
-            case TypeKind.INT:
+            case Kind.INTEGER:
                 return f"({node.text})" if node.text.startswith("-") else node.text
-            case TypeKind.DECIMAL:
+            case Kind.DECIMAL:
                 return self.cast(node.text, node.type, node.size)
-            case TypeKind.DOUBLE:
+            case Kind.FLOAT:
                 return self.cast(_with_exponent(node.text), node.type)
-            case TypeKind.DATE:
+            case Kind.DATE:
                 return f"DATE '{node.text}'"
-            case TypeKind.TIMESTAMP:
+            case Kind.TIMESTAMP:
                 return self.timestamp(node.text)
             case _:
                 return node.text.upper()
@@ -292,13 +292,13 @@ class Writer:
         overflow.
         """
         text = self.expression(node)
-        if of.type.kind is not TypeKind.INT:
+        if of.type.kind is not Kind.INTEGER:
             return text
         return self.cast_int(text, node, is_wide=of.is_wide)
 
     def cast_int(self, text: str, node: Node, *, is_wide: bool) -> str:
         if is_wide:
-            return self.cast(text, SqlType(TypeKind.DECIMAL, node.digits, 0), node.digits)
+            return self.cast(text, decimal(node.digits, 0), node.digits)
         return self.cast(text, BIGINT)
 
     def arithmetic(self, node: Node) -> str:
@@ -351,7 +351,7 @@ class Writer:
 
         An integer is cast, so that either all branches are BIGINT or all are DECIMAL.
         """
-        if of.type.kind is TypeKind.INT and node.op != "null":
+        if of.type.kind is Kind.INTEGER and node.op != "null":
             return self.cast_int(self.expression(node), node, is_wide=of.is_wide)
         return self.expression(node)
 
@@ -403,8 +403,8 @@ class Writer:
         """Return the SQL for the argument of an aggregate."""
         (value,) = node.args
         text = self.expression(value)
-        if node.op == "sum" and node.type.kind is TypeKind.INT:
-            return self.cast(text, SqlType(TypeKind.DECIMAL, value.digits, 0), value.digits)
+        if node.op == "sum" and node.type.kind is Kind.INTEGER:
+            return self.cast(text, decimal(value.digits, 0), value.digits)
         return text
 
     def aggregate(self, node: Node, argument: str) -> str:
