@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 from zoneinfo import available_timezones
@@ -23,11 +23,28 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import flat, has_only
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import OutputColumn, Place
+from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
-from accel_dask.sql.types import FLOATS, INTEGERS
+from accel_dask.sql.tree import called
+from accel_dask.sql.types import (
+    BIGINT,
+    BOOLEAN,
+    DATE,
+    DOUBLE,
+    INTEGER,
+    INTEGERS,
+    MAX_DIGITS,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNKNOWN,
+    VARCHAR,
+    Kind,
+    Type,
+)
 
 
 class Constant(NamedTuple):
@@ -58,17 +75,11 @@ _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ,
 )  # fmt: skip
 _MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
-_TEXT: Final = "VARCHAR"
-_ZONED: Final = "TIMESTAMP WITH TIME ZONE"
-_NANOSECONDS: Final = "TIMESTAMP_NS"
-_TIMES: Final = frozenset(["DATE", "TIMESTAMP", "TIMESTAMP_S", "TIMESTAMP_MS", _ZONED])
-_TIME_CASTS: Final = {
-    exp.DType.DATE: "DATE",
-    exp.DType.TIMESTAMP: "TIMESTAMP",
-    exp.DType.TIMESTAMPNTZ: "TIMESTAMP",
-    exp.DType.TIMESTAMPTZ: _ZONED,
-}
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+), ?(\d+)\)")
+_NANOSECONDS: Final = Type.of("TIMESTAMP_NS")
+_NATIVE_TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
+"""The types that date functions accept directly. Other types need a cast, which could overflow."""
+_TIMES: Final = frozenset([*_NATIVE_TIMES, Type.of("TIMESTAMP_S"), Type.of("TIMESTAMP_MS")])
+_ALL_TIMES: Final = _TIMES | {_NANOSECONDS}
 _NUMBER: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,18}))?")
 _ISO: Final = re.compile(
     r"\d{4}-\d\d-\d\d"
@@ -85,17 +96,9 @@ _DAYS: Final = {
     "year": 366, "quarter": 92, "month": 31, "week": 7, "day": 1,
     "hour": 1 / 24, "minute": 1 / 1440, "second": 1 / 86400,
 }  # fmt: skip
-_PARTS: Final = (exp.Year, exp.Quarter, exp.Month, exp.Day, exp.DayOfMonth)
-_PART_DECIMAL: Final = "DECIMAL(18, 0)"
-"""The result type of PostgreSQL's `extract` after translation to DuckDB's SQL."""
-_ZONE_CHANGES: Final = {"TIMESTAMP": _ZONED, _ZONED: "TIMESTAMP"}
-_NATIVE_TIMES: Final = ("DATE", "TIMESTAMP", _ZONED)
-"""The types that date functions accept directly. Other types need a cast, which could overflow."""
+_PART_DIGITS: Final = 18
+"""The number of digits in which the year or any other part of a date certainly fits."""
 _MAX_UNIX_TIME: Final = 7e9
-_INFINITY: Final = (
-    "CASE WHEN ISINF(DATE_TRUNC('DECADE', {0})) "
-    "THEN CAST(CAST(DATE_TRUNC('CENTURY', {0}) AS TEXT) AS DOUBLE) END"
-)
 _zones = cache(available_timezones)
 
 
@@ -149,7 +152,7 @@ class Conditions:
             trusts_constants: Whether to assume that constant time expressions never fail. This
                 is appropriate for an operator's SQL, but not for a user's.
         """
-        self._types: dict[int, str] = {}
+        self._types: dict[int, Type] = {}
         self._names = names
         self._bindings = names.bindings
         self._is_safe = is_safe
@@ -213,7 +216,11 @@ class Conditions:
         sources = [member.source for member in scope.members] if scope else []
         for name in (folded(key.name) for key in keys):
             types = {self._plain_type(s.columns[name]) for s in sources if name in s.columns}
-            if len(types) != 1 or "" in types or not all(s.output.is_complete for s in sources):
+            if (
+                len(types) != 1
+                or UNKNOWN in types
+                or not all(s.output.is_complete for s in sources)
+            ):
                 return False
         return True
 
@@ -256,95 +263,105 @@ class Conditions:
                 pass
         if left is None or right is None or not has_only(node, "this", "expression", "negate"):
             is_given = isinstance(node, exp.Boolean | exp.Null | exp.Exists)
-            return is_given or self._type(node) == "BOOLEAN"
+            return is_given or self._type(node) == BOOLEAN
         if isinstance(node, _COMPARISONS):
             return self._compares(left, [right]) or self._compares(right, [left])
-        is_match = isinstance(node, _MATCHES) and self._type(left) == _TEXT
+        is_match = isinstance(node, _MATCHES) and self._type(left) == VARCHAR
         return is_match and self._compares(left, [right])
 
     def _compares(self, operand: exp.Expr, others: Sequence[exp.Expr]) -> bool:
         kind = self._type(operand)
         if not kind:
             constant = self._constant(operand)
-            kind = {"number": "DOUBLE", "text": _TEXT, "boolean": "BOOLEAN"}.get(
-                constant.kind if constant else "", ""
-            )
+            kinds = {"number": DOUBLE, "text": VARCHAR, "boolean": BOOLEAN}
+            kind = kinds.get(constant.kind, UNKNOWN) if constant else UNKNOWN
         return bool(kind) and all(self._is_comparable(kind, other) for other in others)
 
-    def _is_comparable(self, kind: str, node: exp.Expr) -> bool:
+    def _is_comparable(self, kind: Type, node: exp.Expr) -> bool:
         """Return whether `node` can be compared with a value of type `kind` without an error."""
         if other := self._type(node):
-            return other == kind or {kind, other} <= INTEGERS or {kind, other} <= _TIMES
-        constant, is_time = self._constant(node), kind in _TIMES or kind == _NANOSECONDS
+            return other == kind or {kind.name, other.name} <= INTEGERS or {kind, other} <= _TIMES
+        constant, is_time = self._constant(node), kind in _ALL_TIMES
         if constant is None:
             return is_time and self._trusts_constants and not node.find(exp.Column, exp.Query)
         match constant.kind:
             case "null":
                 return True
             case "boolean":
-                return kind == "BOOLEAN"
+                return kind == BOOLEAN
             case "number":
-                decimal = _DECIMAL.fullmatch(kind)
-                if decimal is None:
-                    return kind in INTEGERS or kind in FLOATS
-                digits, scale = int(decimal[1]) - int(decimal[2]), int(decimal[2])
-                return max(digits, 20) + max(scale, constant.scale) <= 38
-            case "text" | "iso" if kind == _TEXT or kind.startswith("ENUM("):
-                return kind == _TEXT or self._trusts_constants
+                if kind.kind is not Kind.DECIMAL:
+                    return kind.name in INTEGERS or kind.kind is Kind.FLOAT
+                digits = max(kind.precision - kind.scale, 20) + max(kind.scale, constant.scale)
+                return digits <= MAX_DIGITS
+            case "text" | "iso" if kind.kind in {Kind.TEXT, Kind.ENUM}:
+                return kind == VARCHAR or self._trusts_constants
             case _:
                 limit = _NANOSECOND_MARGIN_DAYS if kind == _NANOSECONDS else _MAX_DAYS
                 return is_time and constant.kind != "text" and constant.days <= limit
 
     # Values that depend on rows
 
-    def _type(self, node: exp.Expr) -> str:
+    def _type(self, node: exp.Expr) -> Type:
         """Return the type of an expression that reads a column.
 
-        Return '' if the expression is constant or could raise an error.
+        Return `UNKNOWN` if the expression is constant or could raise an error.
         """
         if id(node) not in self._types:  # Nested conditions would otherwise take exponential time.
-            self._types[id(node)] = self._choice_type(node) or self._call_type(node)
+            kind = self._names.type_of(node)
+            self._types[id(node)] = kind if kind.name and self._cannot_fail(node) else UNKNOWN
         return self._types[id(node)]
 
-    def _choice_type(self, node: exp.Expr) -> str:
-        """Return the type of a COALESCE or CASE expression.
+    def _cannot_fail(self, node: exp.Expr) -> bool:
+        """Return whether the expression `node` reads a column and succeeds for every row."""
+        match node:
+            case exp.Column():
+                column = self._column(node)
+                return column is not None and bool(self._plain_type(column))
+            case exp.Subquery() if isinstance(node.parent, exp.In):
+                columns = self._names.columns_of(node.unnest()).columns
+                return len(columns) == 1 and bool(self._plain_type(columns[0]))
+            case exp.Paren():
+                return bool(self._type(node.this))
+            case exp.Cast():
+                return _is_safe_cast(node.this, self._type(node.this), declared_type(node.to))
+            case exp.Coalesce():
+                return self._is_safe_choice([node.this, *node.expressions])
+            case exp.Case() if has_only(node, "ifs", "default"):
+                branches, default = node.args["ifs"], node.args.get("default")
+                if default is None and all(map(self._converts_infinity, branches)):
+                    return True
+                return all(
+                    self.is_leakproof(one.this) for one in branches
+                ) and self._is_safe_choice([*(one.args["true"] for one in branches), default])
+            case _:
+                call = _safe_call(node)
+                return call is not None and self._type(call[0]) in call[1]
 
-        Return '' if `node` is another kind of expression, could fail, or casts a column's value.
-        """
-        if isinstance(node, exp.Coalesce):
-            values = [node.this, *node.expressions]
-        elif (time := _infinity_of(node)) is not None:
-            return "DOUBLE" if self._type(time) in _NATIVE_TIMES else ""
-        elif isinstance(node, exp.Case) and has_only(node, "ifs", "default"):
-            branches = node.args["ifs"]
-            if not all(self.is_leakproof(branch.this) for branch in branches):
-                return ""
-            values = [*(branch.args["true"] for branch in branches), node.args.get("default")]
-        else:
-            return ""
-        values = [one for one in values if one is not None and not isinstance(one, exp.Null)]
-        kinds = set(map(self._type, values)) - {""}
+    def _is_safe_choice(self, results: Sequence[exp.Expr | None]) -> bool:
+        """Return whether the `results` of a COALESCE or CASE need no cast that could fail."""
+        values = [one for one in results if one is not None and not isinstance(one, exp.Null)]
+        kinds = set(map(self._type, values)) - {UNKNOWN}
         constants = [value for value in values if not self._type(value)]
-        if len(kinds) > 1:
-            return ""
-        if all(map(self._text, constants)) and kinds <= {_TEXT}:
-            return _TEXT if values else ""
-        kind = kinds.pop() if kinds else "INTEGER"
+        if len(kinds) > 1 or not values:
+            return False
+        if all(map(self._text, constants)) and kinds <= {VARCHAR}:
+            return True
+        kind = kinds.pop() if kinds else INTEGER
         are_small = all(_is_small(one.this if _is_integer_cast(one) else one) for one in constants)
-        return kind if are_small and all(self._is_comparable(kind, c) for c in constants) else ""
+        return are_small and all(self._is_comparable(kind, one) for one in constants)
 
-    def _call_type(self, node: exp.Expr) -> str:
-        if (call := _time_call(node) or _text_call(node)) is not None:
-            return call[1].get(self._type(call[0]), "")
-        if isinstance(node, exp.Column):
-            column = self._column(node)
-            return self._plain_type(column) if column is not None else ""
-        if isinstance(node, exp.Subquery) and isinstance(node.parent, exp.In):
-            columns = self._names.columns_of(node.unnest()).columns
-            return self._plain_type(columns[0]) if len(columns) == 1 else ""
-        argument = node.expression if isinstance(node, exp.Extract) else node.args.get("this")
-        kind = self._type(argument) if isinstance(argument, exp.Expr) else ""
-        return _type_after(node, kind) if kind else ""
+    def _converts_infinity(self, branch: exp.If) -> bool:
+        """Return whether a branch of a CASE converts a time to DOUBLE only if it is infinite.
+
+        The text of an infinite time is a valid DOUBLE, and truncation does not change such a time.
+        """
+        test, value = branch.this, branch.args["true"]
+        if called(test) != "isinf" or not (_casts(value, DOUBLE) and _casts(value.this, VARCHAR)):
+            return False
+        tested, time = _untruncated(test.this), _untruncated(value.this.this)
+        is_column = isinstance(time, exp.Column) and tested == time
+        return is_column and self._type(time) in _NATIVE_TIMES
 
     def _column(self, node: exp.Expr) -> OutputColumn | None:
         key = self._bindings.find(node)
@@ -352,8 +369,9 @@ class Conditions:
             return None
         return key[0].columns.get(key[1])
 
-    def _plain_type(self, column: OutputColumn) -> str:
-        return column.type if column.copy_of and all(map(self._is_safe, column.copy_of)) else ""
+    def _plain_type(self, column: OutputColumn) -> Type:
+        is_safe = column.copy_of and all(map(self._is_safe, column.copy_of))
+        return Type.of(column.type) if is_safe else UNKNOWN
 
     def _is_on_groups(self, node: exp.Expr) -> bool:
         """Return whether `node` is computed from the results of aggregates or window functions.
@@ -409,8 +427,9 @@ class Conditions:
                 return self._constant(node.this)
             case exp.Collate() | exp.Lower() | exp.Upper():
                 return self._text(node.this)
-            case exp.Replace() | exp.Anonymous() if call := _text_call(node):
-                return self._text(call[0]) if call[1] == {_TEXT: _TEXT} else None
+            case exp.Replace() | exp.Anonymous() if self._names.type_of(node) == VARCHAR:
+                call = _safe_call(node)
+                return self._text(call[0]) if call is not None else None
             case exp.Cast() if has_only(node, "this", "to"):
                 return self._cast(node)
             case _:
@@ -421,14 +440,14 @@ class Conditions:
         return Constant("text") if constant and constant.kind in {"text", "iso"} else None
 
     def _cast(self, node: exp.Cast) -> Constant | None:
-        constant, target = self._constant(node.this), node.to.this
+        constant, target = self._constant(node.this), declared_type(node.to)
         if constant is None:
             return None
-        if target in _TIME_CASTS and not node.to.expressions:
+        if target in _NATIVE_TIMES:
             return constant._replace(kind="time") if constant.kind in {"iso", "time"} else None
-        if target in {exp.DType.VARCHAR, exp.DType.TEXT}:
+        if target == VARCHAR:
             return self._text(node.this)
-        if target is exp.DType.DOUBLE:
+        if target == DOUBLE:
             return Constant("number") if constant.kind == "number" else None
         return Constant("number") if _is_integer_cast(node) and _is_small(node.this) else None
 
@@ -465,103 +484,66 @@ def _literal(node: exp.Expr) -> Constant | None:
     return Constant("number", number[1]) if number else None
 
 
-def _type_after(node: exp.Expr, kind: str) -> str:
-    """Return the result type of the function `node` for an argument of type `kind`.
+def _is_safe_cast(value: exp.Expr, source: Type, target: Type) -> bool:
+    """Return whether every value of the expression `value` can be cast to `target`."""
+    if source in _ALL_TIMES:
+        return target in _NATIVE_TIMES
+    is_integer = source.name in INTEGERS
+    if target == DOUBLE:
+        return is_integer or source.kind in {Kind.DECIMAL, Kind.FLOAT}
+    if target == BIGINT:
+        return source == BOOLEAN or (is_integer and source.name != "UBIGINT")
+    if target.kind is Kind.DECIMAL and called(value) == "date_part":
+        return is_integer and target.precision - target.scale >= _PART_DIGITS
+    return target == VARCHAR and source.kind in {Kind.TEXT, Kind.ENUM}
 
-    Return '' if the function can fail.
+
+def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # noqa: PLR0911
+    """Recognize a call that has a result of bounded size, and only one argument that is not fixed.
+
+    Return that argument, and the types of it for which the call cannot fail.
     """
-    is_time = kind in _TIMES or kind == _NANOSECONDS
-    match node:
-        case exp.Paren():
-            return kind
-        case exp.Collate() if kind == _TEXT:
-            return kind
-        case exp.Lower() | exp.Upper() | exp.Trim() if kind == _TEXT and has_only(node, "this"):
-            return kind
-        case exp.Extract() if is_time and isinstance(node.this, exp.Var | exp.Literal):
-            # These types are converted first, which fails for extreme values.
-            is_converted = kind in {"TIMESTAMP_S", "TIMESTAMP_MS"}
-            return "BIGINT" if node.this.name.lower() in _DAYS and not is_converted else ""
-        case exp.DateTrunc() | exp.TimestampTrunc() if is_time and has_only(node, "this", "unit"):
-            return "TIMESTAMP" if node.text("unit").lower() in _DAYS else ""
-        case exp.Cast() if not node.to.expressions:
-            return _type_after_cast(kind, node.to.this, is_time=is_time)
-    return "BIGINT" if isinstance(node, _PARTS) and is_time and has_only(node, "this") else ""
-
-
-def _type_after_cast(kind: str, target: exp.DType, *, is_time: bool) -> str:
-    if is_time:
-        return _TIME_CASTS.get(target, "")
-    if target is exp.DType.DOUBLE and (kind in INTEGERS | FLOATS or _DECIMAL.fullmatch(kind)):
-        return "DOUBLE"
-    if target is exp.DType.BIGINT and kind in (INTEGERS | {"BOOLEAN"}) - {"UBIGINT"}:
-        return "BIGINT"
-    is_text = kind == _TEXT or kind.startswith("ENUM(")
-    return _TEXT if is_text and target in {exp.DType.VARCHAR, exp.DType.TEXT} else ""
-
-
-_Call = tuple[exp.Expr, Mapping[str, str]]
-"""Describes a function call in which only one argument depends on rows.
-
-The first item is that argument. The second item maps the argument's type to the result type. It
-lists only the argument types for which the call cannot fail.
-"""
-
-
-def _time_call(node: exp.Expr) -> _Call | None:
-    """Recognize `date`, `date_part` and changes of the time zone."""
-    if isinstance(node, exp.Date) and node.this and has_only(node, "this"):
-        return node.this, dict.fromkeys(_NATIVE_TIMES, "DATE")
-    if isinstance(node, exp.AtTimeZone):
-        return (node.this, _ZONE_CHANGES) if _zone_days(node.args["zone"]) else None
-    if isinstance(node, exp.Cast) and node.to.sql() == _PART_DECIMAL:
-        part = _time_call(node.this)
-        return (node.this, {"BIGINT": _PART_DECIMAL}) if part else None
-    if not isinstance(node, exp.Anonymous) or len(node.expressions) != 2:
-        return None
-    name, (first, time) = folded(node.name), node.expressions
-    if name == "date_part" and first.is_string and first.name.lower() in _DAYS:
-        return time, dict.fromkeys(_NATIVE_TIMES, "BIGINT")
-    return (time, _ZONE_CHANGES) if name == "timezone" and _zone_days(first) else None
-
-
-def _text_call(node: exp.Expr) -> _Call | None:
-    """Recognize a call of a string function that cannot fail and has a result of bounded size."""
-    others = [part for part in node.iter_expressions() if part.arg_key != "this"]
-    match node:
-        case exp.Length() if not others:
-            return node.this, {_TEXT: "BIGINT"}
-        case exp.Anonymous() if folded(node.name) == "octet_length" and len(others) == 1:
-            return (others[0].this, {_TEXT: "BIGINT"}) if type(others[0]) is exp.Encode else None
-        case exp.Anonymous() if folded(node.name) == "strip_accents" and len(others) == 1:
-            return others[0], {_TEXT: _TEXT}
-        case exp.Anonymous() if folded(node.name) == SORT_KEY and len(others) == 2:
+    name, arguments = called(node), list(node.iter_expressions())
+    if (row := FUNCTIONS.get(name)) is not None and row.leakproof and len(arguments) == 1:
+        return arguments[0], row.leakproof
+    match node, arguments:
+        case exp.Collate(), _:
+            return node.this, [VARCHAR]
+        case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if folded(part.name) in _DAYS:
+            return time, [*_NATIVE_TIMES, _NANOSECONDS]
+        case exp.DateTrunc() | exp.TimestampTrunc(), _ if has_only(node, "this", "unit"):
+            return (node.this, _ALL_TIMES) if node.text("unit").lower() in _DAYS else None
+        case _, [part, time] if name == "date_part":
+            return (time, _NATIVE_TIMES) if part.is_string and folded(part.name) in _DAYS else None
+        case (exp.AtTimeZone(), [time, zone]) | (exp.Anonymous(), [zone, time]) if name in {
+            "",
+            "timezone",
+        }:
+            return (time, [TIMESTAMP, TIMESTAMPTZ]) if _zone_days(zone) else None
+        case _, [exp.Encode() as encoded] if name == "octet_length":
+            return encoded.this, [VARCHAR]
+        case _, [text, collator] if name == SORT_KEY:
             # DuckDB rejects an invalid collator before it reads a row. A key is longer than its
             # string, so nested calls could run out of memory on a hidden row.
-            parts = others[0].walk(prune=lambda part: isinstance(part, exp.Predicate))
-            is_nested = any(type(x) is exp.Anonymous and folded(x.name) == SORT_KEY for x in parts)
-            return (others[0], {_TEXT: _TEXT}) if others[1].is_string and not is_nested else None
-        case exp.Left() | exp.Right() | exp.Substring() if all(map(_is_small, others)):
-            return node.this, {_TEXT: _TEXT}
-        case exp.Replace() if len(others) == 2 and all(part.is_string for part in others):
-            old, new = (len(node.text(key).encode()) for key in ("expression", "replacement"))
-            return (node.this, {_TEXT: _TEXT}) if new <= old else None
+            parts = text.walk(prune=lambda part: isinstance(part, exp.Predicate))
+            is_safe = collator.is_string and SORT_KEY not in map(called, parts)
+            return (text, [VARCHAR]) if is_safe else None
+        case exp.Left() | exp.Right() | exp.Substring(), [text, *others] if text is node.this:
+            return (text, [VARCHAR]) if all(map(_is_small, others)) else None
+        case exp.Replace(), [text, old, new] if old.is_string and new.is_string:
+            return (text, [VARCHAR]) if len(new.name.encode()) <= len(old.name.encode()) else None
         case _:
             return None
 
 
-def _infinity_of(node: exp.Expr) -> exp.Expr | None:
-    """Return the column in `CASE WHEN isinf(column) ...`, or None for any other expression.
+def _casts(node: exp.Expr, target: Type) -> bool:
+    return isinstance(node, exp.Cast) and declared_type(node.to) == target
 
-    Only one such CASE is recognized: the translation of PostgreSQL's `extract(year FROM column)`.
-    """
-    if not isinstance(node, exp.Case) or not isinstance(node.args["ifs"][0].this, exp.IsInf):
-        return None
-    columns = list(node.find_all(exp.Column))
-    if len(columns) != 2:
-        return None
-    expected = _INFINITY.format(columns[0].sql("duckdb"))
-    return columns[0] if node.sql("duckdb") == expected else None
+
+def _untruncated(time: exp.Expr) -> exp.Expr:
+    is_truncated = isinstance(time, exp.DateTrunc | exp.TimestampTrunc)
+    is_valid = time.text("unit").lower() in {*_DAYS, "decade", "century"}
+    return time.this if is_truncated and is_valid else time
 
 
 def _has_valid_escapes(node: exp.Escape) -> bool:
@@ -577,7 +559,7 @@ def _has_valid_escapes(node: exp.Escape) -> bool:
 
 def _is_unix_time(node: exp.Expr) -> bool:
     """Return whether `node` is a literal Unix time, in seconds, within `_YEARS`."""
-    if type(node) is exp.Cast and node.to.this is exp.DType.DOUBLE:
+    if type(node) is exp.Cast and _casts(node, DOUBLE):
         node = node.this
     is_number = isinstance(node, exp.Literal) and _NUMBER.fullmatch(node.name)
     return bool(is_number) and float(node.name) < _MAX_UNIX_TIME

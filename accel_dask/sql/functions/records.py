@@ -48,6 +48,11 @@ class Function:
     returns: Type | Rule = UNKNOWN
     """The type of the result, or a rule that derives it from the types of the arguments."""
     volatility: Volatility = Volatility.IMMUTABLE
+    leakproof: tuple[Type, ...] = ()
+    """The types of a single argument for which a call cannot fail, whatever the value is.
+
+    Such a call may be evaluated on rows that the user must not see.
+    """
     is_sized: bool = False
     """Whether the arguments determine the size of the result, so that each call must be checked."""
     returns_rows: bool = False

@@ -42,6 +42,7 @@ _times = partial(rows, Group.TIMES)
 _clock = partial(_times, volatility=Volatility.CLOCK)
 _nested = partial(rows, Group.NESTED)
 _others = partial(rows, Group.OTHERS)
+_TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
 
 # fmt: off
 SCALAR_ROWS: Final = (
@@ -64,12 +65,14 @@ SCALAR_ROWS: Final = (
     *_numbers("random", DOUBLE, volatility=Volatility.VOLATILE),
 
     *_strings("""bin chr concat_ws decode format_bytes formatreadabledecimalsize
-        formatreadablesize hex/to_hex icu_sort_key left left_grapheme lower/lcase ltrim md5
+        formatreadablesize hex/to_hex icu_sort_key left left_grapheme ltrim md5
         nfc_normalize overlay regexp_escape regexp_replace replace reverse right right_grapheme
-        rtrim sha1 sha256 split_part strip_accents substring/substr substring_grapheme
-        to_base64/base64 translate trim upper/ucase url_decode url_encode""", VARCHAR),
+        rtrim sha1 sha256 split_part substring/substr substring_grapheme
+        to_base64/base64 translate url_decode url_encode""", VARCHAR),
+    *_strings("lower/lcase strip_accents trim upper/ucase", VARCHAR, leakproof=(VARCHAR,)),
+    *_strings("length/len/char_length/character_length", BIGINT, leakproof=(VARCHAR,)),
     *_strings("concat", results.concatenated),
-    *_strings("""bit_length length/len/char_length/character_length length_grapheme octet_length
+    *_strings("""bit_length length_grapheme octet_length
         strlen strpos/instr/position""", BIGINT),
     *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches starts_with",
         BOOLEAN),
@@ -82,14 +85,17 @@ SCALAR_ROWS: Final = (
         string_split_regex/regexp_split_to_array/str_split_regex""", list_of(VARCHAR)),
     *_strings("format lpad printf rpad", VARCHAR, is_sized=True),
 
-    *_times("""century date_diff/datediff date_sub/datesub day/dayofmonth dayofweek/weekday
+    *_times("""century date_diff/datediff date_sub/datesub dayofweek/weekday
         dayofyear decade epoch_ns epoch_us era hour isodow isoyear microsecond
-        millennium millisecond minute month nanosecond quarter second timezone_hour timezone_minute
-        week/weekofyear year yearweek days_in_month""", BIGINT),
+        millennium millisecond minute nanosecond second timezone_hour timezone_minute
+        week/weekofyear yearweek days_in_month""", BIGINT),
     *_times("""normalized_interval to_centuries to_days to_decades to_hours to_microseconds
         to_millennia to_milliseconds to_minutes to_months to_quarters to_seconds to_weeks
         to_years""", INTERVAL),
-    *_times("date last_day make_date", DATE),
+    *_times("day/dayofmonth month quarter year", BIGINT,
+        leakproof=(*_TIMES, *(Type.of(f"TIMESTAMP_{unit}") for unit in ("S", "MS", "NS")))),
+    *_times("date", DATE, leakproof=_TIMES),
+    *_times("last_day make_date", DATE),
     *_times("date_add", results.operator("+")),
     *_times("date_part/datepart extract", results.date_part),
     *_times("date_trunc/datetrunc", results.truncated),
