@@ -224,6 +224,9 @@ def declared_type(written: exp.Expr) -> Type:
         return types.decimal(
             int(parameters[0].name), int(parameters[1].name if parameters[1:] else 0)
         )
+    if name == "TIMESTAMPNTZ" and parameters and parameters[0].name.isdecimal():
+        unit = ("_S", "_MS", "", "_NS")[min((int(parameters[0].name) + 2) // 3, 3)]
+        return Type.of(f"TIMESTAMP{unit}")
     found = Type.of(_TYPE_NAMES.get(name, name))
     is_known = found.kind is not Kind.OTHER or found.bits or found in {types.BLOB, types.JSON}
     return found if found.kind is Kind.TEXT or (is_known and not parameters) else UNKNOWN

@@ -86,7 +86,7 @@ def negated(node: Node) -> Node:
     opposite = node.text[1:] if node.text.startswith("-") else "-" + node.text
     if node.type.kind is Kind.INTEGER:
         constant = integer(int(opposite))
-        if not int(constant.text) in node.type.integers:
+        if int(constant.text) not in node.type.integers:
             refuse(f"-({node.text}) as {node.type}", "the value does not fit the type")
         # DuckDB infers the type from the digits before it applies the sign.
         return replace(constant, type=node.type, is_adaptable=node.is_adaptable)

@@ -150,6 +150,8 @@ def quantile(arguments: Sequence[Type]) -> Type:
 
 
 def date_part(arguments: Sequence[Type]) -> Type:
+    if len(arguments) == 1:  # sqlglot has its own node for `extract(dow FROM x)`
+        return types.NUMBER
     part = str(arguments[0].literal).lower()
     if part.removesuffix("s") in _INTEGER_PARTS:
         return types.BIGINT

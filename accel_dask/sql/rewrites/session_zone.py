@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from enum import Enum, auto
 from typing import Final
 
 from sqlglot import exp
@@ -22,39 +21,23 @@ from sqlglot import exp
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted_text
+from accel_dask.sql.bind.binder import Bindings
+from accel_dask.sql.bind.inference import Inference, declared_type
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders
-from accel_dask.sql.tree import Edit, ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery, called
+from accel_dask.sql.types import DATE, NULL, TIMESTAMP, TIMESTAMPTZ, TIMETZ, UNKNOWN, Kind, Type
 
-
-class TimeKind(Enum):
-    """The type of a value, as far as time zones are concerned."""
-
-    INSTANT = auto()
-    TIMESTAMP = auto()
-    DATE = auto()
-    UNKNOWN = auto()
-    """NULL, or a parameter that has no value because the client asked only for the schema."""
-    OTHER = auto()
-    UNSUPPORTED = auto()
-    """A type that has a time zone but is no instant, such as TIMETZ or a list of instants."""
-
-
-_INSTANT, _TIMESTAMP, _DATE, _UNKNOWN, _OTHER, _UNSUPPORTED = TimeKind
-_ZONED_TYPE: Final = re.compile(r"with time zone|time(?:stamp)?tz", re.IGNORECASE)
-_TYPES: Final = {
-    **dict.fromkeys(["TIMESTAMPTZ", "TIMESTAMP WITH TIME ZONE"], _INSTANT),
-    **dict.fromkeys(["TIMESTAMP", "TIMESTAMPNTZ", "DATETIME"], _TIMESTAMP),
-    "DATE": _DATE,
-}
+_OTHER: Final = Type("", Kind.OTHER)
+"""The type of a value of which it is only known that it does not involve a time zone."""
 _NOW: Final = frozenset(
     ["now", "current_timestamp", "get_current_timestamp", "transaction_timestamp"]
 )
 _LOCAL_NOW: Final = {
-    **dict.fromkeys(["current_date", "today"], _DATE),
-    **dict.fromkeys(["localtimestamp", "current_localtimestamp"], _TIMESTAMP),
+    **dict.fromkeys(["current_date", "today"], DATE),
+    **dict.fromkeys(["localtimestamp", "current_localtimestamp"], TIMESTAMP),
 }
 _NOT_REWRITTEN: Final = frozenset(
     {*CLOCK_FUNCTIONS, *CLOCK_WORDS, "make_timestamptz", "timezone_hour", "timezone_minute"}
@@ -71,30 +54,41 @@ _FIELDS: Final = frozenset([
 ])  # fmt: skip
 _CLOCK_UNITS: Final = frozenset(["hour", "minute", "second"])
 _CALENDAR_UNITS: Final = frozenset(["day", "week", "month", "quarter", "year"])
-_SAME_TYPE: Final = (
+_PASSING: Final = (
     exp.Paren, exp.Alias, exp.Window, exp.Filter, exp.IgnoreNulls, exp.Min, exp.Max, exp.AnyValue,
     exp.First, exp.Last, exp.FirstValue, exp.LastValue, exp.Lag, exp.Lead,
 )  # fmt: skip
+"""The nodes that return a value of their first operand."""
 _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Between,
     exp.In,
 )  # fmt: skip
+_CHOICES: Final = (exp.Coalesce, exp.Greatest, exp.Least)
 _INDIFFERENT: Final = (
     exp.Ordered, exp.Group, exp.Rollup, exp.Cube, exp.Count, exp.ApproxDistinct, exp.Exists,
     exp.From, exp.Join, exp.CTE,
 )  # fmt: skip
 """The nodes that only sort, group, count or name their operands."""
+_ZONED: Final = frozenset([exp.DType.TIMESTAMPLTZ, exp.DType.TIMESTAMPTZ, exp.DType.TIMETZ])
 _OPAQUE: Final = (exp.Columns, exp.Pivot, exp.Summarize, exp.Lambda, exp.Dot)
 """The nodes that can use a column without naming it, or that hide the name of a function."""
-_CALL: Final = re.compile(r'"?(\w+)"?\s*(?:\(.*\))?', re.DOTALL)
 _MOMENT: Final = re.compile(
     r"\d{4}-\d\d?-\d\d?(?:[ T]\d\d?:\d\d(?::\d\d(?:\.\d+)?)?(Z|[+-]\d\d(?::?\d\d)?)?)?"
 )
 
 
-def kind_of_type(name: str) -> TimeKind:
-    """Classify the DuckDB type `name`."""
-    return _TYPES.get(name.upper(), _UNSUPPORTED if _ZONED_TYPE.search(name) else _OTHER)
+def _has_zone(kind: Type) -> bool:
+    return any(part in {TIMESTAMPTZ, TIMETZ} or not part for part in kind.walk())
+
+
+def _is_unsupported(kind: Type) -> bool:
+    """Return whether a type has a time zone but is no instant, such as a list of instants."""
+    return kind != TIMESTAMPTZ and _has_zone(kind)
+
+
+def _coarse(kind: Type) -> Type:
+    """Return `kind` if the time zone can affect conversions to or from it, or else `_OTHER`."""
+    return kind if kind in {DATE, TIMESTAMP, NULL} or _has_zone(kind) else _OTHER
 
 
 def mentions_zones(sql: str) -> bool:
@@ -110,18 +104,18 @@ def not_in_zone(what: str, zone: str) -> UnsupportedQuery:
 
 
 def in_zone(
-    parsed: ParsedQuery, zone: str, columns: Sequence[Column], parameters: Sequence[TimeKind]
+    parsed: ParsedQuery, zone: str, columns: Sequence[Column], parameters: Sequence[Type]
 ) -> str:
     """Rewrite `parsed` so that running it in UTC gives the same result as running it in `zone`.
 
-    `columns` are the columns of all tables that the statement reads. `parameters` is empty if no
-    values are bound.
+    `columns` are the columns of all tables that the statement reads. `parameters` has the type of
+    each parameter, and is empty if no values are bound.
 
     Raises:
         UnsupportedQuery: If the statement uses an instant in a way that cannot be rewritten.
     """
-    kinds = {*parameters, *(kind_of_type(column.type) for column in columns)}
-    if kinds.isdisjoint({_INSTANT, _UNSUPPORTED}) and not mentions_zones(parsed.text):
+    kinds = {*parameters, *(Type.of(column.type) for column in columns)}
+    if not any(map(_has_zone, kinds)) and not mentions_zones(parsed.text):
         return parsed.text
     try:
         edits = _Rewrite(parsed, zone, columns, parameters).edits()
@@ -132,11 +126,11 @@ def in_zone(
     return apply_edits(parsed.text, [*edits, *aliases, *name_preserving_edits(parsed, edits)])
 
 
-class _Rewrite:
-    """Infers the `TimeKind` of each syntax node, and collects the time zone conversions to add.
+class _Rewrite(Inference):
+    """Checks each syntax node while its type is inferred, and collects the conversions to add.
 
-    This class does not track which table or subquery a column name refers to. All columns and
-    aliases with the same name must therefore have the same `TimeKind`.
+    An unknown type could hide an instant, so this class resolves columns only by name, which always
+    succeeds. All columns and aliases with the same name must agree on whether they are instants.
     """
 
     def __init__(
@@ -144,33 +138,35 @@ class _Rewrite:
         parsed: ParsedQuery,
         zone: str,
         columns: Iterable[Column],
-        parameters: Sequence[TimeKind],
+        parameters: Sequence[Type],
     ) -> None:
+        super().__init__(
+            Bindings(),
+            {
+                id(node): parameters[number] if number < len(parameters) else NULL
+                for node, number in placeholders(parsed)
+            },
+        )
         self._text, self._zone, self._tree = SplicedText(parsed, ()), zone, parsed.tree
         self._convert = f"timezone({quoted_text(zone)}, "
-        self._kinds: dict[int, TimeKind] = {}
         self._wrappers: list[tuple[int, int, str, str]] = []
         self._replacements: list[Edit] = []
         self._used: set[str] = set()
-        self._columns: dict[str, set[TimeKind]] = {}
+        self._columns: dict[str, set[Type]] = {}
         for column in columns:
-            self._columns.setdefault(folded(column.name), set()).add(kind_of_type(column.type))
+            self._columns.setdefault(folded(column.name), set()).add(_coarse(Type.of(column.type)))
         self._aliases: dict[str, list[exp.Expr]] = {}
         for alias in self._tree.find_all(exp.Alias):
             self._aliases.setdefault(folded(alias.alias), []).append(alias)
         self._relations = {
             folded(node.name) for node in self._tree.find_all(exp.Table, exp.TableAlias)
         }
-        self._parameters = {
-            id(node): parameters[number] if number < len(parameters) else _UNKNOWN
-            for node, number in placeholders(parsed)
-        }
 
     def edits(self) -> list[Edit]:
         self._kind(self._tree)
         for name in sorted(self._used):
             kinds = {*self._columns.get(name, ()), *map(self._kind, self._aliases.get(name, ()))}
-            if len(kinds) > 1 or _UNSUPPORTED in kinds:
+            if len(kinds) > 1 or any(map(_is_unsupported, kinds)):
                 what = (
                     "has several types" if len(kinds) > 1 else "has a type that cannot be converted"
                 )
@@ -182,36 +178,34 @@ class _Rewrite:
             *self._replacements,
         ]
 
-    def _kind(self, node: exp.Expr) -> TimeKind:
-        if id(node) not in self._kinds:
-            self._kinds[id(node)] = _UNSUPPORTED  # An alias can refer to itself.
-            self._kinds[id(node)] = self._infer(node)
-        return self._kinds[id(node)]
+    def _kind(self, node: exp.Expr) -> Type:
+        return _coarse(self.of(node))
 
-    def _infer(self, node: exp.Expr) -> TimeKind:
+    def _infer(self, node: exp.Expr) -> Type:
+        self._known[id(node)] = node, UNKNOWN  # An alias can refer to itself.
         if _is_opaque(node):
             raise self._refusal(node)
-        if isinstance(node, exp.Column) and not node.is_star:
-            return self._column(node)
-        if isinstance(node, exp.Placeholder | exp.Null):
-            return self._parameters.get(id(node), _UNKNOWN if node.key == "null" else _UNSUPPORTED)
+        if isinstance(node, exp.Placeholder) or (isinstance(node, exp.Column) and not node.is_star):
+            return super()._infer(node)
         if isinstance(node, exp.Join):
             self._used.update(folded(name.name) for name in node.args.get("using") or ())
-        kinds = {id(child): self._kind(child) for child in node.iter_expressions()}
-        instants = [child for child in node.iter_expressions() if kinds[id(child)] is _INSTANT]
-        if _UNSUPPORTED in kinds.values():
+        if any(_is_unsupported(self.of(child)) for child in node.iter_expressions()):
             raise self._refusal(node)
-        kind = (
-            self._query(node)
-            or self._operator(node, instants)
-            or self._call(node, instants)
-            or (_OTHER if not instants or _is_indifferent(node) else None)
-        )
-        if kind is None:
+        if isinstance(node, exp.Query):
+            return self._query(node)
+        instants = [child for child in node.iter_expressions() if self.of(child) == TIMESTAMPTZ]
+        is_handled = self._operator(node, instants) or self._call(node, instants)
+        if _is_indifferent(node) or isinstance(node, exp.Column):
+            return _OTHER
+        if instants and not is_handled:
             raise self._refusal(node)
-        return kind
+        if isinstance(node, _PASSING) and is_handled:
+            return self.of(node.this).plain
+        found = TIMESTAMPTZ if instants and isinstance(node, _CHOICES) else super()._infer(node)
+        return found if all(found.walk()) else _OTHER
 
-    def _column(self, node: exp.Column) -> TimeKind:
+    def _column(self, node: exp.Expr) -> Type:
+        assert isinstance(node, exp.Column)
         name, table = folded(node.name), folded(node.table)
         is_defined = name in self._columns or name in self._aliases
         if not table and not is_defined and name in CLOCK_WORDS:
@@ -224,18 +218,13 @@ class _Rewrite:
         )
         if not (is_defined and is_plain):
             raise not_in_zone(f"The name {node.sql()[:60]}, whose type is unknown,", self._zone)
-        return self._named(name)
-
-    def _named(self, name: str) -> TimeKind:
         self._used.add(name)
         if name in self._columns:
             return next(iter(self._columns[name]))
         return self._kind(self._aliases[name][0])
 
-    def _query(self, node: exp.Expr) -> TimeKind | None:
-        """Return the `TimeKind` of a subquery's result, or None if `node` is not a query."""
-        if not isinstance(node, exp.Query):
-            return None
+    def _query(self, node: exp.Query) -> Type:
+        """Return the type of a subquery's result."""
         if isinstance(node, exp.Subquery):
             return self._kind(node.this)
         branches = [node.left, node.right] if isinstance(node, exp.SetOperation) else [node]
@@ -246,117 +235,99 @@ class _Rewrite:
             raise not_in_zone("* or BY NAME in a set operation or a scalar subquery", self._zone)
         if others and others[0] != first:
             raise not_in_zone("A set operation on different date and time types", self._zone)
-        if is_value and len(first) > 1 and _INSTANT in first:
+        if is_value and len(first) > 1 and TIMESTAMPTZ in first:
             raise self._refusal(node)
         return first[0] if is_value and len(first) == 1 else _OTHER
 
-    def _operator(self, node: exp.Expr, instants: list[exp.Expr]) -> TimeKind | None:
-        if isinstance(node, _SAME_TYPE) and not (node.args.get("default") or node.expressions):
-            return self._kind(node.this)
+    def _operator(self, node: exp.Expr, instants: list[exp.Expr]) -> bool:
+        """Add the conversions that an operator needs, and return whether it is supported."""
+        if isinstance(node, _PASSING):
+            return not (node.args.get("default") or node.expressions)
         if isinstance(node, exp.Cast):
             return self._cast(node)
         if isinstance(node, exp.Add | exp.Sub):
             return self._shift(node)
         if isinstance(node, exp.AtTimeZone):
-            return self._converted(node, node.this)
-        if instants and isinstance(node, (*_COMPARISONS, exp.Coalesce, exp.Greatest, exp.Least)):
-            for operand in node.iter_expressions():
-                if isinstance(node, exp.In) and self._kind(operand) is not _INSTANT:
-                    raise self._refusal(node)
-                self._to_instant(operand)
-            return _OTHER if isinstance(node, _COMPARISONS) else _INSTANT
-        return None
+            return self._is_converted(node, node.this)
+        if not (instants and isinstance(node, (*_COMPARISONS, *_CHOICES))):
+            return False
+        for operand in node.iter_expressions():
+            if isinstance(node, exp.In) and self.of(operand) != TIMESTAMPTZ:
+                raise self._refusal(node)
+            self._to_instant(operand)
+        return True
 
-    def _cast(self, node: exp.Cast) -> TimeKind | None:
-        target, value = node.to.this.name, node.this
-        kind = kind_of_type(target)
-        if kind is not _INSTANT and _ZONED_TYPE.search(node.to.sql("duckdb")):
+    def _cast(self, node: exp.Cast) -> bool:
+        kind, value = declared_type(node.to), node.this
+        if kind != TIMESTAMPTZ and any(
+            one.this in _ZONED for one in node.to.find_all(exp.DataType)
+        ):
             raise self._refusal(node)
-        if kind is _INSTANT and value.is_string and self._is_local_string(value):
+        if kind == TIMESTAMPTZ and value.is_string and self._is_local_string(value):
             start, end = self._span(node)
             local = f"{self._convert}CAST({quoted_text(value.name)} AS TIMESTAMP))"
             self._replacements.append(Edit(start=start, end=end, replacement=local))
-        elif kind is _INSTANT:
+        elif kind == TIMESTAMPTZ:
             self._to_instant(value)
-        elif self._kind(value) is _INSTANT:
-            if kind is _OTHER:
-                return None
+        elif kind.is_time and self.of(value) == TIMESTAMPTZ:
             self._wrap(value, self._convert, ")")
-        return kind
+        return kind.is_time
 
-    def _shift(self, node: exp.Add | exp.Sub) -> TimeKind | None:
-        kind, amount = self._kind(node.this), node.expression
-        if kind is _DATE and amount.is_int:
-            return _DATE
-        if not isinstance(amount, exp.Interval) or kind not in {_INSTANT, _TIMESTAMP, _DATE}:
-            return None
-        if kind is not _INSTANT:
-            return _TIMESTAMP
+    def _shift(self, node: exp.Add | exp.Sub) -> bool:
+        amount = node.expression
+        if self.of(node.this) != TIMESTAMPTZ or not isinstance(amount, exp.Interval):
+            return False
         unit = folded(amount.text("unit")).removesuffix("s")
-        if not amount.name.lstrip("-").isdecimal() or unit not in _CLOCK_UNITS | _CALENDAR_UNITS:
-            return None
+        if not amount.name.lstrip("-").isdecimal():
+            return False
         if unit in _CALENDAR_UNITS:
             self._wrap(node.this, self._convert, ")")
             self._wrap(node, self._convert, ")")
-        return _INSTANT
+        return unit in _CLOCK_UNITS | _CALENDAR_UNITS
 
-    def _converted(self, node: exp.Expr, value: exp.Expr) -> TimeKind:
-        """Return the kind of an explicit conversion of `value` to or from a time zone."""
-        kind = {_INSTANT: _TIMESTAMP, _TIMESTAMP: _INSTANT}.get(self._kind(value))
-        if kind is None:
+    def _is_converted(self, node: exp.Expr, value: exp.Expr) -> bool:
+        """Check an explicit conversion of `value` to or from a time zone."""
+        if self.of(value) not in {TIMESTAMP, TIMESTAMPTZ}:
             raise self._refusal(node)
-        return kind
+        return True
 
-    def _call(self, node: exp.Expr, instants: list[exp.Expr]) -> TimeKind | None:
-        if not isinstance(node, exp.Func) or isinstance(node, exp.Binary | exp.Case | exp.Cast):
-            return None
-        name = self._function_name(node)
+    def _call(self, node: exp.Expr, instants: list[exp.Expr]) -> bool:
+        """Add the conversions that a call needs, and return whether it may have instants."""
+        name = called(node)
         if name in CLOCK_FUNCTIONS | CLOCK_WORDS:
-            return self._clock(node, name)
+            return bool(self._clock(node, name))
         if name == "timezone" and len(node.expressions) == 2:
-            return self._converted(node, node.expressions[1])
+            return self._is_converted(node, node.expressions[1])
         if _hides_a_zone(node, name):
             raise self._refusal(node)
-        if name in {"date_trunc", "datetrunc"}:
-            return self._truncated(node)
         if not instants:
-            return {"to_timestamp": _INSTANT, "make_date": _DATE, "date": _DATE}.get(name)
-        if isinstance(node, exp.DayOfWeek):
+            return False
+        if isinstance(node, exp.DateTrunc | exp.TimestampTrunc):
+            self._truncate(node)
+            return True
+        if isinstance(node, exp.DayOfWeek):  # sqlglot also uses this node for `extract(dow FROM x)`
             name = "dayofweek"
-        elif isinstance(node, exp.Extract) or name in {"date_part", "datepart"}:
+        elif name in {"extract", "date_part", "datepart"}:
             part = next(node.iter_expressions())
             name = folded(part.name) if part.is_string or isinstance(part, exp.Var) else ""
         if name in _FIELDS or name in {"date", "strftime"}:
             self._wrap(instants[0], self._convert, ")")
-            return _DATE if name == "date" else _OTHER
-        return _OTHER if name in {"epoch", "epoch_ms", "epoch_us"} else None
+            return True
+        return name in {"epoch", "epoch_ms", "epoch_us"}
 
-    def _function_name(self, node: exp.Func) -> str:
-        """Return the name as it was written, because sqlglot has one node for several functions."""
-        span = self._text.span(node)
-        if span and (call := _CALL.fullmatch(self._text.text[slice(*span)])):
-            return folded(call[1])
-        if isinstance(node, exp.UnixToTime):
-            raise self._refusal(node)
-        return folded(node.name if isinstance(node, exp.Anonymous) else node.sql_name())
-
-    def _clock(self, node: exp.Expr, name: str) -> TimeKind:
+    def _clock(self, node: exp.Expr, name: str) -> Type:
         if name in _NOT_REWRITTEN or name in self._columns or name in self._aliases:
             raise self._refusal(node)
         if name in _NOW:
-            return _INSTANT
+            return TIMESTAMPTZ
         start, end = self._span(node)
         local = f"{self._convert}now())"
-        local = f"CAST({local} AS DATE)" if _LOCAL_NOW[name] is _DATE else local
+        local = f"CAST({local} AS DATE)" if _LOCAL_NOW[name] == DATE else local
         self._replacements.append(Edit(start=start, end=end, replacement=local))
         return _LOCAL_NOW[name]
 
-    def _truncated(self, node: exp.Expr) -> TimeKind | None:
-        if not isinstance(node, exp.DateTrunc | exp.TimestampTrunc):
-            return None
-        kind, written = self._kind(node.this), node.args["unit"]
-        if kind is not _INSTANT:
-            return _TIMESTAMP if kind in {_DATE, _TIMESTAMP} else None
+    def _truncate(self, node: exp.Expr) -> None:
+        written = node.args["unit"]
         unit = folded(written.name) if isinstance(written, exp.Var | exp.Literal) else ""
         self._wrap(node.this, self._convert, ")")
         if unit in _CALENDAR_UNITS or unit == "hour":
@@ -367,14 +338,13 @@ class _Rewrite:
             self._wrap(node, f"({column} - ({self._convert}{column}) - ", "))")
         else:
             raise self._refusal(node)
-        return _INSTANT
 
     def _to_instant(self, node: exp.Expr) -> None:
         """Make DuckDB's implicit conversion of `node` to an instant explicit."""
         kind = self._kind(node)
-        if kind in {_DATE, _TIMESTAMP} or (node.is_string and self._is_local_string(node)):
+        if kind in {DATE, TIMESTAMP} or (node.is_string and self._is_local_string(node)):
             self._wrap(node, f"{self._convert}CAST(", " AS TIMESTAMP))")
-        elif kind is _OTHER and not node.is_string:
+        elif kind == _OTHER and not node.is_string:
             raise self._refusal(node.parent or node)
 
     def _is_local_string(self, node: exp.Expr) -> bool:

@@ -11,7 +11,8 @@ from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.rewrites.session_zone import TimeKind, in_zone, mentions_zones, not_in_zone
+from accel_dask.sql import types
+from accel_dask.sql.rewrites.session_zone import in_zone, mentions_zones, not_in_zone
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
@@ -36,7 +37,7 @@ def with_zone(
     """
     parameters = _parameter_kinds(query.parameters)
     if flavor_of(query) is not None:
-        if system_statement(query) or mentions_zones(query.sql) or TimeKind.INSTANT in parameters:
+        if system_statement(query) or mentions_zones(query.sql) or types.TIMESTAMPTZ in parameters:
             raise not_in_zone(
                 "A catalog query that involves timestamps or time zone settings", zone
             )
@@ -68,17 +69,17 @@ def _columns(names: list[str], context: TranslationContext) -> list[Column]:
     return [column for name in names for column in routes[folded(name)].columns]
 
 
-def _parameter_kinds(parameters: bytes) -> list[TimeKind]:
+def _parameter_kinds(parameters: bytes) -> list[types.Type]:
     return list(map(_kind, pa.ipc.open_stream(parameters).schema.types)) if parameters else []
 
 
-def _kind(kind: pa.DataType) -> TimeKind:
+def _kind(kind: pa.DataType) -> types.Type:
     if pa.types.is_timestamp(kind) and kind.tz:
-        return TimeKind.INSTANT
+        return types.TIMESTAMPTZ
     if pa.types.is_timestamp(kind):
-        return TimeKind.TIMESTAMP
+        return types.TIMESTAMP
     if pa.types.is_date(kind):
-        return TimeKind.DATE
+        return types.DATE
     if pa.types.is_null(kind):
-        return TimeKind.UNKNOWN
-    return TimeKind.UNSUPPORTED if "tz=" in str(kind) else TimeKind.OTHER
+        return types.NULL
+    return types.UNKNOWN if "tz=" in str(kind) else types.Type("", types.Kind.OTHER)

@@ -53,7 +53,8 @@ OPERATIONS = [
     "-({})", "coalesce({}, {})", "coalesce({}, {}, {})", "greatest({}, {})", "nullif({}, {})",
     "if(b, {}, {})", "CASE WHEN b THEN {} END", "CASE WHEN b THEN {} WHEN b THEN {} ELSE {} END",
     "[{}, {}]", "({})[{}]", "({})[1:2]", "({}).a", "({} AT TIME ZONE 'UTC')", "round({}, {})",
-    "extract(year FROM {})", "(SELECT {})", "(SELECT {} UNION SELECT {} UNION ALL SELECT {})",
+    "extract(year FROM {})", "extract(dow FROM {})", "extract(epoch FROM {})",
+    "(SELECT {})", "(SELECT {} UNION SELECT {} UNION ALL SELECT {})",
     "(SELECT x + {} FROM (SELECT {} AS x))", "({}).abs()", "sum({}) OVER ()", "try({})",
     "(SELECT mode() WITHIN GROUP (ORDER BY x) FROM (SELECT {} AS x))",
     "(SELECT percentile_disc([0.5]) WITHIN GROUP (ORDER BY x) FROM (SELECT {} AS x))",
@@ -153,8 +154,9 @@ def test_random_expressions(database: duckdb.DuckDBPyConnection) -> None:
 def test_every_type_name_in_a_cast(database: duckdb.DuckDBPyConnection) -> None:
     listed = database.sql("SELECT DISTINCT type_name FROM duckdb_types()").fetchall()
     targets = [name for (name,) in listed] + [
-        "DECIMAL(5)", "NUMERIC(5, 2)", "FLOAT(30)", "TIMESTAMP(3)", "VARCHAR(3)", "INT[]", "INT[2]",
+        "DECIMAL(5)", "NUMERIC(5, 2)", "FLOAT(30)", "VARCHAR(3)", "INT[]", "INT[2]",
         "DOUBLE PRECISION", "ENUM('b', 'it''s')", "STRUCT(a INT)", "TIME WITH TIME ZONE",
+        *(f"TIMESTAMP({digits})" for digits in range(10)),
     ]  # fmt: skip
     found = compare(database, (f"SELECT CAST(s AS {target}) FROM t" for target in targets))
     assert sum(map(bool, found.values())) > 50
