@@ -19,7 +19,7 @@ from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, OutputColumn
 from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.functions import results
-from accel_dask.sql.functions.table import AGGREGATES, FUNCTIONS
+from accel_dask.sql.functions.table import AGGREGATES, CLOCK_WORDS, FUNCTIONS, SESSION_WORDS
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import UNKNOWN, Kind, Type
 
@@ -53,6 +53,7 @@ _TYPE_NAMES: Final = {
     "VARBINARY": "BLOB",
 }  # fmt: skip
 """DuckDB's names for the types that sqlglot names differently."""
+_KEYWORDS: Final = CLOCK_WORDS | SESSION_WORDS
 _BEFORE_ALIASES: Final = frozenset(["expressions", "group", "joins", "where"])
 """The clauses in which a column takes precedence over an alias of the same name."""
 
@@ -151,7 +152,10 @@ class Inference:
                 call, receiver = node.this, node.expression.expressions
             case exp.Identifier() if isinstance(node.parent, exp.Dot) and node.arg_key == "this":
                 return self._column(node.parent)  # `x` in `x.lower()`
-        if row := FUNCTIONS.get(called(call)):
+        name = called(call)
+        if name in _KEYWORDS and any(one.may_have(name) for one in self._bindings.scopes.values()):
+            return UNKNOWN  # A column takes precedence over the keyword.
+        if row := FUNCTIONS.get(name):
             return self._apply(row.returns, call, receiver)
         if isinstance(node, exp.Predicate) and not isinstance(node, exp.Any | exp.All):
             return types.BOOLEAN

@@ -35,5 +35,9 @@ CLOCK_WORDS: Final = frozenset(
 
 If a column has the same name as the keyword, the column takes precedence.
 """
+SESSION_WORDS: Final = frozenset(
+    ["current_catalog", "current_role", "current_schema", "current_user", "session_user", "user"]
+)
+"""Like `CLOCK_WORDS`, but for the session's values."""
 UNREPEATABLE: Final = CLOCK_WORDS | CLOCK_FUNCTIONS | RANDOM_FUNCTIONS
 """The functions whose results can differ between executors or between calls."""

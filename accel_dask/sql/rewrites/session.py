@@ -18,13 +18,11 @@ from accel_dask.sql.bind.nodes import column_at
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parse import session_value
+from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 
-_WORDS: Final = frozenset([
-    "current_catalog", "current_role", "current_schema", "current_user", "session_user", "user",
-])  # fmt: skip
-_ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(_WORDS)})\b", re.IGNORECASE)
+_ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(SESSION_WORDS)})\b", re.IGNORECASE)
 
 
 def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
@@ -57,5 +55,5 @@ def _session_references(tree: exp.Expr, names: Names) -> Iterator[exp.Column]:
             continue
         name, place = folded(column.name), names.bindings.columns.get(id(node))
         is_free = name not in given or (place is not None and not place[1].may_have(name))
-        if name in _WORDS and is_free:
+        if name in SESSION_WORDS and is_free:
             yield column

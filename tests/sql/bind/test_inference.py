@@ -189,6 +189,7 @@ def test_names_and_literals_that_can_mislead(database: duckdb.DuckDBPyConnection
         "SELECT i8 FROM (SELECT * REPLACE (s AS i8) FROM t)",
         "SELECT 1 AS x, i8 + x FROM t",
         "SELECT t FROM t",
+        'SELECT current_date FROM (SELECT d AS "current_date" FROM t)',
         *(f"SELECT {one} FROM t" for one in MISLEADING_LITERALS),
     ]
     assert list(compare(database, statements)) == statements
