@@ -28,7 +28,9 @@ from accel_dask.access.relations import Relation, column_value, names_of
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import conjuncts_of
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
+from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts
@@ -75,6 +77,8 @@ def rewrite(
     relations: Sequence[Relation],
     missing_claims: Set[str] = frozenset(),
     parameters: Sequence[Constant | None] = (),
+    *,
+    checks_columns: bool = False,
 ) -> Rewritten:
     """Return the statement `parsed` with its views expanded and its grants applied.
 
@@ -83,25 +87,30 @@ def rewrite(
         relations: The relation for each of `parsed.tables`.
         missing_claims: The claims that the user lacks, in the format of `claim_use`.
         parameters: What is known about the value of each parameter.
+        checks_columns: Whether to reject an unknown or hidden column now; see `check_columns`.
+            Otherwise DuckDB rejects it in the rewritten statement.
 
     Raises:
         InvalidQuery: If an ENUM is compared with an unsuitable value; see `enum_casts`.
         UnsupportedQuery: If the rewrite cannot keep the name of a column that has no alias, and the
             result's values might depend on that name, as with UNPIVOT.
     """
-    return _Rewriter(parsed, relations, missing_claims, parameters).rewritten()
+    names = names_of(parsed, relations)
+    if checks_columns:
+        check_columns(names)
+    return _Rewriter(names, relations, missing_claims, parameters).rewritten()
 
 
 class _Rewriter:
     def __init__(
         self,
-        parsed: ParsedQuery,
+        names: Names,
         relations: Sequence[Relation],
         missing_claims: Set[str],
         parameters: Sequence[Constant | None],
     ) -> None:
-        self._parsed = parsed
-        self._names = names_of(parsed, relations)
+        self._parsed = parsed = names.parsed
+        self._names = names
         self._tables = [
             Table(reference, relation, relation.selection(missing_claims), self._names)
             for reference, relation in zip(parsed.tables, relations, strict=True)

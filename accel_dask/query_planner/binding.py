@@ -8,6 +8,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, parse_fingerprint, rewritten
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.rewrites.enum_order import with_enum_order
@@ -33,6 +34,8 @@ def bound_statement(
     if not has_definitions and (cast := with_enum_order(parsed, routes, tenant, quota)):
         parsed = replace(cast, fixed=(fixed := tuple(range(len(fingerprint.literals)))))
     names = bound(parameterized(parsed), routes, has_definitions=has_definitions)
+    if not has_definitions:  # Otherwise `accel_dask.access` has checked the visible columns.
+        check_columns(names)
     if edits := session_edits(names, tenant):
         parsed = replace(rewritten(names.parsed, edits, tenant, quota), fixed=fixed)
         names = bound(parsed, routes, has_definitions=has_definitions)

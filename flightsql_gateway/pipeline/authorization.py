@@ -340,7 +340,13 @@ class AuthorizationStage:
         rewritten = cache.get(Rewritten, inputs, fingerprint)
         if rewritten is None:
             with compile_lock:
-                rewritten = rewrite(statement.parsed, tables.relations, missing_claims, parameters)
+                rewritten = rewrite(
+                    statement.parsed,
+                    tables.relations,
+                    missing_claims,
+                    parameters,
+                    checks_columns=True,
+                )
             size = 2 * (len(fingerprint.text) + len(rewritten.sql))
             cache.put(rewritten, inputs, fingerprint, rewritten.fixed, size)
         return rewritten

@@ -20,7 +20,7 @@ from accel_dask.access.leakproof import PARAMETERS, literal_classes
 from accel_dask.access.relations import parse_definition
 from accel_dask.access.rewrite import rewrite
 from accel_dask.access.schema import FullSchema, Schema
-from accel_dask.errors import PermissionDenied, UnknownTable
+from accel_dask.errors import InvalidQuery, PermissionDenied, UnknownTable
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
@@ -248,6 +248,16 @@ def test_statements_see_exactly_the_visible_data(
         parse_definition(sql, ACME)
         assert outcome(database, sql) == expected, (statement, sql)
         assert name != "policy" or isinstance(expected, tuple) or "emails " in statement, statement
+
+
+def test_hidden_column_is_rejected_like_a_column_that_does_not_exist() -> None:
+    schema, messages = schema_for(*CASES["columns"].grants), set()
+    for name in ("email", "emails"):
+        with pytest.raises(InvalidQuery) as error:
+            rewritten(f"SELECT {name} FROM orders", schema, checks_columns=True)
+        messages.add(str(error.value).replace(f'"{name}"', "NAME", 1).lower())
+    assert len(messages) == 1
+    assert "email" not in messages.pop()
 
 
 def test_error_for_an_unknown_column_suggests_no_hidden_column(

@@ -10,6 +10,8 @@ import duckdb
 import pytest
 from planner_spread_world import SpreadWorld, world_of
 
+from accel_dask.errors import InvalidQuery
+
 pytestmark = pytest.mark.property
 
 WORLDS = 6
@@ -184,5 +186,5 @@ def test_error_for_a_misspelled_column_suggests_the_right_one(
     worlds: list[SpreadWorld], sql: str
 ) -> None:
     for world in worlds:
-        with pytest.raises(duckdb.BinderException, match=r'Candidate bindings[: ]*"\S*carrier"'):
+        with pytest.raises(InvalidQuery, match=r'Candidate bindings[: ]*"\S*carrier"'):
             world.answer(sql)

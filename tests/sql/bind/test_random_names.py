@@ -17,7 +17,7 @@ import pytest
 from cut_site import Site, cut_site
 from planner_spread_world import SpreadWorld, world_of
 
-from accel_dask.errors import QueryError, UnsupportedQuery
+from accel_dask.errors import InvalidQuery, QueryError, UnsupportedQuery
 
 QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_NAMES", "1000"))
 SEED: Final = os.environ.get("ACCEL_RANDOM_SEED", "1")
@@ -211,7 +211,8 @@ def test_names_mean_the_same_over_executors(worlds: list[SpreadWorld]) -> None:
     for number, (sql, expected) in enumerate(valid_queries(worlds[0].plain, "spread")):
         try:
             found = worlds[number % len(worlds)].answer(sql)
-        except (QueryError, MAY_FAIL):
+        except (QueryError, MAY_FAIL) as error:
+            assert not isinstance(error, InvalidQuery), sql  # noqa: PT017 - other errors are allowed
             continue
         assert sorted(found.rows) == expected, sql
         answered += 1
