@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.principal import Principal
@@ -20,8 +21,7 @@ from flightsql_gateway.protocols.sessions.commands import SetTimeZone, command_o
 from flightsql_gateway.uploads.service import Caller, Uploads
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FlightCall:
+class FlightCall(Struct, frozen=True, kw_only=True):
     """An authenticated Flight call."""
 
     principal: Principal

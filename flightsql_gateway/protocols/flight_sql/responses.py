@@ -53,7 +53,11 @@ def _first_batches(result: QueryResult) -> list[pa.RecordBatch | None]:
     if not fragments or fragments[0].kind is FragmentKind.OLAP:
         return []
     first = result.read()
-    if first is None or first.num_rows > _SMALL_ROWS or first.nbytes > _SMALL_BYTES:
+    if (
+        first is None
+        or first.num_rows > _SMALL_ROWS
+        or first.get_total_buffer_size() > _SMALL_BYTES
+    ):
         return [first]
     return [first, result.read()]
 

@@ -123,7 +123,10 @@ def slices(batches: Iterable[pa.RecordBatch], max_bytes: int) -> Iterator[list[p
 
 def _split(columns: list[pa.Array], max_bytes: int) -> Iterator[list[pa.Array]]:
     rows = len(columns[0])
-    size = sum(column.nbytes + rows * _CELL_BYTES for column in columns)
+    # The size of the buffers is an upper bound for `nbytes`, and much cheaper to compute.
+    size = sum(column.get_total_buffer_size() + rows * _CELL_BYTES for column in columns)
+    if size > max_bytes:
+        size = sum(column.nbytes + rows * _CELL_BYTES for column in columns)
     if rows == 1 or size <= max_bytes:
         yield columns
         return
