@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from accel_dask.model.datasets.rollup import rollup_name
@@ -22,6 +22,7 @@ from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.distribute.limits import may_skip_parts
 from accel_dask.query_planner.distribute.split import Printer, RewriteRejected
 from accel_dask.query_planner.distribute.templates import Run
+from accel_dask.query_planner.filters import Arguments, Filter, conjunct_parameters, filter_of
 from accel_dask.query_planner.physical import shard_ids
 from accel_dask.query_planner.plan import (
     Assignment,
@@ -44,7 +45,6 @@ from accel_dask.sql.cache import Memo, Turn
 from accel_dask.sql.frontends.duckdb.statement import check_complexity
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
-from accel_dask.sql.tree import Values
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
@@ -60,6 +60,13 @@ def compile_query(sql: str, fingerprint: Fingerprint, context: PlanContext) -> C
     return CompiledQuery(bound_statement(sql, fingerprint, context)[0])
 
 
+class NeedsWholeStatement(Exception):
+    """Raised if a tile cannot be planned apart from its filters.
+
+    The conditions of a distributed query decide which rows each executor sends.
+    """
+
+
 class CompiledQuery:
     """A statement without the values of its parameters. Thread-safe."""
 
@@ -73,6 +80,16 @@ class CompiledQuery:
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
         self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
+
+    @cached_property
+    def filter(self) -> Filter | None:
+        """The WHERE clause as a filter for other statements, if it is simple enough."""
+        return filter_of(self.names, self._pruning)
+
+    @cached_property
+    def conjunct_parameters(self) -> frozenset[int | None]:
+        """The parameters whose place a filter can take."""
+        return frozenset(conjunct_parameters(self.names))
 
     def routes(self, context: PlanContext) -> tuple[DatasetRoute, ...] | None:
         """Return the route of each table, or None if the statement must be compiled again.
@@ -91,19 +108,20 @@ class CompiledQuery:
         return routes
 
     def scans(
-        self, routes: Sequence[DatasetRoute], values: Values, context: PlanContext
+        self, routes: Sequence[DatasetRoute], arguments: Arguments, context: PlanContext
     ) -> tuple[list[Scan], list[str]]:
         """Return the shards that the statement must read, and notes for EXPLAIN; see `prune`."""
         tables = self.names.parsed.tables
         if not context.reads_rows:
             pairs = zip(tables, routes, strict=True)
             return [Scan(reference=table, route=one, shards=()) for table, one in pairs], []
-        return prune(self._pruning, tables, routes, values, context.only)
+        filters = [(found.pruning, values) for _, found, values in arguments.filters]
+        return prune([(self._pruning, arguments.values), *filters], tables, routes, context.only)
 
     def plan(
         self,
         sql: str,
-        fingerprint: Fingerprint,
+        arguments: Arguments,
         routes: Sequence[DatasetRoute],
         context: PlanContext,
         compile_lock: Turn = nullcontext,
@@ -116,22 +134,27 @@ class CompiledQuery:
         Raises:
             QueryError: If the statement exceeds a limit or cannot be distributed.
             NotResident: If no executor can run it at the moment.
+            NeedsWholeStatement: If `arguments` has filters, and the query must be distributed.
         """
-        values, parsed = fingerprint.literals, self.names.parsed
-        pruned, reasons = self.scans(routes, values, context)
-        chosen, why_not = self._rollups.choose(pruned, values, context, compile_lock)
+        parsed, filtered = self.names.parsed, arguments.columns()
+        pruned, reasons = self.scans(routes, arguments, context)
+        chosen, why_not = self._rollups.choose(
+            pruned, arguments.values, filtered, context, compile_lock
+        )
         scans = [chosen[n].scan if n in chosen else scan for n, scan in enumerate(pruned)]
         series = limited_series(parsed.series, scans, context) if parsed.series else ()
         verdict = self._estimator.verdict(scans, series)
         check_scan_limits(verdict, scans, context)
-        seed = context.seed or fingerprint.text
+        seed = context.seed or arguments.text
         assignment = route(scans, context, seed, lambda: may_skip_parts(parsed))
+        if arguments.filters and assignment.spread is not None:
+            raise NeedsWholeStatement
         printer = self._printer(chosen, compile_lock)
-        run = Run(values, scans, pruned, [shard_ids(scan) for scan in scans])
+        run = Run(arguments.printed(), scans, pruned, [*map(shard_ids, scans)], filtered)
         try:
             fragment = printer.fragment(run, assignment, series, context, compile_lock)
         except RewriteRejected as error:
-            plan = self.plan(sql, fingerprint, routes, replace(context, use_rollups=False))
+            plan = self.plan(sql, arguments, routes, replace(context, use_rollups=False))
             return replace(plan, rollups=(f"none: the rewritten query was rejected: {error}",))
         rollups = [*map(str, chosen.values())]
         reasons += [*[f"rollup {one}" for one in rollups], *self._reasons, *assignment.reasons]

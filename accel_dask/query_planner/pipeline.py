@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Final
 
+from accel_dask.errors import QueryError
 from accel_dask.model.counted import counted
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.compiled import CompiledQuery, compile_query
+from accel_dask.query_planner.compiled import CompiledQuery, NeedsWholeStatement, compile_query
+from accel_dask.query_planner.filters import Arguments, Filter, Split, split
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage, lineage_of
 from accel_dask.sql.bind.resolve import resolve
@@ -32,16 +34,54 @@ def plan_query(
 ) -> QueryPlan:
     """Return the plan for `sql`.
 
-    The statement is compiled only if `cache` has no compilation for it. Compiling happens inside
-    `compile_lock`, with which the caller can limit how many statements are compiled at once.
+    The statement is compiled only if `cache` has no compilation for it, or for its tile and its
+    filters. Compiling happens inside `compile_lock`, with which the caller can limit how many
+    statements are compiled at once.
 
     Raises:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If no executor can run it at the moment.
     """
     fingerprint = DUCKDB.fingerprint(sql)
-    query, routes = compiled(sql, fingerprint, context, cache, compile_lock)
-    return query.plan(sql, fingerprint, routes, context, compile_lock)
+    found = _cached(fingerprint, context, cache)
+    if not found and cache and (parts := _in_parts(fingerprint, context, cache, compile_lock)):
+        tile, routes, arguments = parts
+        with suppress(NeedsWholeStatement):
+            return tile.plan(sql, arguments, routes, context, compile_lock)
+    query, routes = found or compiled(sql, fingerprint, context, cache, compile_lock)
+    arguments = Arguments(fingerprint.text, fingerprint.literals)
+    return query.plan(sql, arguments, routes, context, compile_lock)
+
+
+def _in_parts(
+    statement: Fingerprint, context: PlanContext, cache: StatementCache, compile_lock: Turn
+) -> tuple[CompiledQuery, tuple[DatasetRoute, ...], Arguments] | None:
+    """Compile the tile and the filters of `statement`, or return None to compile it whole."""
+
+    def part(one: Fingerprint) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]] | None:
+        # Only the whole statement gives an error with the right position and priority.
+        with suppress(QueryError):
+            return compiled(one.text, one, context, cache, compile_lock)
+        return None
+
+    def filter_in(one: Fingerprint) -> Filter | None:
+        return found[0].filter if (found := part(one)) else None
+
+    parts = cache.get(Split, _inputs(context), statement)
+    if parts is None:
+        parts = split(statement, lambda one: filter_in(one) is not None)
+        if parts is None:
+            return None
+        cache.put(parts, _inputs(context), statement, (), 4 * len(statement.text))
+    if (found := part(tile := parts.tile.of(statement))) is None:
+        return None
+    filters = []
+    for place, one in parts.filters:
+        applied = filter_in(alone := one.of(statement))
+        if applied is None or place.literal not in found[0].conjunct_parameters:
+            return None
+        filters.append((place, applied, alone.literals))
+    return *found, Arguments(statement.text, tile.literals, filters)
 
 
 def compiled(
@@ -97,7 +137,7 @@ def shards_to_read(
     """
     fingerprint = DUCKDB.fingerprint(sql)
     query, routes = compiled(sql, fingerprint, context, cache, compile_lock)
-    return tuple(query.scans(routes, fingerprint.literals, context)[0])
+    return tuple(query.scans(routes, Arguments(sql, fingerprint.literals), context)[0])
 
 
 def result_lineage(sql: str, context: PlanContext) -> Lineage:

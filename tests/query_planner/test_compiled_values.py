@@ -29,7 +29,7 @@ from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment, ExecutorKind
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.compiled import compile_query
-from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.cache import CacheBudget, StatementCache
 from accel_dask.sql.frontends.duckdb.grammar import Parser
@@ -254,6 +254,7 @@ def test_other_values_need_no_parsing(worlds: list[World], monkeypatch: pytest.M
     for context in (PlanContext(tenant=ACME, routing=one) for one in tables):
         cache = StatementCache()
         for form in forms:
+            compiled(form, DUCKDB.fingerprint(form), context, cache)
             for _ in range(20):
                 found = planned(with_other_values(rng, form), context, cache)
                 assert isinstance(found, QueryPlan), found

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.snapshot import Column
@@ -28,6 +29,8 @@ class Run(NamedTuple):
     """The `scans` as they were before rollups were chosen."""
     shards: Sequence[Sequence[ShardId]]
     """For each scan, the shards that the executor reads."""
+    filtered: Mapping[int, Sequence[str]] = MappingProxyType({})
+    """The columns that separately compiled filters read, by the index of their scan."""
     exchanges: Sequence[str] = ()
     """On the coordinator of a distributed query, the SQL that reads each `Exchange`."""
 
@@ -72,7 +75,7 @@ class Placeholders:
     def table(self, scan: Scan, columns: Sequence[Column] | None = None) -> str:
         """Return a placeholder for a FROM item with at least the given columns of `scan`."""
         index = self._tables[_FIRST + len(self._writers)] = self.index(scan)
-        return self.add(lambda run: scan_relation(run.scans[index], run.shards[index], columns))
+        return self.add(partial(_table, index, columns))
 
     def from_statistics(self, scan: Scan, write: Callable[[Scan], str]) -> str:
         """Return a placeholder for SQL that depends on the statistics of the shards of `scan`.
@@ -91,6 +94,14 @@ class Placeholders:
             tuple((n, self._writers.get(n) or partial(_literal, n)) for n in numbers),
             frozenset(self._tables[n] for n in numbers if n in self._tables),
         )
+
+
+def _table(index: int, columns: Sequence[Column] | None, run: Run) -> str:
+    scan = run.scans[index]
+    if columns and index in run.filtered:
+        names = {*run.filtered[index], *[column.name for column in columns]}
+        columns = [column for column in scan.route.columns if column.name in names]
+    return scan_relation(scan, run.shards[index], columns)
 
 
 def _literal(number: int, run: Run) -> str:

@@ -8,16 +8,15 @@ from collections.abc import Sequence
 from accel_dask.errors import EpochRetired, InvalidQuery
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.shard_ref import ShardRef
-from accel_dask.query_planner.prune.shards import Pruning
+from accel_dask.query_planner.prune.shards import Conditions, remaining_shards
 from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.tree import TableReference, Values
+from accel_dask.sql.tree import TableReference
 
 
 def prune(
-    pruning: Pruning,
+    conditions: Conditions,
     references: Sequence[TableReference],
     routes: Sequence[DatasetRoute],
-    values: Values,
     only: ShardRef | None = None,
 ) -> tuple[list[Scan], list[str]]:
     """Return a scan for each of a statement's table `references`, and notes for EXPLAIN.
@@ -33,7 +32,7 @@ def prune(
         return _narrowed(references, routes, only), [f"narrowed to the shard {only}"]
     scans, notes = [], []
     for reference, route, kept in zip(
-        references, routes, pruning.shards(routes, values), strict=True
+        references, routes, remaining_shards(conditions, routes), strict=True
     ):
         shards = kept.shards or _fencing_shard(route)
         scans.append(Scan(reference=reference, route=route, shards=shards))

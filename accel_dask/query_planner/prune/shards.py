@@ -49,18 +49,18 @@ class Pruning:
     def __init__(self, bindings: Bindings, tables: Sequence[exp.Table]) -> None:
         """Compile the conditions in `bindings`. `tables` lists every reference to a dataset."""
         numbers = {id(node): number for number, node in enumerate(tables)}
-        self._links = bindings.links
-        self._instances = [numbers[id(node)] for node in bindings.nodes]
+        self.links = bindings.links
+        self.instances = [numbers[id(node)] for node in bindings.nodes]
         """The index in `tables` of each use of a dataset. Each reference to a CTE is a use."""
-        self._conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
+        self.conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
         """Each condition, with the indexes of the columns that it reads of each instance."""
         try:
             for found in bindings.filters if bindings.is_complete else ():
                 self._add(found)
         except RecursionError:
-            self._conditions = []
+            self.conditions = []
         if not bindings.is_complete:
-            self._instances = []
+            self.instances = []
 
     def _add(self, found: Filter) -> None:
         columns: dict[int, set[int]] = {}
@@ -73,35 +73,46 @@ class Pruning:
 
         condition = compile_condition(found.expression, resolve)
         if condition is not OPAQUE:
-            self._conditions.append((condition, found, columns))
+            self.conditions.append((condition, found, columns))
 
-    def shards(
-        self, routes: Sequence[DatasetRoute], values: Values, cache: BoundsCache = BOUNDS
-    ) -> list[RemainingShards]:
-        """Return the shards to read of each table, given the route of each table."""
-        found: dict[int, RemainingShards] = {}
-        try:
-            found = self._remaining([routes[table] for table in self._instances], values, cache)
-        except RecursionError:
-            pass
-        except Exception as error:
-            logger.exception(
-                "Shard pruning failed for a query on %s, so all shards are read.",
-                datasets_of(routes),
-                exc_info=without_text(error),
-            )
-        return [
-            found.get(table) or RemainingShards(tuple(range(len(route.shards))))
-            for table, route in enumerate(routes)
-        ]
 
-    def _remaining(
-        self, routes: Sequence[DatasetRoute], values: Values, cache: BoundsCache
-    ) -> dict[int, RemainingShards]:
-        matching = [[i for i, shard in enumerate(r.shards) if shard.rows != 0] for r in routes]
-        columns = [set[int]() for _ in routes]
-        tables = [TableShards(instance, route, cache) for instance, route in enumerate(routes)]
-        for condition, found, reads in self._conditions:
+Conditions = Sequence[tuple[Pruning, Values]]
+"""The conditions of a statement and then those of its filters, each with its literals' values."""
+
+
+def remaining_shards(
+    conditions: Conditions, routes: Sequence[DatasetRoute], cache: BoundsCache = BOUNDS
+) -> list[RemainingShards]:
+    """Return the shards to read of each table, given the route of each table."""
+    found: dict[int, RemainingShards] = {}
+    try:
+        found = _remaining(conditions, routes, cache)
+    except RecursionError:
+        pass
+    except Exception as error:
+        logger.exception(
+            "Shard pruning failed for a query on %s, so all shards are read.",
+            datasets_of(routes),
+            exc_info=without_text(error),
+        )
+    return [
+        found.get(table) or RemainingShards(tuple(range(len(route.shards))))
+        for table, route in enumerate(routes)
+    ]
+
+
+def _remaining(
+    conditions: Conditions, of_tables: Sequence[DatasetRoute], cache: BoundsCache
+) -> dict[int, RemainingShards]:
+    statement = conditions[0][0]
+    routes = [of_tables[table] for table in statement.instances]
+    matching = [[i for i, shard in enumerate(r.shards) if shard.rows != 0] for r in routes]
+    columns = [set[int]() for _ in routes]
+    tables = [TableShards(instance, route, cache) for instance, route in enumerate(routes)]
+    for pruning, values in conditions:
+        for condition, found, reads in (
+            pruning.conditions if pruning.instances == statement.instances else ()
+        ):
             if (predicate := condition(values)) is UNKNOWN:
                 continue
             is_plain = reads and not found.resolver.nullable and type(predicate) is not Known
@@ -109,16 +120,16 @@ class Pruning:
                 truths = predicate.truths(tables[instance])
                 matching[instance] = [i for i in matching[instance] if truths[i] & TRUE]
                 columns[instance].update(reads.get(instance, ()))
-        remaining: dict[int, RemainingShards] = {}
-        for instance, table in enumerate(self._instances):
-            shards, used = matching[instance], columns[instance]
-            for link in self._links[instance]:
-                shards = _joinable(shards, routes[instance], link, routes, matching, cache)
-                used.add(link.column)
-            if other := remaining.get(table):  # A CTE must read what any of its references needs.
-                shards, used = sorted({*shards, *other.shards}), {*used, *other.columns}
-            remaining[table] = RemainingShards(tuple(shards), used)
-        return remaining
+    remaining: dict[int, RemainingShards] = {}
+    for instance, table in enumerate(statement.instances):
+        shards, used = matching[instance], columns[instance]
+        for link in statement.links[instance]:
+            shards = _joinable(shards, routes[instance], link, routes, matching, cache)
+            used.add(link.column)
+        if other := remaining.get(table):  # A CTE must read what any of its references needs.
+            shards, used = sorted({*shards, *other.shards}), {*used, *other.columns}
+        remaining[table] = RemainingShards(tuple(shards), used)
+    return remaining
 
 
 def prune_shards(
@@ -129,7 +140,7 @@ def prune_shards(
     `tables` must list every dataset reference in `tree`, but no CTE references.
     """
     pruning = Pruning(bind(tree, tables), [node for node, _ in tables])
-    return pruning.shards([route for _, route in tables], (), cache)
+    return remaining_shards([(pruning, ())], [route for _, route in tables], cache)
 
 
 def value_range(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Hashable, Mapping, Sequence, Set
+from functools import partial
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -82,12 +83,18 @@ class RollupChooser:
         """For a table and its rollups, the match or the reason for rejecting each rollup."""
 
     def choose(
-        self, scans: Sequence[Scan], values: Values, context: PlanContext, compile_lock: Turn
+        self,
+        scans: Sequence[Scan],
+        values: Values,
+        filtered: Mapping[int, Sequence[str]],
+        context: PlanContext,
+        compile_lock: Turn,
     ) -> tuple[dict[int, Choice], list[str]]:
         """Return the rollup to read by the index of each scan that has one, and why others do not.
 
         A rollup has one file per shard. It is used only if the files for all required shards are in
         memory on executors outside `context.avoid`. The shards themselves need not be in memory.
+        `filtered` has the columns of each table that separately compiled filters read.
         """
         chosen: dict[int, Choice] = {}
         notes = []
@@ -102,6 +109,8 @@ class RollupChooser:
             if matches is None:
                 with compile_lock():
                     matches = self._matches.put(key, self._match(select, scan))
+            if number in filtered and not isinstance(matches, str):
+                matches = [*map(partial(_with_filters, filtered[number]), rollups.files, matches)]
             best = (
                 matches
                 if isinstance(matches, str)
@@ -153,6 +162,13 @@ class RollupChooser:
         words = self._names.parsed.words
         used = tuple(c for c in files.table.columns if c.name in read or folded(c.name) in words)
         return _Match(edits, used or files.table.columns, times)
+
+
+def _with_filters(columns: Sequence[str], files: RollupFiles, match: _Match | str) -> _Match | str:
+    """Return `match` if the rollup has all `columns` as dimensions, or else the reason."""
+    dimensions = [column.name for one, column in files.table.dimensions if not one.grain]
+    missing = next((name for name in columns if name not in dimensions), None)
+    return match if missing is None else f"{missing} is not a dimension of the rollup"
 
 
 def _cheapest(

@@ -1,0 +1,147 @@
+"""Compiles the simple filters of a statement apart from the rest, which is called its tile.
+
+A dashboard sends each tile with many combinations of filters. If a filter is compiled once for all
+statements with the same FROM clause, the costs of tiles and filters add instead of multiplying. In
+the tile, a parameter takes the place of the filters. In each run, they contribute their conditions
+to pruning, their columns to the choice of a rollup, and their SQL as the parameter's value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.query_planner.prune.shards import Pruning
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.lexer.conjuncts import Conjuncts, Part, Span
+from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.tree import Values, parameter_of
+from accel_dask.sql.types import Kind, Type
+
+_MAX_CONJUNCTS: Final = 16
+_SIMPLE: Final = frozenset(
+    [
+        exp.Select, exp.From, exp.Join, exp.Table, exp.TableAlias, exp.Where, exp.Column,
+        exp.Identifier, exp.Literal, exp.Boolean, exp.Null, exp.Paren, exp.Not, exp.And, exp.Or,
+        exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Is, exp.Like,
+        exp.ILike, exp.Escape, exp.Neg, exp.Cast, exp.DataType, exp.DataTypeParam, exp.Collate,
+        exp.Var, exp.Coalesce, exp.Lower, exp.Upper,
+    ]
+)  # fmt: skip
+"""The nodes that have no effect on how the rest of a statement is compiled."""
+_KINDS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.TEXT])
+"""Time is missing, because a rollup is matched with the tile's period and its buckets together."""
+
+
+class Filter(NamedTuple):
+    """A compiled conjunct that can be added to any tile with the same FROM clause."""
+
+    sql: SqlTemplate
+    pruning: Pruning
+    columns: tuple[tuple[int, str], ...]
+    """The index of the table and the name of each column that it reads."""
+
+
+class Place(NamedTuple):
+    """Where a filter belongs in its tile."""
+
+    literal: int
+    """The index of the tile's literal that stands for the filter."""
+    separator: str
+    """The AND before the filter, if the literal also stands for the previous filter."""
+
+
+class Split(NamedTuple):
+    """How the statements with one fingerprint are divided into a tile and its filters."""
+
+    tile: Part
+    filters: tuple[tuple[Place, Part], ...]
+
+
+class Arguments(NamedTuple):
+    """What one run supplies to a compiled statement."""
+
+    text: str
+    """The whole statement, without comments."""
+    values: Values
+    """The values of the compiled statement's literals. Those that stand for filters are true."""
+    filters: Sequence[tuple[Place, Filter, Values]] = ()
+    """Each filter, with the values of its own literals."""
+
+    def printed(self) -> Values:
+        """Return the `values` with the SQL of the filters in their places."""
+        sql: dict[int, str] = {}
+        for (number, separator), found, values in self.filters:
+            sql[number] = sql.get(number, "") + separator + found.sql.fill(values)
+        return [sql.get(n, value) for n, value in enumerate(self.values)] if sql else self.values
+
+    def columns(self) -> dict[int, list[str]]:
+        """Return the names of the columns that the filters read, by the index of their table."""
+        columns: dict[int, list[str]] = {}
+        for _, found, _ in self.filters:
+            for table, name in found.columns:
+                columns.setdefault(table, []).append(name)
+        return columns
+
+
+def split(statement: Fingerprint, is_filter: Callable[[Fingerprint], bool]) -> Split | None:
+    """Divide `statement` into a tile and the conjuncts for which `is_filter` holds, if any."""
+    conjuncts = Conjuncts(statement)
+    if not 1 < len(conjuncts.spans) <= _MAX_CONJUNCTS:
+        return None
+    runs: list[Span] = []
+    filters = []
+    for start, end in conjuncts.spans:
+        part = conjuncts.alone((start, end))
+        if part is None or not is_filter(part.of(statement)):
+            continue
+        # One placeholder stands for adjacent filters, so that their number does not matter.
+        gap = statement.text[runs[-1][1] : start] if runs else ""
+        if gap.strip().lower() == "and":
+            runs[-1], gap = (runs[-1][0], end), f" {gap.strip()} "
+        else:
+            runs, gap = [*runs, (start, end)], ""
+        filters.append((len(runs) - 1, gap, part))
+    tile = conjuncts.without(runs) if runs else None
+    if tile is None:
+        return None
+    places = [place for place, number in enumerate(tile.literals) if number is None]
+    return Split(tile, tuple((Place(places[run], gap), part) for run, gap, part in filters))
+
+
+def filter_of(names: Names, pruning: Pruning) -> Filter | None:
+    """Return the WHERE clause of a statement as a filter, or None if it is not simple enough."""
+    parsed, select = names.parsed, names.parsed.tree
+    if not _SIMPLE.issuperset(map(type, parsed.nodes)) or parsed.edits or parsed.marks:
+        return None
+    if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
+        return None
+    text, tables, columns = SplicedText(parsed, ()), list(names.scans.values()), []
+    for node in where.find_all(exp.Column):
+        found = names.table_column(node)
+        if found is None or node.db or Type.of(found[1].type).kind not in _KINDS:
+            return None
+        columns.append((tables.index(found[0]), found[1].name))
+    span = text.span(where.this)
+    if span is None or not columns or not SelectScope(select, names).is_plain:
+        return None
+    if isinstance(where.this, exp.Or):  # It would bind less tightly than the tile's AND.
+        return None
+    return Filter(SqlTemplate.parse(text.cut(*span)), pruning, tuple(columns))
+
+
+def conjunct_parameters(names: Names) -> Iterator[int | None]:
+    """Yield the number of each parameter that is a whole conjunct of the statement's WHERE."""
+    select = names.parsed.tree
+    where = select.args.get("where") if isinstance(select, exp.Select) else None
+    pending = [where.this] if where is not None else []
+    while pending:
+        node = pending.pop()
+        if isinstance(node, exp.And | exp.Paren):
+            pending += node.iter_expressions()
+        else:
+            yield parameter_of(node)

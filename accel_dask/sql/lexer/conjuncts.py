@@ -1,0 +1,125 @@
+"""Splits the WHERE clause of a simple SELECT at its ANDs, without a parser.
+
+The planner compiles the parts separately (see `accel_dask.query_planner.filters`). As with a
+fingerprint, the caller must confirm with the parser that each part is what it seems to be.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.lexer.tokens import code_tokens
+
+Span = tuple[int, int]
+
+_PLACEHOLDER: Final = "1"
+"""A condition that is always true. It is a literal, so that it becomes a parameter."""
+_AFTER_WHERE: Final = frozenset(
+    ["group", "having", "window", "qualify", "order", "limit", "offset", "fetch", ";"]
+)
+_MAX_DEPTH: Final = 8
+
+
+class Part(NamedTuple):
+    """A statement that is made from pieces of another one, for any values of its literals."""
+
+    key: tuple[str, ...]
+    """The key of its fingerprint."""
+    literals: tuple[int | None, ...]
+    """The index of each literal in the other statement, or None for a placeholder."""
+
+    def of(self, whole: Fingerprint) -> Fingerprint:
+        """Return the statement with the literal values of `whole`."""
+        pieces = list(self.key)
+        literals = [_PLACEHOLDER if n is None else whole.literals[n] for n in self.literals]
+        pieces[1::2] = literals
+        offsets = list(accumulate(map(len, pieces)))[:-1:2]
+        return Fingerprint("".join(pieces), self.key, literals, offsets)
+
+
+class Conjuncts:
+    """The conditions that AND combines in a statement's WHERE clause.
+
+    A statement has none unless it starts with SELECT and has no other SELECT.
+    """
+
+    def __init__(self, statement: Fingerprint) -> None:
+        self._statement = statement
+        self._tokens = tokens = list(code_tokens(statement.text)) if statement.literals else []
+        self._words = words = [token.text.lower() for token in tokens]
+        self.spans: list[Span] = []
+        """The offsets of each conjunct in the statement's text."""
+        if words[:1] != ["select"] or words.count("select") > 1:
+            return
+        outer = list(self._outer(0, len(words)))
+        clauses = [n for n in outer if words[n] in ("from", "where")]
+        where = next((n for n in clauses if words[n] == "where"), 0)
+        end = next((n for n in outer if n > where and words[n] in _AFTER_WHERE), len(words))
+        if where and clauses[0] < where < end - 1:
+            self._tables = tokens[clauses[0]].start, tokens[where].end
+            self.spans += self._split(where + 1, end, 0)
+
+    def alone(self, conjunct: Span) -> Part | None:
+        """Return a SELECT with the statement's FROM clause and only one `conjunct`.
+
+        Return None if the conjunct has no literal, as is usual for a join condition.
+        """
+        if not any(conjunct[0] <= offset < conjunct[1] for offset in self._statement.offsets):
+            return None
+        return self._part(["SELECT true ", self._tables, " ", conjunct])
+
+    def without(self, spans: Sequence[Span]) -> Part | None:
+        """Return the statement with a placeholder instead of each of the ordered `spans`."""
+        pieces: list[Span | str] = []
+        position = 0
+        for start, end in spans:
+            pieces += (position, start), _PLACEHOLDER
+            position = end
+        return self._part([*pieces, (position, len(self._statement.text))])
+
+    def _part(self, pieces: Sequence[Span | str]) -> Part | None:
+        """Join `pieces`. Return None if the result does not have exactly their literals."""
+        whole, texts, literals = self._statement, [], list[int | None]()
+        for piece in pieces:
+            if isinstance(piece, str):
+                texts.append(piece)
+                literals += [None] * (piece == _PLACEHOLDER)
+            else:
+                texts.append(whole.text[slice(*piece)])
+                literals += [n for n, at in enumerate(whole.offsets) if piece[0] <= at < piece[1]]
+        found = DUCKDB.fingerprint("".join(texts))
+        part = Part(found.key, tuple(literals))
+        return part if len(literals) == len(found.literals) and part.of(whole) == found else None
+
+    def _outer(self, start: int, end: int) -> Iterator[int]:
+        """Yield the index of each token from `start` to `end` that no brackets enclose."""
+        depth = 0
+        for number in range(start, end):
+            word = self._words[number]
+            depth -= word in (")", "]", "}")
+            if not depth:
+                yield number
+            depth += word in ("(", "[", "{")
+
+    def _split(self, start: int, end: int, depth: int) -> Iterator[Span]:
+        """Yield the conjuncts of the tokens from `start` to `end`."""
+        first, last, outer = start, end, list(self._outer(start, end))
+        while outer == [first, last - 1] and self._words[first] == "(" and depth < _MAX_DEPTH:
+            first, last, depth = first + 1, last - 1, depth + 1
+            outer = list(self._outer(first, last))
+        cuts, betweens = [first - 1], 0
+        for number in outer:
+            betweens += self._words[number] == "between"
+            if self._words[number] == "and":
+                cuts += [] if betweens else [number]
+                betweens -= bool(betweens)
+        ranges = list(zip([cut + 1 for cut in cuts], [*cuts[1:], last], strict=True))
+        is_other = any(self._words[number] in ("or", "case") for number in outer)
+        if len(ranges) == 1 or is_other or any(a == b for a, b in ranges):
+            yield self._tokens[start].start, self._tokens[end - 1].end
+        else:
+            for a, b in ranges:
+                yield from self._split(a, b, depth)

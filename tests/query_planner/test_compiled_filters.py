@@ -1,0 +1,119 @@
+"""A tile and its filters, compiled apart, give the plan of the whole statement."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.errors import AccelError
+from accel_dask.query_planner import pipeline
+from accel_dask.query_planner.compiled import CompiledQuery, compile_query
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.lexer.fingerprint import Fingerprint
+
+ROLLUPS = {
+    "sales": [
+        "by_region: sold, region; count(*), sum(price)",
+        "by_store: date_trunc('month', sold), region, store, product; count(*), sum(price)",
+    ]
+}
+PERIOD = "sold >= DATE '2024-01-10' AND sold < DATE '2024-04-20'"
+TILES = (
+    "SELECT sum(price) AS total FROM sales WHERE {}",
+    "SELECT region, count(*) AS n FROM sales WHERE {} GROUP BY 1 ORDER BY n DESC, 1 LIMIT 2",
+    "SELECT id, price FROM sales WHERE {} ORDER BY id DESC LIMIT 5",
+    "SELECT DISTINCT region FROM sales WHERE {} ORDER BY 1",
+    "SELECT max(price) AS store FROM sales WHERE {}",
+    (
+        "SELECT category, sum(price) FROM sales JOIN products ON sales.product = products.product "
+        "WHERE {} GROUP BY 1 ORDER BY 1"
+    ),
+    (
+        "SELECT category, sum(price) FROM products LEFT JOIN sales USING (product) "
+        "WHERE {} GROUP BY 1 ORDER BY 1"
+    ),
+)
+FILTERS = ("region IN ('east', 'west')", "store = 1", "id BETWEEN 3000 AND 7000", "note <> 'x'")
+OTHERS = (
+    "category = 'food'",
+    "product = 3",
+    "sales.product < 3",
+    "(store = 2 OR id IS NULL)",
+    "store = 2 OR id < 100",
+    "NOT store = 2",
+    "NOT (store = 2 AND id > 9000)",
+    "(region = 'east' AND (id < 2000))",
+    "(id < 2000 AND store = 1) IS NOT TRUE",
+    "CASE WHEN store = 1 AND id > 9000 THEN false ELSE true END",
+    "true BETWEEN false AND store = 1",
+    "id < 2000 + 0 * random()",
+    "lower(note) LIKE 'note 1%'",
+    "acme.sales.store = 1",
+    "total > 1",
+    "misspelled = 1",
+    "store = = 1",
+)
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["local", "distributed"])
+def gateway(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
+    with planning_gateway(request.param, ROLLUPS) as found:
+        yield found
+
+
+def planned(sql: str, context: PlanContext, cache: StatementCache | None) -> QueryPlan | str:
+    try:
+        # The reason for rejecting a rollup can name another of the columns that it lacks.
+        return replace(plan_query(sql, context, cache), rollups=())
+    except AccelError as error:
+        return f"{type(error).__name__}: {error}"
+
+
+@pytest.mark.parametrize("tile", TILES)
+def test_plan_equals_that_of_the_whole_statement(gateway: PlanningGateway, tile: str) -> None:
+    rng, cache, context = random.Random(tile), StatementCache(), gateway.world.context
+    for other in (*OTHERS, *FILTERS, *FILTERS):
+        conjuncts = [PERIOD, other, *rng.sample(FILTERS, rng.randint(0, 2))]
+        rng.shuffle(conjuncts)
+        sql = tile.format(rng.choice([" AND ", "\n  and "]).join(conjuncts))
+        assert planned(sql, context, cache) == planned(sql, context, None), sql
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+def test_new_combination_of_known_filters_is_not_compiled(
+    dialect: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    compiled = []
+
+    def recording(sql: str, fingerprint: Fingerprint, context: PlanContext) -> CompiledQuery:
+        compiled.append(sql)
+        return compile_query(sql, fingerprint, context)
+
+    monkeypatch.setattr(pipeline, "compile_query", recording)
+    filters = ("store IN (1, 2)", "product = 3", "quantity > 2", "id < 9000")
+    with planning_gateway(1, ROLLUPS) as gateway:
+
+        def rollup(tile: str, chosen: tuple[str, ...]) -> str:
+            sql = tile.format(" AND ".join([PERIOD, *chosen]))
+            plan = gateway.plan(sql, dialect)
+            assert gateway.world.run(plan).rows == gateway.world.expected(sql).rows, sql
+            return plan.datasets[0].rollup
+
+        for one in filters:
+            rollup(TILES[0], (one,))
+        rollup(TILES[2], filters[:1])
+        assert compiled
+        compiled.clear()
+        for count in (1, 2, 3, 4):
+            for chosen in combinations(filters, count):
+                expected = "by_store" if set(chosen) <= set(filters[:2]) else ""
+                assert rollup(TILES[0], chosen) == expected
+                assert not rollup(TILES[2], chosen)
+    assert not compiled
