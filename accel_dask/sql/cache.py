@@ -79,14 +79,15 @@ class BoundedCache(Generic[_K, _V]):
         with self._lock:
             self._entries.pop(key, None)
 
-    def put(self, key: _K, value: _V, size: int = 0) -> None:
+    def put(self, key: _K, value: _V, size: int = 0) -> bool:
         """Store `value`, whose estimated memory use is `size` bytes.
 
-        The value is not stored if it is too large for this cache.
+        Return False, and store nothing, if the value is too large for this cache.
         """
         if size <= self._max_size:
             with self._lock:
                 self._entries[key] = value, max(size, self._min_size)
+        return size <= self._max_size
 
 
 class Memo(dict[_K, _V]):
@@ -140,5 +141,6 @@ class StatementCache:
         `fixed` has the indexes of the literals of `statement` on whose values the entry depends.
         """
         key, fixed = (type(entry), inputs, statement.key), tuple(fixed)
-        self._entries.put(key, fixed, 2 * len(statement.text))
-        self._entries.put((key, fixed, *[statement.literals[n] for n in fixed]), entry, size)
+        key_size, values = 2 * len(statement.text), [statement.literals[n] for n in fixed]
+        if self._entries.put((key, fixed, *values), entry, size + key_size):
+            self._entries.put(key, fixed, key_size)

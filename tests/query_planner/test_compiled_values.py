@@ -304,7 +304,7 @@ def test_huge_statements_do_not_evict_others(worlds: list[World]) -> None:
     context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
     plan_query("SELECT i FROM t", context, cache)
     for number in range(10):
-        plan_query(f"SELECT '{'x' * 20_000}', {number} FROM t", context, cache)
+        plan_query(f"SELECT '{'x' * 30_000}', {number} FROM t", context, cache)
     plan_query("SELECT i FROM t", context, cache, pytest.fail)
 
 
