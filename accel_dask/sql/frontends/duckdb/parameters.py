@@ -29,7 +29,7 @@ _CONDITIONS: Final = (
     exp.And, exp.Or, exp.Not, exp.Paren, exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE,
     exp.Between, exp.In, exp.Like, exp.ILike, exp.Add, exp.Sub, exp.Neg, exp.Where,
 )  # fmt: skip
-_AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
+_AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With, exp.SetOperation)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 """The SELECT clauses in which literals can be replaced without parsing again.
 
