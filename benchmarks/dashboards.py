@@ -312,7 +312,7 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
                 start(source) as server,
                 closing(Pools(server.uris, server.dialect)) as pools,
             ):
-                # A gateway fills its plan caches during the warm-up, even with reuse off.
+                # A gateway compiles the statements during the warm-up, even with reuse off.
                 seconds = options.learn_seconds if isinstance(server, Accel) else 3
                 wrong = warm_up(server, pools, options.rate, seconds)
                 tried, also_wrong = search_rate(server, pools, options)

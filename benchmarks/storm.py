@@ -253,7 +253,7 @@ def run(options: argparse.Namespace) -> int:
             cluster.publish(TENANT, "hits", timeout_seconds=300)
             cluster.wait_routed()
             calm = max(options.seconds / 4, 5.0)
-            phase(cluster, token, expected, 1, 2.0)  # Warm up the plan cache and memory.
+            phase(cluster, token, expected, 1, 2.0)  # Warm up the statement cache and memory.
             print(
                 f"{'':10} {'served':>7} {'per sec':>9} {'p50 ms':>8} {'p99 ms':>8} {'refused':>8} "
                 f"{'unexplained':>11} {'wrong':>6} {'hangs':>6}"

@@ -200,7 +200,7 @@ class _Run:
                 self._run_query(client, one[1], one[0])
 
         clients = [_client(self._load) for _ in range(self._load.clients)]
-        for client in clients:  # Warm up the connections and the gateway's plan cache.
+        for client in clients:  # Warm up the connections and the gateway's statement cache.
             _run_query(client, self._statement())
         threads = [threading.Thread(target=serve, args=(client,)) for client in clients]
         for thread in threads:

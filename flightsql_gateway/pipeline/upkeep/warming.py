@@ -42,7 +42,7 @@ _RETRY_SECONDS: Final = 0.01
 
 
 class Warmer:
-    """Warms the result cache and the plan cache before routes change. Thread-safe."""
+    """Warms the result cache before routes change. Thread-safe."""
 
     def __init__(
         self,
