@@ -244,10 +244,7 @@ class RoutingCache:
             self._route_by(self._view, self._last_known.lost())
 
     def avoid(self, unreachable: frozenset[ExecutorId]) -> None:
-        """Route queries around the executors in `unreachable`. The set replaces the previous one.
-
-        Cached plans for the affected routes are no longer used.
-        """
+        """Route queries around the executors in `unreachable`, which replaces the last set."""
         with self._building:
             if unreachable != self.unreachable:
                 self.unreachable = unreachable
