@@ -22,10 +22,10 @@ _DAY = re.compile(r"\d{4}-\d\d-\d\d")
 
 def mutated(rng: random.Random, lexicon: Lexicon, sql: str, share: float = 0.5) -> str:
     """Return `sql` without comments, and with other values for about `share` of its literals."""
-    form = lexicon.fingerprint(sql)
-    sql = form.text
+    found = lexicon.fingerprint(sql)
+    sql = found.text
     for kind, offset, old in reversed(
-        list(zip(form.types, form.offsets, form.literals, strict=True))
+        list(zip(found.types, found.offsets, found.literals, strict=True))
     ):
         if rng.random() < share:
             is_list = kind in (LiteralType.NUMBER_LIST, LiteralType.STRING_LIST)

@@ -114,6 +114,7 @@ class Lexicon:
         )
         # The loop is atomic, because `re` can fail on a capturing group in a possessive loop.
         code = f"{plain}(?>(?:{'|'.join(one + plain for one in skipped)})*)"
+        self.kept: Final = kept
         self._has_backslash_escapes: Final = "\\\\" in string
         self._item: Final = re.compile(f"{string}|{_NUMBER}")
         self._comment: Final = re.compile(comment)

@@ -6,7 +6,8 @@ from __future__ import annotations
 
 import datetime as dt
 import random
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from decimal import Decimal
@@ -21,21 +22,22 @@ from accel_dask.errors import AccelError, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.sql.frontends.cache import conditions
 from accel_dask.sql.frontends.mysql import queries as mysql_queries
 from accel_dask.sql.frontends.mysql import scope
+from accel_dask.sql.frontends.mysql import translator as mysql_translator
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.parse import marks
 from accel_dask.sql.frontends.mysql.parse import parse as parse_mysql
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
-from accel_dask.sql.frontends.postgres import templates, types
+from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.settings import initial_settings
+from accel_dask.sql.frontends.postgres.syntax import tokens as postgres_tokens
 from accel_dask.sql.frontends.postgres.syntax.statements import parse
 from accel_dask.sql.frontends.postgres.syntax.tree import QueryText
 from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
 from accel_dask.sql.frontends.postgres.translate.queries import translate
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
-from accel_dask.sql.lexer.fingerprint import MYSQL, POSTGRES
+from accel_dask.sql.lexer.fingerprint import DUCKDB, MYSQL, POSTGRES
 
 pytestmark = pytest.mark.property
 
@@ -56,14 +58,23 @@ SHARED = (
 )  # fmt: skip
 
 
-@pytest.fixture(autouse=True)
-def _fail_on_logged_errors(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """Fail if the cache logged one of its own bugs, which it does not raise."""
-    yield
-    assert not [record for record in caplog.get_records("call") if record.exc_info]
+@pytest.fixture
+def parsed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Record each text that the parser of either dialect reads."""
+    texts: list[str] = []
+
+    def record(module: object, name: str) -> None:
+        original = getattr(module, name)
+        monkeypatch.setattr(
+            module, name, lambda text, *rest: (texts.append(text), original(text, *rest))[1]
+        )
+
+    record(postgres_tokens, "_tokenize")
+    record(mysql_translator, "parse")
+    return texts
 
 
-class Turns:
+class Locks:
     """Counts how often a translator starts expensive work."""
 
     count = 0
@@ -100,15 +111,15 @@ def postgres_context(
 
 
 def assert_same_in_postgres(
-    translator: PostgresTranslator, sql: str, context: Context, turn: Any = nullcontext
+    translator: PostgresTranslator, sql: str, context: Context, lock: Any = nullcontext
 ) -> None:
     def run(*, is_cached: bool) -> object:
         parameters = replace(context.parameters, kinds=list(context.parameters.kinds))
         own = replace(context, parameters=parameters, datasets={})
         if is_cached:
-            (query,) = translator.split(sql, turn)
+            (query,) = translator.split(sql, lock)
             assert query == QueryText(sql.strip())
-            return translator.translate(query.text, own, turn), own.datasets, parameters.kinds
+            return translator.translate(query.text, own, lock), own.datasets, parameters.kinds
         (tree,) = parse(sql).trees.values()
         return translate(tree, own), own.datasets, parameters.kinds
 
@@ -133,7 +144,7 @@ def assert_same_in_mysql(
     sql: str,
     context: scope.Context,
     values: tuple[Any, ...] = (),
-    turn: Any = nullcontext,
+    lock: Any = nullcontext,
 ) -> None:
     def uncached() -> object:
         tree = parse_mysql(text)
@@ -141,7 +152,7 @@ def assert_same_in_mysql(
         return mysql_queries.translate(tree, replace(context, parameters=parameters))
 
     (text,) = translator.split(sql)
-    found = outcome(lambda: translator.translate(text, context, values, turn=turn))
+    found = outcome(lambda: translator.translate(text, context, values, compile_lock=lock))
     assert found == outcome(uncached), (sql, values)
 
 
@@ -203,38 +214,149 @@ def test_postgres_timestamps(zone: str, condition: str) -> None:
         assert_same_in_postgres(translator, sql, context)
 
 
-def test_new_timestamps_are_not_translated(monkeypatch: pytest.MonkeyPatch) -> None:
-    translator = PostgresTranslator()
-    sql = "SELECT i FROM u WHERE tz >= '{0}T10:00:00Z' AND ts < '{0} 10:00:00'"
-    translator.translate(sql.format("2025-01-01"), postgres_context())
-    monkeypatch.delattr(templates, "Expressions")
-    assert_same_in_postgres(translator, sql.format("2026-07-01"), postgres_context())
-
-
-def test_new_words_are_not_translated_unless_they_have_quotation_marks(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_mysql_words_with_quotation_marks() -> None:
     translator, context = MySqlTranslator(), mysql_context(variable=lambda _: "utf8mb4_0900_ai_ci")
     sql = "SELECT id FROM u WHERE s = '{0}' OR s IN ('{0}', 'x')"
-    for word in "Bonn", "Chef''s", '"Ulm"':
+    for word in "Bonn", "Chef''s", '"Ulm"', "Lyon":
         assert_same_in_mysql(translator, sql.format(word), context)
-    monkeypatch.delattr("accel_dask.sql.frontends.mysql.templates.QueryTranslator")
-    assert_same_in_mysql(translator, sql.format("Lyon"), context)
 
 
-def test_predicates_share_templates_across_forms(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mysql_rounding_follows_the_length_of_a_list() -> None:
+    translator = MySqlTranslator()
+    for condition in "k IN ({})", "(k IN ({}) AND i > 0)", "i > 0 AND (k IN ({}))":
+        for items in "1", "1, 2", "3":
+            where = condition.format(items)
+            sql = f"SELECT k, sum(n / 7) FROM u WHERE {where} GROUP BY k"
+            assert_same_in_mysql(translator, sql, mysql_context())
+
+
+def test_compiled_predicates() -> None:
+    """A predicate is compiled when it recurs, so each one runs with many values."""
+    rng, postgres, mysql = random.Random(9), PostgresTranslator(), MySqlTranslator()
+    values = {
+        "n": [*NUMBERS, "20250101"],
+        "s": [*(one.replace("'", "''") for one in STRINGS if "\\" not in one), "Ab", "Cd", "é"],
+        "d": ["2025-03-30", "2024-02-29", "2025-02-29", "2025-03-30T02:30:00", "2025-1-2 3:04"],
+        "i": ["3 days", "1 month", "90 minutes", "1 day 2 hours", "0 days", "5"],
+    }
+    conditions = (
+        "id = {n}", "n >= -{n}", "{n} < f", "r BETWEEN {n} AND {n}", "k IN ({n}, {n}, {n})",
+        "d > {n}", "t = '{s}'", "t IN ('{s}', '{s}')", "t > '{s}' OR '{s}' = t", "t LIKE '{s}'",
+        "d IN ('{d}', '{d}')", "ts < DATE '{d}'", "tz BETWEEN '{d}' AND '{d}'", "t = '{d}'",
+        "d >= DATE '{d}' + {n}", "tz > now() - INTERVAL '{i}'", "d < now() - INTERVAL '{n}' DAY",
+        "ts >= date_trunc('day', TIMESTAMP '{d}')", "i / {n} > round(n, {n})",
+    )  # fmt: skip
+    for condition in conditions:
+        for _ in range(20):
+            where = re.sub(r"\{(.)\}", lambda found: rng.choice(values[found[1]]), condition)
+            sql, zone = f"SELECT i FROM u WHERE {where}", rng.choice(["UTC", "Europe/Berlin"])
+            assert_same_in_postgres(postgres, sql, postgres_context(timezone=zone))
+            assert_same_in_mysql(mysql, sql, mysql_context())
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "tz >= '2025-01-{0}T10:00:00Z' AND t IN ('a', 'b{0}') AND id = {0}",
+        "d >= DATE '2025-01-01' + {0} AND d < make_date(2025, 1, {0})",
+        "ts > date_trunc('day', now()) - INTERVAL '{0} days'",
+    ],
+)
+def test_recurring_predicates_skip_the_rules(
+    condition: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     translator = PostgresTranslator()
-    period = "tz BETWEEN '{0}T10:00:00Z' AND '{0}T11:00:00Z'"
-    first = f"SELECT i FROM u WHERE {period} AND t IN ('a')"
-    translator.translate(first.format("2025-01-01"), postgres_context())
-    monkeypatch.delattr(conditions, "_verbatim_template")
-    second = f"SELECT 1, 'x' FROM u WHERE t IN ('b', 'c') AND {period}"
-    translator.translate(second.format("2025-02-02"), postgres_context())
-    monkeypatch.delattr(templates, "Expressions")
-    assert_same_in_postgres(translator, second.format("2026-07-01"), postgres_context())
+    for day in 10, 11, 12:
+        if day == 12:
+            monkeypatch.setattr(translator, "_translate_predicate", None)
+        sql = f"SELECT i FROM u WHERE {condition.format(day)}"
+        assert_same_in_postgres(translator, sql, postgres_context())
 
 
-def test_similar_predicates_in_different_forms() -> None:
+def test_any_arrangement_of_predicates() -> None:
+    """The layout is found without a parser, so it must survive misleading text."""
+    rng, postgres, mysql = random.Random(8), PostgresTranslator(), MySqlTranslator()
+    atoms = (
+        "i = 1", "t = ' AND '", "k IN (1, 2)", "i BETWEEN 1 AND 2", "u.i > 1.", "y", "1", "NULL",
+        "CASE WHEN i = 1 AND y THEN y END", "i BETWEEN (SELECT 1) AND k", "n > 1.5::numeric(5, 1)",
+        "1. BETWEEN (SELECT 1) AND k", "random() < 0.5", "RAND() < 0.5", "count(*) > 1", "offset",
+        "i IS DISTINCT FROM 2", "t || 'a' = 'b'", "u.where = 1", "to_json(u) IS NULL", "",
+    )  # fmt: skip
+    patterns = (
+        "{} AND {}", "{} AND {} AND {}", "{} OR {}", "{}OR {} AND {}", "({})", "NOT {}", "{} && {}",
+        "{} XOR {}", "EXISTS (SELECT 1 FROM u v WHERE {})", "coalesce({}, {})", "({}) IS NULL",
+    )  # fmt: skip
+    queries = (
+        "SELECT i FROM u WHERE {}",
+        "SELECT k, count(*) FROM u WHERE {} GROUP BY k HAVING count(*) > 1 AND k < 5",
+        "SELECT (SELECT 1 FROM u WHERE {}) AS `from` FROM u JOIN (SELECT 1 AS z) j ON i = z AND y",
+        "SELECT * FROM (SELECT i FROM u WHERE {} LIMIT 3) a UNION SELECT k FROM u WHERE {}",
+    )
+
+    def filled(pattern: str, depth: int) -> str:
+        choices = [rng.choice(atoms[:10] * 4 + atoms) for _ in "abc"]
+        if depth:
+            choices = [
+                rng.choice([one, filled(rng.choice(patterns), depth - 1)]) for one in choices
+            ]
+        return pattern.format(*choices)
+
+    for _ in range(250):
+        sql = filled(rng.choice(queries), 2).strip()
+        assert_same_in_postgres(postgres, sql.replace("`", '"'), postgres_context())
+        assert_same_in_mysql(mysql, sql, mysql_context())
+
+
+def _translated(dialect: str) -> Callable[[str], str]:
+    postgres, mysql = PostgresTranslator(), MySqlTranslator()
+
+    def translated(sql: str) -> str:
+        if dialect == "mysql":
+            return mysql.translate(*mysql.split(sql), mysql_context()).sql
+        (query,) = postgres.split(sql)
+        assert isinstance(query, QueryText)
+        return postgres.translate(query.text, postgres_context()).sql
+
+    return translated
+
+
+@pytest.mark.parametrize("dialect", ["postgres", "mysql"])
+def test_no_text_is_parsed_twice(dialect: str, parsed: list[str]) -> None:
+    translated = _translated(dialect)
+    tile = "SELECT k, {} FROM u WHERE {} GROUP BY k"
+    translated(tile.format("sum(n)", "d >= '2025-01-01' AND t IN ('a')"))
+    translated(tile.format("max(n)", "i = 5"))
+    translated("SELECT min(n) FROM u")
+    for word in "sum", "max", "min", "2025", "IN (", "= 5":
+        assert " ".join(parsed).count(word) == 1
+    parsed.clear()
+    translated(tile.format("sum(n)", "i = 6 AND t IN ('b', 'c')"))
+    translated(tile.format("max(n)", "t IN ('d') AND d >= '2026-02-03' AND i = 7"))
+    assert not parsed
+
+
+@pytest.mark.parametrize("dialect", ["postgres", "mysql"])
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "tz >= '2025-01-{0} 10:00:{0}' AND d < DATE '2025-02-{0}'",
+        "d >= DATE '2025-01-01' + INTERVAL '{0}' DAY",
+        "ts > now() - INTERVAL '{0}' HOUR",
+        "(id = {0} AND t IN ('a', 'b{0}')) OR n BETWEEN 1.{0} AND {0}",
+        "(i IN (SELECT k FROM u WHERE t = 'a{0}') AND (id > {0}))",
+    ],
+)
+def test_new_values_keep_the_fingerprint(dialect: str, condition: str, parsed: list[str]) -> None:
+    translated = _translated(dialect)
+    first = translated(f"SELECT i FROM u WHERE {condition.format(10)}")
+    parsed.clear()
+    second = translated(f"SELECT i FROM u WHERE {condition.format(28)}")
+    assert not parsed
+    assert first != second
+    assert DUCKDB.fingerprint(first).key == DUCKDB.fingerprint(second).key
+
+
+def test_similar_predicates_in_different_queries() -> None:
     rng, translator = random.Random(7), PostgresTranslator()
     tests = ("= {}", "< {}", "= -{}", "IN ({}, {})", "IN ({}, NULL)", "BETWEEN {} AND {}")
     for number in range(100):
@@ -317,8 +439,8 @@ def test_mysql_session_and_schema_changes(sql: str) -> None:
     assert translator.translate(sql, mysql_context(), row_limit=7).sql.endswith(" LIMIT 7")
 
 
-def test_hits_do_not_take_a_turn() -> None:
-    postgres, mysql, turns = PostgresTranslator(), MySqlTranslator(), Turns()
+def test_hits_do_not_take_the_compile_lock() -> None:
+    postgres, mysql, locks = PostgresTranslator(), MySqlTranslator(), Locks()
     for n in range(1, 12):
         sql = (
             f"/* {n} */ SELECT i FROM u WHERE id = {10**n} AND t = '{'é' * n}' AND d > '2013-01-{n + 10}' "
@@ -326,10 +448,10 @@ def test_hits_do_not_take_a_turn() -> None:
         )
         parameters = Parameters([types.TEXT], [str(n)])
         context = replace(postgres_context(f"user{n}", pid=n), parameters=parameters)
-        assert_same_in_postgres(postgres, f"{sql} $1", context, turns)
+        assert_same_in_postgres(postgres, f"{sql} $1", context, locks)
         now = dt.datetime.fromisoformat(f"20{n + 10}-01-01")
         assert_same_in_mysql(
-            mysql, f"{sql} ?", mysql_context(now=lambda now=now: now), (str(n),), turns
+            mysql, f"{sql} ?", mysql_context(now=lambda now=now: now), (str(n),), locks
         )
-        postgres.split("BEGIN", turns)
-    assert turns.count == 4  # The first split of each text, and one translation per dialect.
+        postgres.split("BEGIN", locks)
+    assert locks.count == 4  # The first split of each text, and one translation per dialect.

@@ -50,9 +50,6 @@ class ReadLog:
     def reads(self) -> Reads:
         return tuple(self._reads.values())
 
-    def has_read(self, path: str) -> bool:
-        return (path,) in self._reads
-
     def observe(self, context: _C) -> _C:
         """Return a proxy for `context`. Each attribute read on the proxy is added to this log."""
         return cast("_C", _Observed(context, "", self))
@@ -77,14 +74,17 @@ class _Observed:
         target, prefix, log = self.__dict__["_observed"]
         value, path = getattr(target, name), prefix + name
         if path in log.excluded:
-            return value
-        if isinstance(value, Mapping):
-            return _ObservedMapping(value, path, log)
-        if callable(value):
-            return _observed_function(value, path, log)
-        if is_dataclass(value):
-            return _Observed(value, f"{path}.", log)
-        log.add((path,), attrgetter(path), value)
+            if not callable(value):
+                return value
+        elif isinstance(value, Mapping):
+            value = _ObservedMapping(value, path, log)
+        elif callable(value):
+            value = _observed_function(value, path, log)
+        elif is_dataclass(value):
+            value = _Observed(value, f"{path}.", log)
+        else:
+            log.add((path,), attrgetter(path), value)
+        self.__dict__[name] = value  # Later reads of this attribute bypass this method.
         return value
 
 

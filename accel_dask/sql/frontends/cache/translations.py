@@ -1,265 +1,368 @@
-"""Caches translations by statement form, which is the statement without its literal values.
+"""Caches the translation of a query apart from its WHERE predicates.
 
-Changing a literal can change other parts of the translation too. The cache therefore cannot simply
-replace the literals in translated SQL. Instead, it works as follows:
+Changing a literal can change other parts of a translation too, so new values cannot simply be
+inserted into translated SQL. A query is therefore handled in parts (see `layouts`):
 
-1. A new query is translated a second time, with a marker in place of each WHERE predicate. The
-   result is a *template*, which therefore does not depend on the values in those predicates.
-2. The template is stored only if filling in the predicates gives the ordinary translation.
-3. On a cache hit, the ordinary rules translate the predicates whose values have changed.
+- Each WHERE predicate is parsed once for all queries and values, and translated whenever a query
+  runs. If it recurs in a query, the dialect can compile it into a function of its values.
+- The rest of the query is parsed and translated once, with a marker for each condition. Its
+  translation is reused while the session state that it has read is unchanged.
 
-All other literals and parameters are part of the cache key. A hit also requires that the relevant
-session state, such as a setting, is unchanged.
+If anything fails, the query is translated in one piece, which also reports the right error.
 """
 
 from __future__ import annotations
 
-import logging
-from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Sequence, Set
-from contextlib import nullcontext, suppress
-from typing import Final, Generic, NamedTuple, TypeVar
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-from accel_dask.errors import AccelError, QueryCancelled, QueryError
+from accel_dask.errors import AccelError
 from accel_dask.sql.cache import (
+    DEFAULT_BUDGET,
     MAX_INLINE_LENGTH,
-    TREE_BYTES_PER_CHARACTER,
     BoundedCache,
     CacheBudget,
     Turn,
 )
-from accel_dask.sql.frontends.cache.conditions import (
-    Condition,
-    SharedTemplates,
-    Term,
-    Values,
-    condition_of,
-    identity,
-)
+from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
-from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon, LiteralValue
 from accel_dask.sql.templates import SqlTemplate, marker
-
-log = logging.getLogger(__name__)
 
 _C = TypeVar("_C")
 _R = TypeVar("_R")
+_T = TypeVar("_T")
 
-_MAX_VARIANTS: Final = 4
-"""The maximum number of templates for one cache key. Sessions with different settings can need
-different templates.
-"""
-_TEMPLATE_BYTES: Final = 4096
-"""The estimated memory overhead of a cached template, excluding its SQL and its predicates."""
-
-
-class TemplateBuilder(Generic[_C]):
-    """Collects information about a query while it is translated into a cache template.
-
-    It records the query's WHERE predicates and the session state that the translation reads.
-    """
-
-    def __init__(
-        self,
-        context: _C,
-        values: Values,
-        excluded: Set[str],
-        shared: SharedTemplates,
-        *,
-        defers: bool,
-    ) -> None:
-        self.defers: Final = defers
-        """Whether WHERE predicates are translated separately.
-
-        If so, the dialect calls `defer` for each predicate.
-        """
-        self.log: Final = ReadLog(excluded)
-        self.conditions: Final[list[Condition[_C]]] = []
-        self.uses: Final = Counter[int]()
-        """The number of occurrences of each literal or parameter, by slot.
-
-        The dialect counts them.
-        """
-        self._context, self._values, self._shared = context, values, shared
-        self._deferred: dict[Hashable, Sequence[int]] = {}
-        self._rejected: set[int] = set()
-
-    def defer(
-        self, key: Hashable, slots: Sequence[int], resolve: Callable[[], Term[_C]]
-    ) -> str | None:
-        """Record a predicate for separate translation, and return the marker that replaces it.
-
-        Return None if the predicate must be translated together with its query.
-
-        Args:
-            key: Identifies the predicate. The same predicate can be deferred more than once.
-            slots: The slot of each literal and parameter in the predicate.
-            resolve: Resolves the columns of the predicate.
-        """
-        condition, distinct = None, tuple(dict.fromkeys(slots))
-        with suppress(QueryError):
-            reads = ReadLog(self.log.excluded)
-            condition = condition_of(
-                resolve(), distinct, self._context, self._values, reads, shared=self._shared
-            )
-        if condition is None:
-            self._rejected.update(slots)
-            return None
-        self._deferred[key] = slots
-        self.conditions.append(condition)
-        return marker(len(self.conditions) - 1)
-
-    def fixed_slots(self) -> tuple[int, ...]:
-        """Return the indexes of the literals and parameters that must be part of the cache key.
-
-        Some predicates are translated separately (see `defer`). A value that occurs only in such
-        predicates is left out of the key.
-        """
-        deferred = Counter(slot for slots in self._deferred.values() for slot in slots)
-        free = {slot for slot, count in deferred.items() if count == self.uses[slot]}
-        free -= self._rejected
-        return tuple(slot for slot in range(len(self._values)) if slot not in free)
+_MAX_VARIANTS: Final = 8
+"""The number of translations of one query or predicate, for different settings and types."""
+_MAX_COMPILED: Final = 32
+"""The number of predicates that stay compiled for one WHERE clause."""
+_ENTRY_BYTES: Final = 2048
+_CLAUSE_BYTES: Final = 16 * 1024
+_TREE_BYTES: Final = 100
+"""The estimated size of a syntax tree for each character of SQL."""
 
 
-class _Template(NamedTuple, Generic[_C, _R]):
-    sql: SqlTemplate
-    conditions: Sequence[Condition[_C]]
-    """The predicate that fills each marker in `sql`."""
+class NotSeparable(Exception):
+    """Raised if a predicate and the rest of its query must be translated together."""
+
+
+class _NeedsLock(Exception):
+    """Raised before expensive work if the compile lock is not held."""
+
+
+_FAILURES: Final = (AccelError, NotSeparable, RecursionError)
+
+
+@dataclass(slots=True, eq=False)
+class Predicate:
+    """A parsed predicate, in which the dialect can replace the values of the literals."""
+
+    tree: Any
+    replaceable: set[int]
+    """The indexes of the literals that can be replaced."""
+    is_connective: bool
+    """Whether the outermost operator is AND, OR or a similar one."""
+    fixed: Sequence[tuple[int, LiteralValue]] = ()
+    """The index and value of each other literal, such as the scale of a type."""
+    is_expensive: bool = False
+
+
+Values = Sequence[Any]
+"""The values of a predicate's literals, followed by those of its parameters."""
+Compiled = Callable[[Values], str | None]
+"""Returns the SQL of a predicate, or None if these values need the ordinary rules."""
+Bound = Sequence[Sequence[tuple[Predicate, Values]]]
+"""The predicates of each condition of a query, with their values."""
+Defer = Callable[[int, Any], str]
+"""Returns the SQL that stands for a condition, given the condition's index and its scope."""
+
+
+_NOT_COMPILED: Final[tuple[Compiled, Reads]] = (lambda _: None), ()
+
+
+class _Divided(NamedTuple):
+    """A layout that the parser has confirmed, and the predicates of each condition."""
+
+    layout: Layout
+    predicates: Sequence[Sequence[tuple[Predicate, Part, Sequence[int]]]] = ()
+    """The last item of each triple has the indexes of the predicate's values in the query."""
+
+
+class _Clause(NamedTuple):
+    """An occurrence of a condition in a translation."""
+
+    condition: int
+    scope: Any
+    following: str
+    """The SQL up to the next condition."""
+    compiled: dict[Predicate, list[tuple[Compiled, Reads]]]
+
+
+class _Translation(NamedTuple):
+    inputs: Hashable
     reads: Reads
-    metadata: _R
+    start: str | None
+    """The SQL before the first condition, or None if the conditions cannot be separated."""
+    clauses: Sequence[_Clause]
+    result: Any
     size: int
 
 
-class TranslationCache(Generic[_C, _R]):
-    """A thread-safe cache of the translations from one SQL dialect.
+class _Query(NamedTuple):
+    """A parsed query with markers for its conditions, and its latest translations."""
 
-    Each translation consists of SQL and metadata, such as the result columns. `_C` is the type of
-    the dialect's translation context, and `_R` is the type of the metadata.
+    key: Hashable
+    size: int
+    tree: Any
+    translations: Sequence[_Translation] = ()
+
+
+class CachingTranslator(ABC, Generic[_C, _R]):
+    """Translates the queries of one tenant from one dialect. Thread-safe.
+
+    `_C` is the type of the session's context, and `_R` describes the result of a query. Parsing and
+    the translation of anything but short predicates run inside the caller's `compile_lock`.
     """
 
-    def __init__(
-        self, budget: CacheBudget, excluded: Set[str], volatile: Iterable[str] = ()
-    ) -> None:
-        """Create an empty cache.
+    _LEXICON: ClassVar[Lexicon]
+    _DIVIDER: ClassVar[Divider]
+    _NOT_INPUTS: ClassVar[frozenset[str]]
+    """The attributes of the context that are outputs, or that `_inputs` covers."""
 
-        Args:
-            budget: The maximum number of entries and bytes.
-            excluded: Context attributes that are not checked on a cache hit. Each must be either
-                irrelevant to the translation or part of the key.
-            volatile: Context attributes that differ for every statement, such as the current time.
-                A query is not cached if its translation reads such an attribute.
-        """
-        self._excluded, self._volatile = excluded, tuple(volatile)
-        self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(8))
-        """For each statement form, the indexes of the literals that must be part of the cache key.
-        A form that cannot be cached maps to False.
-        """
-        self._shared: SharedTemplates = BoundedCache(budget.split(8))
-        self._templates = BoundedCache[Hashable, tuple[_Template[_C, _R], ...]](
-            CacheBudget(budget.entries, budget.bytes * 3 // 4)
-        )
+    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
+        self._cache = BoundedCache[Hashable, Any](budget)
+        self._latest = "", self._LEXICON.fingerprint("")
 
-    def find(self, key: Hashable, values: Values, context: _C, turn: Turn) -> tuple[str, _R] | None:
-        """Return the cached translation of a query, or None on a cache miss.
+    @abstractmethod
+    def _parse_query(self, text: str, *, has_markers: bool) -> Any: ...
 
-        `key` identifies the statement form, and `values` are the query's literals and parameters.
-        `turn` is a context manager that limits the tenant's concurrent compilation work. It is
-        entered only if unusually long predicates must be translated.
-        """
-        fixed = self._fixed.get(key)
-        if not isinstance(fixed, tuple):
-            return None
-        for template in self._templates.get((key, fixed, identity(values, fixed))) or ():
-            if are_unchanged(template.reads, context):
-                sql = _filled(template, values, context, turn)
-                return None if sql is None else (sql, template.metadata)
-        return None
+    @abstractmethod
+    def _parse_predicate(
+        self, text: str, indexes: Mapping[int, int], values: Sequence[LiteralValue]
+    ) -> Predicate:
+        """Parse a predicate. `indexes` maps each literal's offset to its index in `values`."""
 
-    def learn(
-        self,
-        key: Hashable,
-        values: Values,
-        context: _C,
-        expected: tuple[str, _R],
-        translate: Callable[[TemplateBuilder[_C]], tuple[str, _R]],
-        length: int,
-    ) -> None:
-        """Add a query to the cache as a template.
+    @abstractmethod
+    def _inputs(self, tree: Any, options: Any, layout: Layout, bound: Bound) -> Hashable:
+        """Return what the translation of `tree` depends on, apart from the context."""
 
-        The template is cached only if it reproduces the ordinary translation, `expected`.
+    @abstractmethod
+    def _translate_query(
+        self, tree: Any, context: _C, log: ReadLog, inputs: Any, defer: Defer | None
+    ) -> tuple[str, _R]:
+        """Translate `tree`, and record in `log` what it reads. Do not modify `context`."""
 
-        Args:
-            key: The statement form, plus any other input that is not recorded during translation.
-            values: The values of the literals and parameters.
-            context: The context of the query.
-            expected: The result of translating the query without a template.
-            translate: Translates the query again, reporting to the given builder.
-            length: The length of the query in characters.
-        """
-        if not self._is_worthwhile(key, values, length):
-            return
-        for defers in (True, False) if length <= MAX_LENGTH else (False,):
-            builder = TemplateBuilder(context, values, self._excluded, self._shared, defers=defers)
+    @abstractmethod
+    def _translate_predicate(self, tree: Any, scope: Any, context: _C, values: Values) -> str:
+        """Translate a predicate by the ordinary rules. `scope` was passed to `Defer`."""
+
+    @abstractmethod
+    def _compile_predicate(
+        self, tree: Any, scope: Any, context: _C, values: Values, log: ReadLog
+    ) -> Compiled:
+        """Compile a predicate for values like `values`, or raise NotSeparable."""
+
+    def _fingerprint(self, text: str) -> Fingerprint:
+        """Return the fingerprint of `text`, which splitting has usually just computed."""
+        latest, fingerprint = self._latest
+        if text != latest:
+            fingerprint = self._LEXICON.fingerprint(text)
+            if len(text) <= MAX_LENGTH:
+                self._latest = text, fingerprint
+        return fingerprint
+
+    @staticmethod
+    def _run(compile_lock: Turn, step: Callable[..., _T], *arguments: object) -> _T:
+        """Call `step` without the lock, and again with it if the step finds expensive work."""
+        try:
+            return step(*arguments, is_locked=False)
+        except _NeedsLock:
+            pass
+        with compile_lock():
+            return step(*arguments, is_locked=True)
+
+    def _translate(
+        self, text: str, context: _C, parameters: Values | None, options: object, *, is_locked: bool
+    ) -> tuple[str, _R]:
+        """Translate a query. `parameters` is None if it is only described. See also `_inputs`."""
+        fingerprint = self._fingerprint(text)
+        if divided := self._divide(fingerprint, is_locked=is_locked):
             try:
-                sql, metadata = translate(builder)
-            except QueryCancelled:
-                raise
-            except (AccelError, RecursionError):
-                continue
-            # The query has already been translated, so a bug in the cache must not fail it.
-            except Exception as error:
-                log.exception(
-                    "Failed to create a translation template.", exc_info=without_text(error)
+                layout, bound = (
+                    divided.layout,
+                    self._bind(divided, fingerprint, parameters, is_locked),
                 )
-                continue
-            template, firsts = SqlTemplate.parse(sql), [c.first_sql for c in builder.conditions]
-            is_valid = builder.log.is_repeatable and all(n < len(firsts) for n in template.slots)
-            if is_valid and (template.fill(firsts), metadata) == expected:
-                if any(map(builder.log.has_read, self._volatile)):
-                    self._fixed.put(key, value=False, size=2 * length)
-                    return
-                fixed = builder.fixed_slots()
-                full_key = key, fixed, identity(values, fixed)
-                size = _TEMPLATE_BYTES + 2 * (length + len(sql) + len(full_key[2]))
-                size += TREE_BYTES_PER_CHARACTER * sum(map(len, firsts))
-                new = _Template(template, builder.conditions, builder.log.reads, metadata, size)
-                variants = (new, *(self._templates.get(full_key) or ()))[:_MAX_VARIANTS]
-                self._fixed.put(key, fixed, 2 * length)
-                self._templates.put(full_key, variants, sum(one.size for one in variants))
-                return
+                return self._assemble(layout, fingerprint, bound, context, options, is_locked)
+            except _FAILURES:
+                pass
+        whole = undivided(fingerprint.text)
+        return self._assemble(whole, fingerprint, (), context, options, is_locked)
 
-    def _is_worthwhile(self, key: Hashable, values: Values, length: int) -> bool:
-        """Return whether a query is worth caching.
-
-        Adding a query to the cache takes longer than translating the query. The first query of each
-        statement form is always cached. Later queries of that form can differ in literals outside
-        WHERE, as when a client pages with OFFSET. Such a query is not cached until it is repeated
-        with the same literals.
-        """
-        fixed = self._fixed.get(key)
-        if not isinstance(fixed, tuple):
-            return fixed is None
-        full_key = key, fixed, identity(values, fixed)
-        if self._templates.get(full_key) is not None:
-            return True
-        self._templates.put(full_key, (), 2 * (length + len(full_key[2])))
-        return False
-
-
-def _filled(template: _Template[_C, _R], values: Values, context: _C, turn: Turn) -> str | None:
-    conditions = template.conditions
-    fragments = [condition.known_sql(context, values) or "" for condition in conditions]
-    if not all(fragments):
-        changed = [(n, conditions[n]) for n, text in enumerate(fragments) if not text]
-        work = sum(len(c.first_sql) + len(identity(values, c.slots)) for _, c in changed)
-        with turn() if work > MAX_INLINE_LENGTH else nullcontext():
+    def _divide(self, fingerprint: Fingerprint, *, is_locked: bool) -> _Divided | None:
+        """Return the parts of a query, if it has a layout that the parser confirms."""
+        divided: _Divided | None = self._cache.get(fingerprint.key)
+        if divided is None:
+            if not is_locked:
+                raise _NeedsLock
+            divided = _Divided(undivided(""))
             try:
-                for number, condition in changed:
-                    fragments[number] = condition.term.translate(context, values, None) or ""
-            # The caller then translates the whole query, which reports the right error.
-            except (AccelError, RecursionError):
-                return None
-        if not all(fragments):
-            return None
-    return template.sql.fill(fragments)
+                if layout := self._DIVIDER.layout(fingerprint):
+                    divided = self._confirm(layout, fingerprint)
+            except _FAILURES:
+                # If a literal is invalid, this raises, and the next query gets another chance.
+                self._query(undivided(fingerprint.text), (), is_locked=True)
+            # The entry keeps its predicates alive, but usually shares them with other entries.
+            size = _TREE_BYTES * len(fingerprint.text) // 4
+            self._cache.put(fingerprint.key, divided, _ENTRY_BYTES + size)
+        return divided if divided.predicates else None
+
+    def _confirm(self, layout: Layout, fingerprint: Fingerprint) -> _Divided:
+        self._query(layout, fingerprint.literals, is_locked=True)
+        values, conditions = self._LEXICON.values(fingerprint), []
+        for parts, is_clause in layout.conditions:
+            found = []
+            for part in parts:
+                own = [values[number] for number in part.literals]
+                predicate = self._predicate(part, fingerprint, own, is_locked=True)
+                if predicate.is_connective and not (is_clause and len(parts) == 1):
+                    raise NotSeparable
+                parameters = (len(values) + number for number in part.parameters or ())
+                found.append((predicate, part, (*part.literals, *parameters)))
+            conditions.append(found)
+        return _Divided(layout, conditions)
+
+    def _query(self, layout: Layout, literals: Sequence[str], *, is_locked: bool) -> _Query:
+        """Return the parsed query of `layout`, without its predicates."""
+        rest, has_markers = layout.rest, bool(layout.conditions)
+        key = _Query, has_markers, rest.key, *[literals[number] for number in rest.literals]
+        query: _Query | None = self._cache.get(key)
+        if query is None:
+            if not is_locked:
+                raise _NeedsLock
+            text, _ = rest.text(literals)
+            tree = self._parse_query(text, has_markers=has_markers)
+            query = _Query(key, _ENTRY_BYTES + _TREE_BYTES * len(text), tree)
+            self._cache.put(key, query, query.size)
+        return query
+
+    def _predicate(
+        self, part: Part, fingerprint: Fingerprint, values: Values, *, is_locked: bool
+    ) -> Predicate:
+        """Return the parsed predicate `part`, whose literals have the given values."""
+        found: Predicate | None = self._cache.get(part.key)
+        if found is None or any(values[index] != value for index, value in found.fixed):
+            if not is_locked:
+                raise _NeedsLock
+            text, indexes = part.text(fingerprint.literals)
+            found = self._parse_predicate(text, indexes, values)
+            found.fixed = [(n, values[n]) for n in indexes.values() if n not in found.replaceable]
+            self._cache.put(part.key, found, _ENTRY_BYTES + _TREE_BYTES * len(text))
+        return found
+
+    def _bind(
+        self, divided: _Divided, query: Fingerprint, parameters: Values | None, is_locked: bool
+    ) -> Bound:
+        count = divided.layout.parameter_count
+        if not is_locked and len(query.text) > len(divided.layout.rest.key) + MAX_INLINE_LENGTH:
+            raise _NeedsLock
+        if parameters is not None and len(parameters) < count:
+            raise NotSeparable
+        values = [*self._LEXICON.values(query), *(parameters or [None] * count)]
+        bound = []
+        for predicates in divided.predicates:
+            pairs = []
+            for known, part, indexes in predicates:
+                predicate, own = known, [values[index] for index in indexes]
+                if known.fixed:
+                    predicate = self._predicate(part, query, own, is_locked=is_locked)
+                if predicate.is_expensive and not is_locked:
+                    raise _NeedsLock
+                pairs.append((predicate, own))
+            bound.append(pairs)
+        return bound
+
+    def _assemble(
+        self,
+        layout: Layout,
+        fingerprint: Fingerprint,
+        bound: Bound,
+        context: _C,
+        options: object,
+        is_locked: bool,
+    ) -> tuple[str, _R]:
+        """Translate the predicates of a query, and insert them into the translation of the rest."""
+        query = self._query(layout, fingerprint.literals, is_locked=is_locked)
+        inputs = self._inputs(query.tree, options, layout, bound)
+        for known in query.translations:
+            if known.inputs == inputs and are_unchanged(known.reads, context):
+                break
+        else:
+            if not is_locked:
+                raise _NeedsLock
+            known = self._add_translation(query, context, inputs, len(bound))
+        if (sql := known.start) is None:
+            raise NotSeparable
+        for clause in known.clauses:
+            tests = []
+            for predicate, values in bound[clause.condition]:
+                for compiled, reads in clause.compiled.get(predicate, ()):
+                    if (not reads or are_unchanged(reads, context)) and (test := compiled(values)):
+                        break
+                else:
+                    test = self._by_rules(predicate, clause, context, values)
+                tests.append(test)
+            sql += (f"({' AND '.join(tests)})" if len(tests) > 1 else tests[0]) + clause.following
+        return sql, known.result
+
+    def _by_rules(self, predicate: Predicate, clause: _Clause, context: _C, values: Values) -> str:
+        """Translate a predicate, and try to compile it unless it is new to this clause."""
+        sql = self._translate_predicate(predicate.tree, clause.scope, context, values)
+        predicate.is_expensive = len(sql) > 4 * MAX_INLINE_LENGTH
+        if "random()" in sql:  # The rest of the query might repeat the condition.
+            raise NotSeparable
+        variants = clause.compiled.get(predicate)
+        if variants is None:
+            if len(clause.compiled) >= _MAX_COMPILED:
+                clause.compiled.clear()
+            clause.compiled[predicate] = []
+        elif len(variants) < _MAX_VARIANTS and not predicate.is_expensive:
+            log, variant = ReadLog(self._NOT_INPUTS), _NOT_COMPILED
+            with suppress(*_FAILURES):
+                new = self._compile_predicate(predicate.tree, clause.scope, context, values, log)
+                if log.is_repeatable and new(values) == sql:
+                    variant = new, log.reads
+            variants.append(variant)
+        return sql
+
+    def _add_translation(
+        self, query: _Query, context: _C, inputs: Hashable, count: int
+    ) -> _Translation:
+        """Translate a query that has `count` conditions, and store the translation."""
+        log, deferred = ReadLog(self._NOT_INPUTS), []
+
+        def defer(index: int, scope: object) -> str:
+            deferred.append((index, scope))
+            return marker(len(deferred) - 1)
+
+        sql, result = "", None
+        with suppress(NotSeparable):
+            sql, result = self._translate_query(
+                query.tree, context, log, inputs, defer if count else None
+            )
+        template = SqlTemplate.parse(sql) if count else SqlTemplate((sql,), ())
+        start, *pieces = template.pieces[::2]
+        pairs = zip(template.slots, pieces, strict=True)
+        clauses = [_Clause(*deferred[number], following, {}) for number, following in pairs]
+        # The translation can omit a condition, whose errors must still be reported.
+        is_complete = len({clause.condition for clause in clauses}) == count
+        size = _ENTRY_BYTES + _CLAUSE_BYTES * len(clauses) + 4 * len(sql) + len(str(inputs))
+        new = _Translation(inputs, log.reads, start if is_complete else None, clauses, result, size)
+        if log.is_repeatable:
+            latest = (new, *query.translations)[:_MAX_VARIANTS]
+            size = query.size + sum(one.size for one in latest)
+            self._cache.put(query.key, query._replace(translations=latest), size)
+        return new

@@ -14,6 +14,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import quoted
 from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 
 _KEYWORD_LIST: Final = """
 abort absolute access action add admin after aggregate all also alter always analyse analyze and
@@ -120,8 +121,8 @@ here keeps the spelling that the query uses.
 _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
 
 _TOKEN: Final = re.compile(
-    r"""\s*(?:(?P<number>\d+(?:\.\d+)?)(?![\w.])|(?P<text>'(?:[^']|'')*'|\$\d+)
-    |(?P<name>(?:[^\W\d][\w$]*|"(?:[^"]|"")+")(?:\.(?:[^\W\d][\w$]*|"(?:[^"]|"")+"))*)
+    rf"""\s*(?:(?P<number>\d+(?:\.\d+)?)(?![\w.])|(?P<text>{STRING}|\$\d+)
+    |(?P<name>(?:[^\W\d][\w$]*|{QUOTED_NAME})(?:\.(?:[^\W\d][\w$]*|{QUOTED_NAME}))*)
     |(?P<symbol>::|\|\||\[\]|<>|[<>!=]=|[-+*/%(),<>=]))""",
     re.VERBOSE,
 )
@@ -466,8 +467,8 @@ class _Reader:
 
 
 def _column(text: str) -> str:
-    parts = re.findall(r'"(?:[^"]|"")+"|[^.]+', text)
-    names = [part[1:-1].replace('""', '"') if part[0] == '"' else part for part in parts]
+    parts = re.findall(f"{QUOTED_NAME}|[^.]+", text)
+    names = [unquoted(part) if part[0] == '"' else part for part in parts]
     if not all(part[0] == '"' or part.lower() not in RESERVED for part in parts):
         raise _Unnamed
     return ".".join(map(_quoted_if_needed, names))

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.mysql.coercions import (
     as_double,
@@ -30,8 +32,7 @@ from accel_dask.sql.frontends.mysql.values import (
 _ONE: Final = literal(1)
 
 
-@dataclass(frozen=True, slots=True)
-class Rows:
+class Rows(Struct, frozen=True):
     """The rows that an aggregate or window function reads."""
 
     is_distinct: bool

@@ -5,10 +5,10 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable
-from dataclasses import replace
 from functools import cache, partial, reduce
 from typing import Final
 
+from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit

@@ -6,9 +6,9 @@ warning.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
+from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.sql.frontends.mysql.coercions import (

@@ -6,9 +6,10 @@ import contextlib
 import datetime as dt
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from decimal import Decimal
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.model.names import quoted_text
@@ -46,6 +47,7 @@ _DATE_LITERALS: Final = (
     ),
     re.compile(r"(\d{4})(\d\d)(\d\d)(?:(\d\d)(\d\d)(\d\d)(?:\.(\d{1,6}))?)?", re.ASCII),
 )
+_ISO: Final = re.compile(r"\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):\d\d:\d\d)?", re.ASCII)
 _COLUMN: Final = re.compile(r"\w+\.c\d+")
 _ZERO_DATE: Final = re.compile(r"(?:0000-00-00(?: 00:00:00)?)?")
 _BEFORE_ALL_DATES: Final = Value("CAST('-infinity' AS DATE)", DATE)
@@ -255,7 +257,7 @@ def as_moment(value: Value) -> Value:
     if value.kind is Kind.NULL:
         return value.cast(DATE)
     if isinstance(value.constant, str | int):
-        if moment := _date_literal(str(value.constant).strip(" ")):
+        if moment := date_literal(str(value.constant).strip(" ")):
             return moment
     elif has_date_format(value):
         return checked(value, MOMENT).cast(datetime(0) if ":" in value.example else DATE)
@@ -266,8 +268,13 @@ def as_moment(value: Value) -> Value:
     )
 
 
-def _date_literal(text: str) -> Value | None:
+def date_literal(text: str) -> Value | None:
     """Parse a date such as `2026-01-31`, `26/1/31 9:05` or `20260131`. Return None if invalid."""
+    if _ISO.fullmatch(text):  # the common case
+        try:
+            return literal((dt.datetime if text[10:] else dt.date).fromisoformat(text))
+        except ValueError:
+            return None
     found = next(filter(None, (pattern.fullmatch(text) for pattern in _DATE_LITERALS)), None)
     if found is None:
         return None
@@ -407,7 +414,7 @@ def _are_compared_as_digits(values: Sequence[Value]) -> bool:
     fits = lengths <= {8 if kinds == {Kind.DATE} else 14}
     if not all(value.is_constant for value in integers):
         return fits and kinds == {Kind.DATE}
-    if not all(_date_literal(value.sql) for value in integers):
+    if not all(date_literal(value.sql) for value in integers):
         return fits
     # MySQL reads the constants as dates only for a column. This matters if the lengths differ.
     others = [value for value in values if not value.is_function_result]

@@ -22,6 +22,7 @@ _NAME: Final = re.compile(
 _BASE_LETTERS: Final = dict(zip("øłđðħςёґ", "olddhσег", strict=True))
 """Maps letters that `strip_accents` does not convert for LIKE to the letters that they match."""
 _QUOTATION_MARK: Final = re.compile("['\"«»\u2018-\u201f\u2039\u203a\uff02\uff07]")
+_LETTER_OR_ABOVE: Final = re.compile("[^\0-@]")
 _LATIN_AND_GREEK: Final = "A-\u03ff\u1e00-\u1fff"
 HAS_OTHER_SCRIPT: Final = rf"\pM|[^\PL{_LATIN_AND_GREEK}]"
 """A regular expression that finds a mark, or a letter that is neither Latin nor Greek."""
@@ -55,7 +56,7 @@ def is_caseless(text: object) -> bool:
 
     A test for equality with such a string needs no sort key.
     """
-    return isinstance(text, str) and max(text, default="") < "A"
+    return isinstance(text, str) and not _LETTER_OR_ABOVE.search(text)
 
 
 def have_one_spelling(strings: Iterable[str]) -> bool:

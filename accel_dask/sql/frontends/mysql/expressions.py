@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
@@ -110,6 +110,11 @@ def _column(node: exp.Expr, scope: Scope) -> Value:
     ):
         return calls.call(node.name.upper(), [], scope)
     return scope.lookup(node.text("table"), node.name)
+
+
+def _literal(node: exp.Expr, scope: Scope) -> Value:
+    text = str(scope.translator.literals.get(id(node), node.this))
+    return literal(text if node.args["is_string"] else parse_number(text))
 
 
 def _parameter(node: exp.Expr, scope: Scope) -> Value:
@@ -241,7 +246,10 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
         if isinstance(node.this, exp.Tuple):
             return _row_in_subquery(node, query, scope)
         return _compare_with_subquery(scope.value(node.this), "IN", query, scope)
-    left, *others = comparable(*map(scope.value, [node.this, *node.expressions]))
+    items = node.expressions
+    if texts := scope.translator.literals.get(id(node)):
+        items = [exp.Literal(this=text, is_string=items[0].is_string) for text in texts]
+    left, *others = comparable(*map(scope.value, [node.this, *items]))
     return Value(f"({left} IN ({', '.join(map(str, others))}))", BOOLEAN)
 
 
@@ -391,7 +399,7 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Introducer: _introduced,
     exp.Is: _is,
     exp.Like: partial(_binary, strings.like),
-    exp.Literal: lambda node, _: literal(node.name if node.is_string else parse_number(node.name)),
+    exp.Literal: _literal,
     exp.Localtime: _call_rule("NOW"),
     exp.Localtimestamp: _call_rule("NOW"),
     exp.Mod: partial(_binary, partial(numbers.arithmetic, "%")),

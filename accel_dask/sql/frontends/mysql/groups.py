@@ -14,8 +14,9 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.mysql.coercions import as_shown
 from accel_dask.sql.frontends.mysql.values import Value, guarded

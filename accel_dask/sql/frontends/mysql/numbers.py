@@ -6,11 +6,12 @@ In MySQL, integers have 64 bits, `/` returns a decimal, and division by zero ret
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from decimal import Decimal
 from fractions import Fraction
 from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 from typing import Any, ClassVar, Final
 
 from sqlglot import exp
@@ -33,7 +32,6 @@ OFFSET: Final = "offset"
 _DIALECT: Final = MySQL()
 _MAX_RETREAT: Final = 50_000
 """The maximum number of tokens that the parser can backtrack over. This bounds parsing time."""
-_MAX_CACHED: Final = 2000
 _PIECES: Final = re.compile(
     rf"""(?:[^'"`/#;{{-]++|{MYSQL_STRING}|{MYSQL_QUOTED_NAME}|['"`].*)++"""
     r"|/\*!(?P<version>\d{5,6})?(?P<code>(?:(?!\*/|/\*).)*+)\*/"
@@ -79,7 +77,10 @@ class _Parser(MySQLParser):
             raise refused(
                 "an interval unit inside quotes", "remove the quotes, as in INTERVAL 1 DAY"
             )
-        return super()._parse_interval_span(this, *args, **kwargs)
+        interval = super()._parse_interval_span(this, *args, **kwargs)
+        if isinstance(this, exp.Literal):  # sqlglot replaces a number by a string without an offset
+            interval.this.meta["start"] = this.meta.get("start", -1)
+        return interval
 
     def _parse_group(self, *args: Any, **kwargs: Any) -> exp.Group | None:
         group = super()._parse_group(*args, **kwargs)
@@ -122,20 +123,18 @@ def statements(text: str) -> list[str]:
     return [statement for pieces in found if (statement := "".join(pieces).strip())]
 
 
-def parse(statement: str) -> exp.Expr:
-    """Return the syntax tree of one statement.
-
-    The tree might be cached, so callers must not modify it.
+def parse(statement: str, into: type[exp.Expr] | None = None) -> exp.Expr:
+    """Return the syntax tree of one statement, or of a part of the type `into`.
 
     Raises:
         QueryError: If the statement cannot be parsed.
     """
-    return _cached(statement) if len(statement) <= _MAX_CACHED else _parse(statement)
-
-
-def _parse(statement: str) -> exp.Expr:
+    parser = _Parser(dialect=_DIALECT)
     try:
-        (tree,) = _Parser(dialect=_DIALECT).parse(_DIALECT.tokenize(statement), statement)
+        tokens = _DIALECT.tokenize(statement)
+        (tree,) = (
+            parser.parse_into(into, tokens, statement) if into else parser.parse(tokens, statement)
+        )
     except ParseError as error:
         near = str(error.errors[0]["highlight"]) if error.errors else statement
         raise InvalidQuery(f"Syntax error near {near[:60]!r}.") from error
@@ -148,9 +147,6 @@ def _parse(statement: str) -> exp.Expr:
     if tree is None:
         raise InvalidQuery("The SQL text contains no statement.")
     return tree
-
-
-_cached: Final = lru_cache(maxsize=256)(_parse)
 
 
 def marks(tree: exp.Expr) -> list[int]:

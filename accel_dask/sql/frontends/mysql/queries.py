@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
@@ -42,6 +42,7 @@ from accel_dask.sql.frontends.mysql.values import (
     failure,
     literal,
 )
+from accel_dask.sql.lexer.fingerprint import LiteralValue
 
 _BUDGET: Final = 4 << 20
 """The maximum amount of work for one translation. Each generated character and each name comparison
@@ -74,13 +75,7 @@ def translate(tree: exp.Expr, context: Context) -> Relation:
         InvalidQuery, UnknownTable: If the query is also invalid in MySQL.
         TextLimit: If the query is too large or nested too deeply.
     """
-    translator = QueryTranslator(context)
-    try:
-        return translator.query(tree, Scope(translator=translator), Use.STORED)
-    except RecursionError as error:
-        raise TextLimit(
-            "The SQL text is nested too deeply. Use fewer levels of parentheses and subqueries."
-        ) from error
+    return QueryTranslator(context).statement(tree)
 
 
 class _From(NamedTuple):
@@ -94,6 +89,7 @@ class _From(NamedTuple):
 class QueryTranslator:
     def __init__(self, context: Context) -> None:
         self.context = context
+        self.literals: Mapping[int, LiteralValue] = {}
         self._numbers = itertools.count(1)
         self._spent = 0
         self._operand_collation = Collation.DEFAULT
@@ -103,6 +99,14 @@ class QueryTranslator:
     def _session_collation(self) -> Collation:
         is_binary = collations.is_binary(self.context.variable("collation_connection"))
         return Collation.DEFAULT if is_binary else Collation.IGNORES_CASE
+
+    def statement(self, tree: exp.Expr) -> Relation:
+        try:
+            return self.query(tree, Scope(translator=self), Use.STORED)
+        except RecursionError as error:
+            raise TextLimit(
+                "The SQL text is nested too deeply. Use fewer levels of parentheses and subqueries."
+            ) from error
 
     def spend(self, amount: int) -> None:
         self.context.check()

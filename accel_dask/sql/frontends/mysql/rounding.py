@@ -7,16 +7,18 @@ happens. It assumes MySQL 8.4 with default settings, and tables without indexes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Container, Iterator
 from enum import Enum, auto
 from typing import Final
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.frontends.mysql.aggregates import FUNCTIONS
 
+FIXED: Final = "fixed"
+"""The `meta` key under which a marker of the translation cache lists its `fixed_columns`."""
 _IGNORE_DISTINCT: Final = ("MIN", "MAX")
 
 
@@ -34,8 +36,7 @@ class Use(Enum):
     """The query is part of an expression or a set operation. Its columns are not rounded."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rounding:
+class Rounding(Struct, frozen=True):
     """Records where MySQL rounds the results of divisions while it runs one SELECT."""
 
     is_grouped: bool = False
@@ -73,7 +74,8 @@ def rounding_of(select: exp.Expr) -> Rounding:
         return Rounding(has_windows=has_windows and not has_aggregate(select))
     keys = [_resolved(key, select) for key in group.expressions]
     is_rollup = bool(group.args.get("rollup"))
-    if not is_rollup and set(keys) <= set(_fixed_columns(select)):
+    fixed = fixed_columns(where.this) if (where := select.args.get("where")) else ()
+    if not is_rollup and set(keys) <= {name for name, _ in fixed}:
         return Rounding(is_grouped=True)  # MySQL removes such a GROUP BY
     hints = {hint.name.upper() for hint in select.args.get("operation_modifiers") or ()}
     sorts = (
@@ -197,13 +199,20 @@ def _resolved(key: exp.Expr, select: exp.Expr) -> exp.Expr | str:
     return folded(key.name) if isinstance(key, exp.Column) else key
 
 
-def _fixed_columns(select: exp.Expr) -> Iterator[str]:
-    """Yield the names of the columns that WHERE restricts to one value, as in `a = 1`."""
-    where = select.args.get("where")
-    condition = where.this.unnest() if where else exp.true()
-    for test in condition.flatten() if isinstance(condition, exp.And) else [condition]:
-        match list(test.iter_expressions()) if isinstance(test, exp.EQ | exp.In) else []:
+def fixed_columns(
+    condition: exp.Expr, lists: Container[int] = (), *, is_clause: bool = True
+) -> Iterator[tuple[str, int]]:
+    """Yield each column that a condition restricts to one value, and the `id` of the comparison.
+
+    `condition` is a WHERE clause, or else an operand of its AND. An IN list whose `id` is in
+    `lists` counts as having one item.
+    """
+    condition = condition.unnest()
+    for test in condition.flatten() if is_clause and type(condition) is exp.And else [condition]:
+        yield from ((name, id(test)) for name in test.meta.get(FIXED, ()))
+        operands = list(test.iter_expressions()) if isinstance(test, exp.EQ | exp.In) else []
+        match operands[:2] if id(test) in lists else operands:
             case [exp.Column() as column, exp.Literal()] | [exp.Literal(), exp.Column() as column]:
-                yield folded(column.name)
+                yield folded(column.name), id(test)
             case _:
                 pass

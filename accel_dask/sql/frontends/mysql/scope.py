@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
+from msgspec import Struct, field
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
@@ -15,6 +16,7 @@ from accel_dask.model.names import did_you_mean, folded
 from accel_dask.sql.frontends.mysql.groups import Groups
 from accel_dask.sql.frontends.mysql.rounding import Rounding, Use
 from accel_dask.sql.frontends.mysql.values import Collation, Constant, Type, Value
+from accel_dask.sql.lexer.fingerprint import LiteralValue
 
 
 class Subqueries(Enum):
@@ -64,8 +66,7 @@ class Output(NamedTuple):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Relation:
+class Relation(Struct, frozen=True):
     """A translated table or query: its DuckDB SQL and its columns."""
 
     sql: str
@@ -102,6 +103,10 @@ class Translator(Protocol):
     @property
     def context(self) -> Context: ...
 
+    @property
+    def literals(self) -> Mapping[int, LiteralValue]:
+        """The values that replace those of literals and IN lists, by the `id` of the node."""
+
     def value(self, node: exp.Expr, scope: Scope) -> Value: ...
 
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation: ...
@@ -126,8 +131,7 @@ class Named(NamedTuple):
     """Whether this is an item of a select list that is more than a column reference."""
 
 
-@dataclass(slots=True)
-class Usage:
+class Usage(Struct):
     """Records the column references and aggregates found so far while translating one SELECT."""
 
     references: list[Named] = field(default_factory=list)
@@ -137,8 +141,7 @@ class Usage:
     has_aggregates: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Scope:
+class Scope(Struct, frozen=True, kw_only=True):
     translator: Translator
     outer: Scope | None = None
     ctes: Mapping[str, Relation] = field(default_factory=dict)

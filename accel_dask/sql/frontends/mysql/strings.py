@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.frontends.mysql import collations

@@ -6,8 +6,9 @@ import contextlib
 import datetime as dt
 import re
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.mysql.coercions import as_text, checked, read_moment
 from accel_dask.sql.frontends.mysql.parse import refused

@@ -7,9 +7,10 @@ import contextlib
 import datetime as dt
 import re
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.mysql.coercions import (
     CLOCK,

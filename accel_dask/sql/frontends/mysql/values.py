@@ -6,11 +6,13 @@ import datetime as dt
 import math
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from enum import IntEnum, StrEnum
 from fractions import Fraction
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text
@@ -72,8 +74,7 @@ NUMBERS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.DOUBL
 MOMENTS: Final = frozenset([Kind.DATE, Kind.DATETIME])
 
 
-@dataclass(frozen=True, slots=True)
-class Type:
+class Type(Struct, frozen=True):
     kind: Kind
     engine: str
     """The name of the DuckDB type that represents this type."""
@@ -119,8 +120,7 @@ def datetime(places: int) -> Type:
     return Type(Kind.DATETIME, "TIMESTAMP", places)
 
 
-@dataclass(frozen=True, slots=True)
-class Quotient:
+class Quotient(Struct, frozen=True):
     """The exact number `dividend / divisor * 10 ** exponent`, whose operands can be repeated."""
 
     dividend: Value
@@ -130,8 +130,7 @@ class Quotient:
     exponent: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Value:
+class Value(Struct, frozen=True):
     """A translated expression, consisting of its DuckDB SQL and its MySQL type.
 
     The SQL can be embedded in a larger expression without adding parentheses.
@@ -191,11 +190,22 @@ class Value:
     """The original string, if this binary string is the result of `BINARY x`."""
     microseconds: str = ""
     """SQL for a TIME value in microseconds. Unlike `sql`, it can be negative or exceed 24 hours."""
-    is_function_result: bool = field(default=False, compare=False)
+    is_function_result: bool = False
     """Whether a function or a cast returns this date or datetime.
 
     `sql` does not always show this, because the translation omits calls that change nothing.
     """
+
+    def __eq__(self, other: object) -> bool:
+        """Compare all fields except for the last, `is_function_result`."""
+        return (
+            isinstance(other, Value)
+            and self.sql == other.sql
+            and astuple(self)[:-1] == astuple(other)[:-1]
+        )
+
+    def __hash__(self) -> int:
+        return hash(self.sql)
 
     @property
     def kind(self) -> Kind:

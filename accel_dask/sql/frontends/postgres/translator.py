@@ -2,70 +2,116 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+import dataclasses
+import re
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import replace
-from functools import partial
+from typing import Any, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql.cache import (
-    DEFAULT_BUDGET,
-    TREE_BYTES_PER_CHARACTER,
-    BoundedCache,
-    CacheBudget,
-    Turn,
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.sql.cache import Turn
+from accel_dask.sql.frontends.cache.layouts import Divider, Layout, undivided
+from accel_dask.sql.frontends.cache.reads import ReadLog
+from accel_dask.sql.frontends.cache.translations import (
+    Bound,
+    CachingTranslator,
+    Compiled,
+    Defer,
+    NotSeparable,
+    Predicate,
+    Values,
 )
-from accel_dask.sql.frontends.cache.translations import TranslationCache
-from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, parse
+from accel_dask.sql.frontends.postgres import types
+from accel_dask.sql.frontends.postgres.syntax.expressions import ExpressionParser
+from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, Script, parse
+from accel_dask.sql.frontends.postgres.syntax.tokens import Kind, Tokens
 from accel_dask.sql.frontends.postgres.syntax.tree import (
+    Constant,
     Declare,
+    Expression,
+    Operation,
     QueryText,
     QueryTree,
     SessionCall,
     Statement,
 )
-from accel_dask.sql.frontends.postgres.templates import (
-    NOT_INPUTS,
-    Metadata,
-    translate_template,
-    with_metadata,
-)
 from accel_dask.sql.frontends.postgres.translate.catalog_tables import asks_for_public
-from accel_dask.sql.frontends.postgres.translate.context import Context
+from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
+from accel_dask.sql.frontends.postgres.translate.expressions import Expressions
 from accel_dask.sql.frontends.postgres.translate.queries import (
+    SESSION_FUNCTIONS,
     Translation,
     session_function,
     translate,
 )
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, POSTGRES, Fingerprint
+from accel_dask.sql.frontends.postgres.translate.scope import Scope
+from accel_dask.sql.frontends.postgres.translate.tracing import compile_by_tracing
+from accel_dask.sql.frontends.postgres.translate.values import Value, negated
+from accel_dask.sql.frontends.postgres.types import PgType
+from accel_dask.sql.lexer.fingerprint import POSTGRES, LiteralValue
 from accel_dask.sql.lexer.rules import WHITESPACE
 
+_QUERY: Final = re.compile(r"(?:select|with)\b|\(", re.IGNORECASE)
 
-class PostgresTranslator:
-    """Translates the PostgreSQL statements of one tenant to DuckDB's SQL. Thread-safe.
+_Builder = Callable[[Sequence[Any]], Any]
+"""Returns a syntax tree, given the values of its literals."""
 
-    Translations are cached. Statements that differ only in their literals have the same *form*, and
-    share a cache entry.
 
-    The `turn` argument lets the caller limit concurrent compilation. Parsing and translation run
-    inside this context manager. A cache hit does not enter it.
-    """
+class _Result(NamedTuple):
+    translation: Translation
+    datasets: Mapping[str, Sequence[Column]]
+    parameter_types: Sequence[PgType]
 
-    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
-        self._translations = TranslationCache[Context, Metadata](budget.split(4, 3), NOT_INPUTS)
-        self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(16))
-        """A cache of parsed statements, keyed by the SQL text. A text that consists of a single
-        query is not stored here.
-        """
-        self._query_forms = BoundedCache[Hashable, bool](budget.split(16))
-        """The statement forms that are known to consist of a single query. `split` does not need to
-        parse a text that has one of these forms.
-        """
-        self._trees = BoundedCache[str, QueryTree](budget.split(8))
-        """The syntax trees from `split`, so that `translate` need not parse a query again."""
-        self._last_form = "", POSTGRES.fingerprint("")
 
-    def split(self, text: str, turn: Turn = nullcontext) -> tuple[Statement, ...]:
+class _Predicate(NamedTuple):
+    build: _Builder
+    parameters: Sequence[int]
+    """The number of each occurrence of a parameter."""
+
+
+class _Clause(NamedTuple):
+    """The state of a translation when it reached a WHERE clause."""
+
+    scope: Scope
+    columns: dict[tuple[str, ...], Value]
+    """The columns that have been looked up in `scope`."""
+    datasets: Mapping[str, Sequence[Column]]
+    reads_catalog: bool
+
+
+class _ClauseScope(Scope, frozen=True, kw_only=True):
+    """The scope of a predicate that is translated after the rest of its query."""
+
+    clause: _Clause
+
+    def column(self, parts: Sequence[str]) -> Value:
+        key = tuple(parts)
+        found = self.clause.columns.get(key)
+        if found is None:
+            found = self.clause.scope.column(parts)
+            if len(key) < 3:  # Any schema name is accepted, so such keys are unlimited.
+                self.clause.columns[key] = found
+        return found
+
+    def whole_row(self, node: Expression) -> None:
+        if self.clause.scope.whole_row(node):  # This can change the FROM clause.
+            raise NotSeparable
+
+
+class PostgresTranslator(CachingTranslator[Context, _Result]):
+    """Translates the PostgreSQL statements of one tenant to DuckDB's SQL. Thread-safe."""
+
+    _LEXICON = POSTGRES
+    _DIVIDER = Divider(POSTGRES, '"', ["or"])
+    _NOT_INPUTS = frozenset(
+        ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "defer"]
+    )
+
+    def split(self, text: str, compile_lock: Turn = nullcontext) -> tuple[Statement, ...]:
         """Split `text` into statements, and check the syntax of each.
 
         The check is skipped if `text` is a single query that was seen before with other literals.
@@ -76,24 +122,11 @@ class PostgresTranslator:
                 read-only.
             RecursionError: If a statement is nested too deeply.
         """
-        query = text.lstrip(WHITESPACE).rstrip(WHITESPACE + ";")
-        key = self._form(query).key
-        if len(text) <= MAX_TEXT and self._query_forms.get(key):
-            return (QueryText(query),)
-        if (statements := self._scripts.get(text)) is not None:
-            return statements
-        with turn():
-            statements, trees = parse(text)
-            statements = tuple(_with_session_calls(statement, trees) for statement in statements)
-        if statements != (QueryText(query),):
-            self._scripts.put(text, statements, TREE_BYTES_PER_CHARACTER * len(text))
-            return statements
-        self._query_forms.put(key, value=True, size=2 * len(query))
-        if text.startswith(query):  # Otherwise the offsets in the tree do not apply to `query`.
-            self._trees.put(query, trees[query], TREE_BYTES_PER_CHARACTER * len(query))
-        return statements
+        return self._run(compile_lock, self._split, text)
 
-    def translate(self, text: str, context: Context, turn: Turn = nullcontext) -> Translation:
+    def translate(
+        self, text: str, context: Context, compile_lock: Turn = nullcontext
+    ) -> Translation:
         """Translate the query `text` to DuckDB's SQL.
 
         Record the query's datasets in `context.datasets`. Record the inferred parameter types in
@@ -103,55 +136,177 @@ class PostgresTranslator:
             AccelError: If `text` is not exactly one valid and supported query.
             RecursionError: If the query is nested too deeply.
         """
-        form, parameters = self._form(text), context.parameters
-        kinds, text_values = tuple(parameters.kinds), parameters.text_values
-        values = [*POSTGRES.values(form), *(text_values or ())]
         context.asks_for_public = asks_for_public(text, context)
-        key = (
-            form.key,
-            context.asks_for_public,
-            text_values is None,
-            len(values),
-            *[(kind.name, kind.engine) for kind in kinds],
+        given = context.parameters
+        sql, result = self._run(
+            compile_lock, self._translate, text, context, given.text_values, given
         )
-        if found := self._translations.find(key, values, context, turn):
-            sql, (translation, datasets, inferred) = found
-            context.datasets.update(datasets)
-            context.reads_catalog, parameters.kinds[:] = translation.reads_catalog, inferred
-            return replace(translation, sql=sql)
-        with turn():
-            tree = self._trees.get(form.text) or _parse_query(form.text)
-            translation = translate(tree, context)
-            self._translations.learn(
-                key,
-                values,
-                context,
-                with_metadata(translation, context),
-                partial(translate_template, tree, form, context, kinds),
-                len(text),
-            )
-            return translation
+        context.datasets.update(result.datasets)
+        context.reads_catalog = result.translation.reads_catalog
+        context.parameters.kinds[:] = result.parameter_types
+        return replace(result.translation, sql=sql)
 
-    def _form(self, text: str) -> Fingerprint:
-        """Return the statement form of `text`, in which placeholders replace the literals.
+    def _split(self, text: str, *, is_locked: bool) -> tuple[Statement, ...]:
+        query = QueryText(text.lstrip(WHITESPACE).rstrip(WHITESPACE + ";"))
+        fingerprint = self._fingerprint(query.text)
+        is_single = (
+            len(text) <= MAX_TEXT
+            and _QUERY.match(fingerprint.text)
+            and ";" not in "".join(fingerprint.key)
+        )
+        if is_single and self._divide(fingerprint, is_locked=is_locked):
+            return (query,)
+        whole = undivided(fingerprint.text if is_single else text)
+        script: Script = self._query(whole, (), is_locked=is_locked).tree
+        is_query = is_single and isinstance(script.statements[0], QueryText)
+        return (query,) if is_query else script.statements
 
-        The latest result is cached, because `split` and `translate` usually receive the same text,
-        one call after the other.
-        """
-        last_text, form = self._last_form
-        if text != last_text:
-            form = POSTGRES.fingerprint(text)
-            if len(text) <= MAX_LENGTH:
-                self._last_form = text, form
-        return form
+    def _parse_query(self, text: str, *, has_markers: bool) -> Script:
+        if has_markers and any(map(text.lower().__contains__, SESSION_FUNCTIONS)):
+            raise NotSeparable  # Some calls are recognized by their WHERE clause.
+        statements, trees = parse(text)
+        return Script(tuple(_with_session_calls(one, trees) for one in statements), trees)
 
+    def _parse_predicate(
+        self, text: str, indexes: Mapping[int, int], values: Sequence[LiteralValue]
+    ) -> Predicate:
+        tokens, replaceable = Tokens(text), set[int]()
+        parser = ExpressionParser(tokens, _no_subquery)
+        node = parser.operand()
+        is_connective = tokens.peek().kind is not Kind.END
+        if is_connective:
+            node = parser.expression(left=node)
+        if tokens.peek().kind is not Kind.END:
+            raise NotSeparable
+        build = _builder(node, indexes, values, replaceable) or (lambda _: node)
+        numbers = [int(number) for number in tokens.texts(Kind.PARAMETER)]
+        return Predicate(_Predicate(build, numbers), replaceable, is_connective)
 
-def _parse_query(text: str) -> QueryTree:
-    match parse(text):
-        case (QueryText(query),), trees:
-            return trees[query]
-        case _:
+    def _inputs(self, tree: Script, options: Parameters, layout: Layout, bound: Bound) -> Hashable:  # noqa: ARG002
+        kinds, values = options.kinds, options.text_values
+        if not kinds and not values and not layout.parameter_count:
+            return values is None
+        # The inferred type of a parameter depends on the order of translation.
+        if bound and (types.UNKNOWN in kinds or len(kinds) < layout.parameter_count):
+            raise NotSeparable
+        own = layout.rest.parameters
+        used = values and [x if own is None or n in own else None for n, x in enumerate(values)]
+        return used if used is None else tuple(used), *[(kind.name, kind.engine) for kind in kinds]
+
+    def _translate_query(
+        self,
+        tree: Script,
+        context: Context,
+        log: ReadLog,
+        inputs: Hashable,  # noqa: ARG002
+        defer: Defer | None,
+    ) -> tuple[str, _Result]:
+        if len(tree.statements) != 1 or not isinstance(tree.statements[0], QueryText | SessionCall):
             raise InvalidQuery("The SQL text must consist of exactly one query.")
+        own = _copy(context, {})
+
+        def condition(index: int, scope: Scope) -> Value:
+            assert defer is not None
+            # The CTEs are dropped, because they refer to the session.
+            names = None
+            for level in reversed(list(scope.levels())):
+                names = Scope(level.source, names)
+            clause = _Clause(names or Scope(), {}, dict(own.datasets), own.reads_catalog)
+            return Value(defer(index, clause), types.BOOL)
+
+        own.defer = condition if defer else None
+        (query,) = tree.trees.values()
+        found = translate(query, log.observe(own))
+        return found.sql, _Result(replace(found, sql=""), own.datasets, own.parameters.kinds)
+
+    def _translate_predicate(
+        self,
+        tree: _Predicate,
+        scope: _Clause,
+        context: Context,
+        values: Values,
+        log: ReadLog | None = None,
+    ) -> str:
+        own, names = _copy(context, scope.datasets), _ClauseScope(clause=scope)
+        if tree.parameters:
+            texts = [None] * len(own.parameters.kinds)
+            for number, value in zip(tree.parameters[::-1], values[::-1], strict=False):
+                if number > 0:
+                    texts[number - 1] = value
+            own.parameters = Parameters(own.parameters.kinds, texts)
+        expressions = Expressions(log.observe(own) if log else own, names, _no_subquery)
+        sql = expressions.condition(tree.build(values))
+        if own.reads_catalog > scope.reads_catalog or own.has_aliases or names.usage.aggregates:
+            raise NotSeparable
+        return sql
+
+    def _compile_predicate(
+        self, tree: _Predicate, scope: _Clause, context: Context, values: Values, log: ReadLog
+    ) -> Compiled:
+        if len(set(tree.parameters)) < len(tree.parameters):
+            raise NotSeparable
+        return compile_by_tracing(
+            lambda variables: self._translate_predicate(tree, scope, context, variables, log),
+            values,
+        )
+
+
+def _copy(context: Context, datasets: Mapping[str, Sequence[Column]]) -> Context:
+    """Return a context with the inputs of `context`, in which nothing has been translated."""
+    return Context(
+        principal=context.principal,
+        settings=context.settings,
+        process_id=context.process_id,
+        columns_of=context.columns_of,
+        parameters=Parameters(list(context.parameters.kinds), context.parameters.text_values),
+        check=context.check,
+        asks_for_public=context.asks_for_public,
+        datasets=dict(datasets),
+    )
+
+
+def _no_subquery(*_: object) -> Any:
+    raise NotSeparable
+
+
+def _builder(
+    node: Any, indexes: Mapping[int, int], values: Sequence[LiteralValue], replaceable: set[int]
+) -> _Builder | None:
+    """Return a function that copies `node` with new literals, or None if it has no literals.
+
+    `indexes` maps each literal's offset to its index in `values`. The indexes of the literals that
+    the function replaces are added to `replaceable`.
+    """
+    match node:
+        case Constant(str(text), kind, offset) if offset in indexes:
+            index = indexes[offset]
+            if isinstance(values[index], tuple):
+                return None
+            replaceable.add(index)
+            # The parser includes a minus sign in the number that follows it.
+            if kind == "number" and text[0] == "-":
+                return lambda new: Constant(negated(new[index]).text, kind)
+            return lambda new: Constant(new[index], kind)
+        case Operation("in", (left, Constant(_, kind, offset), *_)) if (
+            offset in indexes and isinstance(values[indexes[offset]], tuple)
+        ):
+            index = indexes[offset]
+            replaceable.add(index)
+            first = _builder(left, indexes, values, replaceable) or (lambda _: left)
+            return lambda new: Operation(
+                "in", (first(new), *[Constant(item, kind) for item in new[index]])
+            )
+        case tuple() | Struct():
+            children = node if isinstance(node, tuple) else astuple(node)
+        case _:
+            return None
+    pairs = [(child, _builder(child, indexes, values, replaceable)) for child in children]
+    if not any(build for _, build in pairs):
+        return None
+    if isinstance(node, tuple):
+        return lambda new: tuple([build(new) if build else child for child, build in pairs])
+    create = type(node)
+    return lambda new: create(*[build(new) if build else child for child, build in pairs])
 
 
 def _with_session_calls(statement: Statement, trees: Mapping[str, QueryTree]) -> Statement:
@@ -159,6 +314,6 @@ def _with_session_calls(statement: Statement, trees: Mapping[str, QueryTree]) ->
         case QueryText(text) if found := session_function(trees[text]):
             return SessionCall(*found)
         case Declare(query=QueryText(text)) if found := session_function(trees[text]):
-            return replace(statement, query=SessionCall(*found))
+            return dataclasses.replace(statement, query=SessionCall(*found))
         case _:
             return statement

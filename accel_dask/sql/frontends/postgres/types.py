@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.types import Kind, Type
@@ -12,26 +14,31 @@ from accel_dask.sql.types import Kind, Type
 MAX_DIGITS: Final = 38
 
 
-@dataclass(frozen=True, slots=True)
-class PgType:
+class PgType(Struct, frozen=True):
     """A PostgreSQL type and the DuckDB type (`engine`) that represents it.
 
     Two types are equal if they have the same name, even if their precision or DuckDB type differs.
     """
 
     name: str
-    oid: int = field(compare=False)
-    array_oid: int = field(compare=False)
-    size: int = field(compare=False)
+    oid: int
+    array_oid: int
+    size: int
     """The size in bytes, or -1 for a variable-length type."""
-    category: str = field(compare=False)
+    category: str
     """The category code, as in `pg_type.typcategory`."""
-    engine: str = field(compare=False)
-    long_name: str = field(default="", compare=False)
-    scale: int = field(default=0, compare=False)
-    precision: int = field(default=0, compare=False)
+    engine: str
+    long_name: str = ""
+    scale: int = 0
+    precision: int = 0
     """The declared precision of a numeric, or 0 if none was declared."""
-    element: PgType | None = field(default=None, compare=False)
+    element: PgType | None = None
+
+    def __eq__(self, other: Any) -> bool:
+        return other.__class__ is PgType and self.name == other.name
+
+    def __hash__(self) -> int:
+        return hash(self.name)
 
     def __str__(self) -> str:
         return self.long_name or self.name
@@ -178,7 +185,7 @@ def widened(kind: PgType) -> PgType:
     """
     if kind.element:
         return array_of(widened(kind.element))
-    return numeric(kind.scale) if kind == NUMERIC else BY_NAME.get(kind.name, kind)
+    return numeric(kind.scale) if kind.name == "numeric" else BY_NAME.get(kind.name, kind)
 
 
 class Field(NamedTuple):

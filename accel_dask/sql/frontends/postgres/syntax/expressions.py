@@ -62,11 +62,16 @@ class ExpressionParser:
         self._tokens = tokens
         self._query = query
 
-    def expression(self, above: int = 0) -> Expression:
-        left = self._prefixed()
+    def expression(self, above: int = 0, left: Expression | None = None) -> Expression:
+        """Parse an expression. `left` is its first operand, if that has already been parsed."""
+        left = left or self._prefixed()
         while (level := self._precedence()) > above:
             left = self._infix(left, level)
         return left
+
+    def operand(self) -> Expression:
+        """Parse an operand of AND."""
+        return self.expression(_AND)
 
     def order_by(self) -> tuple[SortKey, ...]:
         return self._tokens.listed(self._sort_key) if self._tokens.take("order by") else ()
@@ -256,9 +261,7 @@ class ExpressionParser:
         if to.name == "interval" and (
             unit := tokens.take("year", "month", "day", "hour", "minute", "second")
         ):
-            if not text.lstrip("+-").isdecimal():
-                raise not_supported("this form of INTERVAL", "use INTERVAL '1 day 2 hours'")
-            return Cast(Constant(f"{text} {unit}"), to)
+            return Cast(Operation("interval", (Constant(text, offset=offset), Constant(unit))), to)
         return Cast(Constant(text, offset=offset), to)
 
     def _named(self) -> Expression:

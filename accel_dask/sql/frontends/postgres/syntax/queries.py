@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.errors import ReadOnly
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported

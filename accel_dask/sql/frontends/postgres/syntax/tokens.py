@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from enum import Enum
+from functools import cache
 from typing import Final, NamedTuple, TypeVar
 
 from accel_dask.errors import InvalidQuery
@@ -129,6 +130,15 @@ def _unescaped(found: re.Match[str]) -> str:
     return chr(code)
 
 
+@cache
+def _by_first_word(phrases: tuple[str, ...]) -> dict[str, list[tuple[str, list[str]]]]:
+    """Return each phrase and its words, grouped by the first word. The phrases are constants."""
+    found: dict[str, list[tuple[str, list[str]]]] = {}
+    for phrase in phrases:
+        found.setdefault(phrase.split()[0], []).append((phrase, phrase.split()))
+    return found
+
+
 class Tokens:
     """A cursor over the tokens of SQL text. An unexpected token raises InvalidQuery."""
 
@@ -143,6 +153,10 @@ class Tokens:
     def offset(self) -> int:
         """The next token's offset in the SQL text, or the text's length if no tokens remain."""
         return self._offsets[self.at]
+
+    def texts(self, kind: Kind) -> list[str]:
+        """Return the text of all tokens of one kind."""
+        return [token.text for token in self._tokens if token.kind is kind]
 
     def peek(self, ahead: int = 0) -> Token:
         at = self.at + ahead
@@ -174,13 +188,10 @@ class Tokens:
         "" if no phrase matches.
         """
         at, keys = self.at, self._keys
-        first = keys[at] if at < len(keys) else ""
-        for phrase in phrases:
-            if phrase.startswith(first):
-                words = phrase.split()
-                if keys[at : at + len(words)] == words:
-                    self.at += len(words)
-                    return phrase
+        for phrase, words in _by_first_word(phrases).get(keys[at], ()) if at < len(keys) else ():
+            if keys[at : at + len(words)] == words:
+                self.at += len(words)
+                return phrase
         return ""
 
     def expect(self, *phrases: str) -> str:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+
+from msgspec import Struct
 
 from accel_dask.sql.frontends.postgres.types import Field
 
 
-@dataclass(frozen=True, slots=True)
-class Constant:
+class Constant(Struct, frozen=True):
     text: str | None
     kind: str = "string"
     """The constant's kind: `string`, `number` or `boolean`.
@@ -18,61 +17,47 @@ class Constant:
     NULL also has the kind `string`, because PostgreSQL treats both NULL and a quoted string as
     untyped.
     """
-    offset: int = field(default=-1, compare=False)
+    offset: int = -1
     """The offset of the constant in the SQL text, or -1 if the parser generated the constant."""
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Constant) and (self.text, self.kind) == (other.text, other.kind)
 
-@dataclass(frozen=True, slots=True)
-class Deferred:
-    """A placeholder for a WHERE predicate that the translation cache translates separately.
-
-    The parser never produces this node.
-    """
-
-    translate: Callable[[Any], Any]
-    """A function that translates the predicate. It takes the `Expressions` translator of the WHERE
-    clause and returns a `Value`.
-    """
+    def __hash__(self) -> int:
+        return hash(self.text)
 
 
-@dataclass(frozen=True, slots=True)
-class Parameter:
+class Parameter(Struct, frozen=True):
     number: int
 
 
-@dataclass(frozen=True, slots=True)
-class Name:
+class Name(Struct, frozen=True):
     parts: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Star:
+class Star(Struct, frozen=True):
     table: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class TypeName:
+class TypeName(Struct, frozen=True):
     name: str
     modifiers: tuple[int, ...] = ()
     is_array: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Cast:
+class Cast(Struct, frozen=True):
     value: Expression
     to: TypeName
 
 
-@dataclass(frozen=True, slots=True)
-class Operation:
+class Operation(Struct, frozen=True):
     """An operator, or similar syntax such as `and`, `is null`, `in`, `array`, `row` or `[]`."""
 
     operator: str
     operands: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Quantified:
+class Quantified(Struct, frozen=True):
     """A comparison such as `left = ANY (right)`, where `right` is an array or a subquery."""
 
     operator: str
@@ -81,15 +66,13 @@ class Quantified:
     right: Expression
 
 
-@dataclass(frozen=True, slots=True)
-class SortKey:
+class SortKey(Struct, frozen=True):
     value: Expression
     is_descending: bool
     nulls_first: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Window:
+class Window(Struct, frozen=True):
     base: str = ""
     partition: tuple[Expression, ...] = ()
     order: tuple[SortKey, ...] = ()
@@ -97,8 +80,7 @@ class Window:
     """The keywords and offset expressions of the frame clause, in order."""
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(Struct, frozen=True):
     name: str
     arguments: tuple[Expression, ...] = ()
     is_distinct: bool = False
@@ -108,28 +90,24 @@ class Call:
     window: Window | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
+class Case(Struct, frozen=True):
     subject: Expression | None
     branches: tuple[tuple[Expression, Expression], ...]
     otherwise: Expression
 
 
-@dataclass(frozen=True, slots=True)
-class Subquery:
+class Subquery(Struct, frozen=True):
     query: QueryTree
     kind: str = ""
     """The subquery's kind: `exists`, `array`, or the empty string for a scalar subquery."""
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(Struct, frozen=True):
     value: Expression
     alias: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Table:
+class Table(Struct, frozen=True):
     """An item of a FROM or WITH clause."""
 
     source: Name | Call | QueryTree
@@ -141,8 +119,7 @@ class Table:
     """The percentage of a TABLESAMPLE clause."""
 
 
-@dataclass(frozen=True, slots=True)
-class Join:
+class Join(Struct, frozen=True):
     kind: str
     left: Table | Join
     right: Table | Join
@@ -151,8 +128,7 @@ class Join:
     is_natural: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Select:
+class Select(Struct, frozen=True):
     targets: tuple[Target, ...]
     tables: tuple[Table | Join, ...] = ()
     distinct: tuple[Expression, ...] | None = None
@@ -163,20 +139,17 @@ class Select:
     windows: tuple[tuple[str, Window], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Values:
+class Values(Struct, frozen=True):
     rows: tuple[tuple[Expression, ...], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class SetOperation:
+class SetOperation(Struct, frozen=True):
     operator: str
     left: QueryTree
     right: QueryTree
 
 
-@dataclass(frozen=True, slots=True)
-class QueryTree:
+class QueryTree(Struct, frozen=True):
     body: Select | Values | SetOperation
     ctes: tuple[Table, ...] = ()
     is_recursive: bool = False
@@ -278,17 +251,7 @@ class Release:
 
 
 Expression = (
-    Constant
-    | Parameter
-    | Name
-    | Star
-    | Cast
-    | Operation
-    | Quantified
-    | Call
-    | Case
-    | Subquery
-    | Deferred
+    Constant | Parameter | Name | Star | Cast | Operation | Quantified | Call | Case | Subquery
 )
 Statement = (
     QueryText

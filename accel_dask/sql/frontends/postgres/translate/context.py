@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from accel_dask.errors import TextLimit
 from accel_dask.model.datasets.snapshot import Column
@@ -49,6 +49,8 @@ class Context:
     datasets: dict[str, Sequence[Column]] = field(default_factory=dict)
     """The columns of each dataset that the statement reads, by dataset name."""
     reads_catalog: bool = False
+    defer: Callable[[int, Any], Any] | None = None
+    """Returns the `Value` for a marker of the translation cache, given its index and `Scope`."""
     _aliases: int = 0
     _work: int = 0
 

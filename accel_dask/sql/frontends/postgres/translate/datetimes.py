@@ -9,10 +9,11 @@ import datetime as dt
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from itertools import groupby
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from typing import Final
 
+from msgspec.structs import replace
+
+from accel_dask.sql.frontends.cache.layouts import MARKER
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -14,7 +16,6 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     Case,
     Cast,
     Constant,
-    Deferred,
     Expression,
     Name,
     Operation,
@@ -62,6 +63,7 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     array,
     composed,
     constant,
+    counted_interval,
     listed,
     null,
     number,
@@ -200,14 +202,14 @@ class Expressions:
     def value(self, node: Expression) -> Value:
         context = self._context
         match node:
-            case Constant(str(text), "number"):
-                value = number(text)
+            case Constant(text, "number"):
+                value = number(text or "")
             case Constant(text, kind):
                 value = constant(text, types.BOOL if kind == "boolean" else types.UNKNOWN)
             case Parameter(index):
                 value = self._parameter(index)
-            case Deferred():
-                value = node.translate(self)
+            case Name((name,)) if name[0] == MARKER and context.defer:
+                value = context.defer(int(name[1:]), self.scope)
             case Name(parts):
                 value = self.column(self.scope.column(parts))
             case Cast(inner, to):
@@ -282,6 +284,8 @@ class Expressions:
 
     def _cast(self, node: Expression, to: TypeName) -> Value:
         match node, to:
+            case Operation("interval", (Constant(text), Constant(str(unit)))), _:
+                return counted_interval(text or "", unit)
             case (
                 Operation("||", (count, Constant(str(unit))))
                 | Call("concat", (count, Constant(str(unit)))),

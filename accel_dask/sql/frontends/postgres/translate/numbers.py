@@ -6,9 +6,10 @@ invalid operations return infinity or NaN instead of raising an error.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.postgres import types

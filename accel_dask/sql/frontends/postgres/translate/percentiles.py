@@ -9,8 +9,9 @@ where it is certain to find the same row.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from fractions import Fraction
+
+from msgspec import Struct
 
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -26,8 +27,7 @@ from accel_dask.sql.frontends.postgres.translate.values import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class _Rows:
+class _Rows(Struct, frozen=True):
     """The sorted input of a percentile. `tail` is the SQL of the call's FILTER clause."""
 
     key: Value

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
 from typing import Final, assert_never
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.sql.frontends.postgres import types
@@ -44,7 +46,7 @@ from accel_dask.sql.frontends.postgres.translate.tables import Tables
 from accel_dask.sql.frontends.postgres.translate.values import Value, listed, null
 from accel_dask.sql.frontends.postgres.types import Field
 
-_SESSION_FUNCTIONS: Final = {
+SESSION_FUNCTIONS: Final = {
     "set_config": (types.TEXT, (types.TEXT, types.TEXT, types.BOOL)),
     "pg_cancel_backend": (types.BOOL, (types.INT4,)),
     "pg_terminate_backend": (types.BOOL, (types.INT4,)),
@@ -52,8 +54,7 @@ _SESSION_FUNCTIONS: Final = {
 """The result and parameter types of each function that affects a session."""
 
 
-@dataclass(frozen=True, slots=True)
-class Translation:
+class Translation(Struct, frozen=True):
     """A translated query: its DuckDB SQL, and the PostgreSQL names and types of its columns."""
 
     sql: str
@@ -109,13 +110,13 @@ def session_function(query: QueryTree) -> tuple[Call, Field] | None:
     """
     match query.body:
         case Select((Target(Call(name) as call, alias),) as targets, tables, where=where) if (
-            name in _SESSION_FUNCTIONS and query == QueryTree(Select(targets, tables, where=where))
+            name in SESSION_FUNCTIONS and query == QueryTree(Select(targets, tables, where=where))
         ):
-            column = Field(alias or name, _SESSION_FUNCTIONS[name][0])
+            column = Field(alias or name, SESSION_FUNCTIONS[name][0])
         case _:
             return None
     match call.arguments, tables, where:
-        case _, (), None if len(call.arguments) == len(_SESSION_FUNCTIONS[name][1]):
+        case _, (), None if len(call.arguments) == len(SESSION_FUNCTIONS[name][1]):
             return call, column
         case (Name(("pid",)),), (Table(Name(("pg_stat_activity",))),), Operation(
             "=", (Name(("pid",)), process)
@@ -135,7 +136,7 @@ def constant_arguments(call: Call, context: Context) -> tuple[str | None, ...]:
     The values are returned in PostgreSQL's text format.
     """
     expressions = Expressions(context, Scope(), _Queries(context).relation)
-    pairs = zip(call.arguments, _SESSION_FUNCTIONS[call.name][1], strict=False)
+    pairs = zip(call.arguments, SESSION_FUNCTIONS[call.name][1], strict=False)
     return tuple(
         convert(context, expressions.value(node), kind).known("an argument of this function")
         for node, kind in pairs

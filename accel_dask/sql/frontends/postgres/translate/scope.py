@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+
+from msgspec import Struct, field
 
 from accel_dask.errors import InvalidQuery, UnknownTable
 from accel_dask.model.names import quoted
@@ -35,8 +36,7 @@ class Output(NamedTuple):
     value: Value
 
 
-@dataclass(frozen=True, slots=True)
-class Relation:
+class Relation(Struct, frozen=True):
     """A translated query. In DuckDB's SQL, its columns are named `_1`, `_2` and so on."""
 
     sql: str
@@ -59,8 +59,7 @@ class NumberedRows(NamedTuple):
     position: str
 
 
-@dataclass(slots=True)
-class Presence:
+class Presence(Struct):
     """Distinguishes the real rows of a FROM item from the all-NULL rows that an outer join adds."""
 
     marker: str = "true"
@@ -71,8 +70,7 @@ class Presence:
     """Whether the query uses whole rows of the item, as in `count(t.*)`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Source:
+class Source(Struct, frozen=True):
     """A translated FROM clause, or a part of a FROM clause."""
 
     sql: str = ""
@@ -95,8 +93,7 @@ class Source:
     """The hidden column `tableoid` of each system catalog in `tables`."""
 
 
-@dataclass(slots=True)
-class Usage:
+class Usage(Struct):
     """Records the column references and aggregates found so far while translating one SELECT."""
 
     references: int = 0
@@ -108,8 +105,7 @@ class Usage:
     """Whether an aggregate needs the row numbers of a sorted subquery (see `Source.numbered`)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Scope:
+class Scope(Struct, frozen=True):
     """The tables and columns that are visible in one SELECT. `outer` is the enclosing query's
     scope.
     """

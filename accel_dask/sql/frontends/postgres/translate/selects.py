@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from accel_dask.errors import InvalidQuery, QueryError, TextLimit
 from accel_dask.sql.frontends.postgres import types
@@ -315,6 +317,6 @@ def _has_total(node: Select) -> bool:
 def _has_aggregate(node: object) -> bool:
     if isinstance(node, Call) and is_aggregate(node):
         return True
-    if is_dataclass(node) and not isinstance(node, Subquery):
-        return any(_has_aggregate(getattr(node, part.name)) for part in fields(node))
+    if isinstance(node, Struct) and not isinstance(node, Subquery):
+        return _has_aggregate(astuple(node))
     return isinstance(node, tuple) and any(map(_has_aggregate, node))

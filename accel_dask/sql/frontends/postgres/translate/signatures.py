@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
 from itertools import product
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State
@@ -45,8 +47,7 @@ _REWRITES: Final = {
 """How to express some unsupported functions and operators in PostgreSQL's SQL."""
 
 
-@dataclass(frozen=True, slots=True)
-class Signature:
+class Signature(Struct, frozen=True):
     name: str
     parameters: tuple[str, ...]
     """The type name of each parameter, or one of the pseudo-types `any` and `array`."""

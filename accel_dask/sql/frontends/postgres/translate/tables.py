@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
 from accel_dask.model.names import quoted

@@ -7,10 +7,12 @@ import math
 import re
 import zoneinfo
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
 from decimal import Decimal
 from itertools import islice
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from accel_dask.errors import TextLimit
 from accel_dask.model.names import quoted_text
@@ -28,6 +30,7 @@ from accel_dask.sql.frontends.postgres.literals import (
     trimmed,
 )
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
+from accel_dask.sql.frontends.postgres.translate.tracing import string_literal, traceable
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.frontends.raised_errors import failing_cast
 from accel_dask.sql.lexer.rules import QUOTED_NAME
@@ -35,11 +38,15 @@ from accel_dask.sql.lexer.rules import QUOTED_NAME
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
 _COLUMN: Final = re.compile(rf"_t\d+\.(?:_\d+|{QUOTED_NAME})")
+_ISO: Final = re.compile(
+    r"\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d(?:\.0{1,6})?(?:Z|\+00(?::00)?)?)?",
+    re.ASCII,
+)
+"""Matches a date, or a timestamp in whole seconds that is local or in UTC."""
 _NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|avg|min|max)\(")
 
 
-@dataclass(frozen=True, slots=True)
-class Value:
+class Value(Struct, frozen=True):
     """A translated expression, consisting of its DuckDB SQL and its PostgreSQL type.
 
     The SQL can be embedded in a larger expression without adding parentheses.
@@ -139,7 +146,7 @@ class Value:
         matter.
         """
         is_exact = self.type in types.INTEGERS or self.type == types.NUMERIC
-        return replace(self, sql=_signed(self.text)) if self.text and is_exact else self
+        return replace(self, sql=_digits(self.text).sql) if self.text and is_exact else self
 
 
 def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Value:
@@ -208,13 +215,31 @@ def null(kind: PgType) -> Value:
     return Value("NULL" if kind == types.UNKNOWN else f"CAST(NULL AS {kind.engine})", kind, True)
 
 
+@traceable
 def number(text: str) -> Value:
     """Return a numeric literal with the type that PostgreSQL gives it."""
+    if len(text) < 10 and text.isdecimal() and text.isascii():  # the common case
+        digits = str(int(text))
+        return Value(digits, types.INT4, True, digits)
     if re.fullmatch(r"-?\d{1,19}", text):
         for kind in types.INT4, types.INT8:
             if _fits(int(text), kind):
                 return constant(text, kind)
     return constant(text, types.NUMERIC)
+
+
+@traceable
+def negated(digits: str) -> Value:
+    """Return an untyped constant whose text is `digits` with a minus sign."""
+    return constant(f"-{digits}", types.UNKNOWN)
+
+
+@traceable
+def counted_interval(count: str, unit: str) -> Value:
+    """Return the constant `INTERVAL 'count' unit`."""
+    if not count.lstrip("+-").isdecimal():
+        raise not_supported("this form of INTERVAL", "use INTERVAL '1 day 2 hours'")
+    return constant(f"{count} {unit}", types.INTERVAL)
 
 
 def array(items: Sequence[Value], element: PgType) -> Value:
@@ -239,6 +264,14 @@ def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
     if text is None:
         return null(kind)
     kind = types.widened(kind)
+    if kind.engine == "VARCHAR" and kind is not types.CHAR:
+        sql = string_literal(text)
+        return Value(sql, kind, True, text)
+    return _parsed(text, kind, zone)
+
+
+@traceable
+def _parsed(text: str, kind: PgType, zone: str) -> Value:
     try:
         if kind.element:
             items = islice(read_array(text), MAX_ITEMS + 1)
@@ -251,11 +284,11 @@ def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
             f'Invalid input syntax for type {kind}: "{text[:60]}" ({error}).'
         ) from error
     sql = quoted_text(text)
-    if kind == types.BOOL:
+    if kind is types.BOOL:
         sql = text
-    elif kind == types.BYTEA:
+    elif kind is types.BYTEA:
         sql = f"unhex('{text[2:]}')"
-    elif kind == types.INTERVAL and text.count(" ") == 1:  # the form that the planner can evaluate
+    elif kind is types.INTERVAL and text.count(" ") == 1:  # the form that the planner can evaluate
         sql = f"INTERVAL {sql}"
     elif kind.engine != "VARCHAR":
         sql = f"CAST({sql} AS {kind.engine})"
@@ -281,6 +314,13 @@ def _canonical(text: str, kind: PgType, zone: str) -> str:
 
 
 def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
+    if _ISO.fullmatch(text):  # the common case
+        is_utc = dt.datetime.fromisoformat(text).tzinfo or zone == "UTC"  # validates the date
+        if kind is types.DATE:
+            return text[:10]
+        if kind is types.TIMESTAMP or is_utc:
+            offset = "" if kind is types.TIMESTAMP else "+00:00"
+            return f"{text[:10]} {text[11:19] or '00:00:00'}{offset}"
     word = trimmed(text).lower()
     if word in ("infinity", "-infinity"):
         return word
@@ -325,6 +365,11 @@ def _decimal(value: Decimal) -> Value:
         return _number(text, types.INEXACT)
     sql = _signed(text) if places else f"CAST({text} AS DECIMAL({len(whole)},0))"
     return Value(sql, types.numeric(len(places)), True, text)
+
+
+@traceable
+def _digits(text: str) -> Value:
+    return Value(_signed(text), types.NUMERIC, True, text)
 
 
 def _signed(digits: str) -> str:
