@@ -15,8 +15,8 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS

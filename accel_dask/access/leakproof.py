@@ -22,11 +22,11 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
-from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import flat, has_only
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import OutputColumn, Place
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.tree import called

@@ -18,9 +18,9 @@ from sqlglot import exp
 from accel_dask.access import holes
 from accel_dask.access.relations import Relation, Selection, column_value
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.frontends.duckdb.keywords import KEYWORDS_BEFORE_PARENTHESIS
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit

@@ -26,11 +26,11 @@ from accel_dask.access.leakproof import Conditions, Constant
 from accel_dask.access.merging import Table, merge, where_edits
 from accel_dask.access.relations import Relation, column_value, names_of
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
 from accel_dask.sql.bind.unknown_columns import check_columns
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts

@@ -23,10 +23,10 @@ from accel_dask.model.access.roles import SqlView
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import is_aggregate
 from accel_dask.sql.bind.nodes import bare, has_only, opaque_part
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS

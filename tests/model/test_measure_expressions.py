@@ -87,7 +87,7 @@ def test_types_are_duckdb_s_and_equal_keys_have_equal_values(
             expected = evaluated(database, sql)
             if expected is None:
                 continue
-            assert found.type == expected[0], sql
+            assert found.type.name == expected[0], sql
             assert evaluated(database, found.argument_sql) == expected, sql
             other, other_values = values.setdefault(found.key, (sql, expected[1]))
             assert other_values == expected[1], f"{sql}\n{other}"

@@ -38,8 +38,9 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
+from accel_dask.sql.functions.records import Function
 from accel_dask.sql.lexer.rules import QUOTED_NAME
-from accel_dask.sql.types import FLOATS
+from accel_dask.sql.types import FLOATS, Type
 
 MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset.
@@ -331,7 +332,7 @@ def _dimension(where: str, text: str) -> Dimension:
     return Dimension(_unquoted(match["over"] or match["plain"]), grain)
 
 
-def _measure(where: str, text: str) -> tuple[str, Expression | None]:
+def _measure(where: str, text: str) -> tuple[Function, Expression | None]:
     try:
         return parse_aggregate(text)
     except UnsupportedExpression as why:
@@ -354,7 +355,8 @@ def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple
     try:
         measures = stored_measures(function, argument and expressions.typed(argument, resolve))
         # Check that the canonical spelling is also within the parser's limits.
-        parse_aggregate(str(measures[-1]))
+        for measure in measures:
+            parse_aggregate(str(measure))
     except UnsupportedExpression as why:
         raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
     return measures
@@ -368,7 +370,7 @@ def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
         raise _unsupported(
             where, str(dimension), column, "floating-point columns cannot be dimensions"
         )
-    if not expressions.is_scalar(column.type):
+    if not expressions.is_scalar(Type.of(column.type)):
         raise _unsupported(where, str(dimension), column, "that type cannot be a dimension")
 
 

@@ -11,7 +11,6 @@ results is the complete set of rows.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -22,17 +21,9 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.aggregates import (
-    NUMBER,
     Aggregate,
     aggregate_of,
     aggregates_in_subquery,
-    call_name,
-    calls_in,
-    distinct_argument,
-    function_of,
-    is_aggregate,
-    is_grouping,
-    may_average,
 )
 from accel_dask.sql.bind.identity import identity
 from accel_dask.sql.bind.nodes import (
@@ -45,10 +36,11 @@ from accel_dask.sql.bind.nodes import (
 )
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import calls_in, distinct_argument, function_of, row_of
 from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.frontends.duckdb.statement import position_of
-from accel_dask.sql.functions.table import AGGREGATES, UNREPEATABLE
+from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import called
 
@@ -58,13 +50,6 @@ distinct expressions from_ group having joins limit offset order qualify where
 _CLAUSES: Final = frozenset(_CLAUSE_LIST.split())
 _SOURCE_CLAUSES: Final = _CLAUSES | {"windows"}
 _MAX_DISTINCT: Final = 2
-_NUMBERS: Final = re.compile(
-    r"U?(?:TINY|SMALL|BIG|HUGE)?INT|U?INTEGER|DOUBLE|DECIMAL\(\d+,\d+\)|a number"
-)
-_ORDER_INDEPENDENT: Final = frozenset(
-    ["avg", "bit_and", "bit_or", "bool_and", "bool_or", "count", "max", "median", "min", "sum"]
-)
-"""The aggregates that give the same result for any order of the rows."""
 _NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
     exp.Explode,
@@ -280,9 +265,6 @@ class BlockReader:
                 raise NotMergeable(f"the query uses {type(node).__name__.upper()}")
             if isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
                 raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
-            is_scalar = isinstance(node, exp.Func) and not (is_aggregate(node) or is_grouping(node))
-            if is_scalar and called(node) in AGGREGATES:
-                raise NotMergeable(f"{called(node)} needs all rows at once")
 
     def _check_subqueries(self, parts: list[exp.Expr]) -> None:
         """Check that the subqueries are deterministic. Every executor must get the same results."""
@@ -296,12 +278,9 @@ class BlockReader:
                     or (isinstance(distinct, exp.Distinct) and distinct.args.get("on"))
                 ):
                     raise NotMergeable("the result of a subquery depends on the row order")
-                for node in query.find_all(exp.Func):
-                    name = called(node)
-                    if (
-                        is_aggregate(node) or name in AGGREGATES
-                    ) and name not in _ORDER_INDEPENDENT:
-                        raise NotMergeable(f"{name or 'an aggregate'} depends on the row order")
+                for row in filter(None, map(row_of, query.find_all(exp.Func))):
+                    if row.is_aggregate and not row.ignores_order:
+                        raise NotMergeable(f"{row.name} depends on the row order")
 
     def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
         """Check that the SELECT uses only the columns of its own tables.
@@ -339,8 +318,7 @@ class BlockReader:
             self._read_call(block, node)
 
     def _read_call(self, block: Block, node: exp.Expr) -> None:
-        text = self._text.text[slice(*span_of(node, self._text))]
-        argument = distinct_argument(node, text)
+        argument = distinct_argument(node)
         if argument is not None:
             first = len(block.keys) - block.hidden
             hidden = [identity(key, block.scope) for key in block.keys[first:]]
@@ -353,12 +331,9 @@ class BlockReader:
             position = first + hidden.index(wanted)
             block.calls.append(AggregateCall(node, None, position))
             return
-        kind = type_of(function_of(node).this, block.scope)
-        if kind not in {"", NUMBER} and call_name(text) == "avg":
-            kind = kind if may_average(kind) else (NUMBER if _NUMBERS.fullmatch(kind) else "")
-        phases = aggregate_of(node, text, kind)
+        phases = aggregate_of(node, self._names.type_of)
         if phases is None:
-            raise NotMergeable(f"{call_name(text)} needs all rows at once")
+            raise NotMergeable(f"{called(function_of(node))} needs all rows at once")
         block.calls.append(AggregateCall(node, phases))
 
     def _read_limit(self, block: Block) -> None:
@@ -443,32 +418,6 @@ def group_key(element: exp.Expr, scope: SelectScope) -> exp.Expr:
             raise NotMergeable(f"{element.name} is not a column of the query's tables")
         return bare(named[0])
     return element
-
-
-def type_of(node: exp.Expr | None, scope: SelectScope) -> str:
-    """Return the DuckDB type of a column or a cast.
-
-    Return `NUMBER` for an arithmetic expression, and '' if the type is unknown.
-    """
-    if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.Neg):
-        return NUMBER if _is_number(node, scope) else ""
-    while isinstance(node, exp.Paren):
-        node = node.this
-    if isinstance(node, exp.Cast) and type(node) is exp.Cast:
-        name = node.to.sql("duckdb").upper().replace(" ", "")
-        return {"INT": "INTEGER"}.get(name, name)
-    kind = scope.type_of(node).replace(" ", "") if node is not None else ""
-    return {"FLOAT": "DOUBLE"}.get(kind, kind)
-
-
-def _is_number(node: exp.Expr, scope: SelectScope) -> bool:
-    if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div):
-        return _is_number(node.this, scope) and _is_number(node.expression, scope)
-    if isinstance(node, exp.Paren | exp.Neg):
-        return _is_number(node.this, scope)
-    if isinstance(node, exp.Literal):
-        return not node.is_string
-    return bool(_NUMBERS.fullmatch(type_of(node, scope)))
 
 
 def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:

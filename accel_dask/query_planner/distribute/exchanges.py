@@ -206,10 +206,10 @@ class _Splitter:
         are_result_rows = {
             BlockKind.ROWS: True,
             BlockKind.COMPLETE: not select.args.get("distinct"),
-            BlockKind.SOURCE: is_projection(select, self._text),
+            BlockKind.SOURCE: is_projection(select),
             BlockKind.GROUPS: False,
         }
-        return enough_rows(select, self._text) if are_result_rows[block.kind] else None
+        return enough_rows(select) if are_result_rows[block.kind] else None
 
     def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
         """Return how many rows the LIMIT needs from `scan`, or None if it needs all rows.
@@ -218,7 +218,7 @@ class _Splitter:
         the WHERE clause, all rows are needed.
         """
         select = own_select(scan.reference.node)
-        if select is None or not is_projection(select, self._text):
+        if select is None or not is_projection(select):
             return None
         if select.args.get("joins") or scan.reference.node.args.get("joins"):
             return None
@@ -226,7 +226,7 @@ class _Splitter:
         pushed = {condition.span for condition in conditions} - {None}
         if where is not None and not {*map(self._text.span, conjuncts_of(where.this))} <= pushed:
             return None
-        return enough_rows(select, self._text)
+        return enough_rows(select)
 
     def _add_merge(self, merge: Merge) -> None:
         """Rewrite a SELECT so that it merges the partial results of the executors."""

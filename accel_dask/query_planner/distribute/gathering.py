@@ -19,12 +19,13 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
+from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery
 from accel_dask.query_planner.distribute.row_filters import row_filters
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes, own_select, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import calls_in
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.types import Type
 

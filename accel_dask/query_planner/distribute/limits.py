@@ -9,19 +9,15 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.names import folded
-from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
 from accel_dask.sql.bind.nodes import count_of, has_only, own_select
+from accel_dask.sql.calls import row_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
-from accel_dask.sql.functions.table import AGGREGATES
-from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import ParsedQuery
 
 _TAIL: Final = ("with_", "limit", "offset")
-_NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
 
 
-def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
+def enough_rows(query: exp.Expr) -> int | None:
     """Return how many rows of `query` are needed to satisfy a LIMIT, or None if all are needed.
 
     The count includes the OFFSET. The LIMIT can be on `query` itself or on an enclosing query. An
@@ -34,25 +30,24 @@ def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
         if clauses:
             counts = [count for count in map(count_of, clauses) if count is not None]
             return sum(counts) if node.args.get("limit") and len(counts) == len(clauses) else None
-        node = _reader_of(node, text)
+        node = _reader_of(node)
     return None
 
 
 def may_skip_parts(parsed: ParsedQuery) -> bool:
     """Return whether the statement might stop reading a table early because of a LIMIT."""
-    text = SplicedText(parsed, ())
     selects = filter(None, (own_select(table.node) for table in parsed.tables))
-    return any(is_projection(one, text) and enough_rows(one, text) is not None for one in selects)
+    return any(is_projection(one) and enough_rows(one) is not None for one in selects)
 
 
-def is_projection(select: exp.Select, text: SplicedText) -> bool:
+def is_projection(select: exp.Select) -> bool:
     """Return whether `select` produces one result row for each row that passes FROM and WHERE."""
     if not has_only(select, "expressions", "from_", "joins", "where", *_TAIL):
         return False
-    return all(_is_per_row(node, text) for item in select.expressions for node in item.walk())
+    return all(_is_per_row(node) for item in select.expressions for node in item.walk())
 
 
-def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
+def _reader_of(node: exp.Expr) -> exp.Expr | None:
     """Return the enclosing query or table reference that receives the rows of `node`.
 
     Return None if the enclosing query may filter or combine the rows, or if the rows are read in
@@ -69,16 +64,14 @@ def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
             return readers[0] if is_only and not is_recursive(parent) else None
         case exp.From() if isinstance(select := parent.parent, exp.Select):
             is_filtered = select.args.get("where") or select.args.get("joins")
-            return select if not is_filtered and is_projection(select, text) else None
+            return select if not is_filtered and is_projection(select) else None
         case _:
             return None
 
 
-def _is_per_row(node: exp.Expr, text: SplicedText) -> bool:
+def _is_per_row(node: exp.Expr) -> bool:
     # A subquery may aggregate the rows of the enclosing query.
-    if isinstance(node, exp.Query | exp.Window | exp.Unnest | exp.Explode) or is_aggregate(node):
+    if isinstance(node, exp.Query | exp.Window | exp.Unnest):
         return False
-    if isinstance(node, exp.Anonymous):
-        return folded(node.name) not in _NOT_PER_ROW
-    span = text.span(node) if isinstance(node, exp.Func) else None
-    return span is None or call_name(text.text[slice(*span)].replace('"', "")) not in _NOT_PER_ROW
+    row = row_of(node)
+    return row is None or not (row.is_aggregate or row.returns_rows)

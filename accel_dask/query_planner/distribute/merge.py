@@ -6,22 +6,13 @@ the merge query, which combines the results of the parts.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import (
-    arguments_of,
-    below,
-    call_name,
-    function_of,
-    is_aggregate,
-)
 from accel_dask.query_planner.distribute.blocks import (
-    AggregateCall,
     Block,
     BlockKind,
     NotMergeable,
@@ -48,6 +39,7 @@ from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.nodes import bare, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.calls import below, distinct_argument, is_aggregate
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit
@@ -426,42 +418,21 @@ class _Writer:
         if call.node.find(exp.Query):
             raise NotMergeable("an aggregate contains a subquery")
         if call.phases is None:
-            inside = self._text.span(function_of(call.node).this.expressions[0])
+            argument = distinct_argument(call.node)
+            assert argument is not None
+            inside = self._text.span(argument)
             if inside is None or not start < inside[0] <= inside[1] < end:
                 raise NotMergeable("the query uses syntax that cannot be rewritten")
             edit = Edit(start=inside[0], end=inside[1], replacement=f"{_KEY}{call.argument}")
             merge.edits.append(edit)
             return
         names = []
+        spans = tuple((key, span_of(node, self._text)) for key, node in call.phases.nodes.items())
         for index, template in enumerate(call.phases.parts):
             name = f"{_PARTIAL}{number}" + f"_{index}" * (len(call.phases.parts) > 1)
             names.append(name)
-            merge.columns.append(self._part_column(name, template, call))
+            merge.columns.append(PartColumn(name, template, spans, call.phases.state))
         merge.edits.append(Edit(start=start, end=end, replacement=call.phases.final.format(*names)))
-
-    def _part_column(self, name: str, template: str, call: AggregateCall) -> PartColumn:
-        """Return the column that holds an executor's partial result for the aggregate `call`."""
-        assert call.phases is not None
-        condition = call.node.expression.this if isinstance(call.node, exp.Filter) else None
-        template = template.replace("{and}", "" if condition is None else " AND ({filter})")
-        words = dict.fromkeys(_BRACED.findall(template))
-        spans = tuple((f"of_{word}", self._piece(call.node, word)) for word in words)
-        return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.phases.state)
-
-    def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
-        """Return the start and end offsets of one piece of the aggregate `call` in the SQL text.
-
-        `word` selects the piece: "call", "rest", "filter" or the index of an argument. The same
-        words are the placeholders in `Aggregate.parts`.
-        """
-        start, end = span_of(call, self._text)
-        if word == "call":
-            return start, end
-        if word == "rest":
-            return start + len(call_name(self._text.text[start:end])), end
-        if word == "filter":
-            return span_of(call.expression.this, self._text)
-        return span_of(arguments_of(function_of(call))[int(word)], self._text)
 
     def _replace_groups(self, merge: Merge, group: exp.Expr) -> None:
         """Rewrite the grouping sets to refer to the key columns of the partial results."""
@@ -553,6 +524,3 @@ def _from_span(select: exp.Select, text: SplicedText) -> tuple[int, int]:
     for join in select.args.get("joins") or ():
         end = max(end, span_of(join, text)[1])
     return start, end
-
-
-_BRACED: Final = re.compile(r"\{(\w+)\}")

@@ -16,7 +16,7 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
+from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery
 from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.sql.bind.nodes import count_of, unparenthesized
@@ -24,6 +24,7 @@ from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Output
+from accel_dask.sql.calls import calls_in
 from accel_dask.sql.functions.table import FUNCTIONS, UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called

@@ -13,20 +13,19 @@ measure `sum(price)`.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Protocol
 
-from accel_dask.model.datasets.measures.expressions import cast, exact_size
+from accel_dask.model.datasets.measures.expressions import cast
 from accel_dask.model.datasets.measures.measure import (
     COUNT,
-    VARIANCES,
     Measure,
     stored_measures,
 )
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, sql_of
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-
-_ROOTS: Final = frozenset(["stddev", "stddev_pop", "stddev_samp"])
+from accel_dask.sql.functions.records import Function
+from accel_dask.sql.types import Type
 
 
 class Contents(Protocol):
@@ -53,7 +52,7 @@ class AggregateRewrite:
     dimensions: set[str] = field(default_factory=set)
     """The names of the dimensions that are read."""
 
-    def sql(self, function: str, argument: Expression | None, suffix: str) -> str:
+    def sql(self, function: Function, argument: Expression | None, suffix: str) -> str:
         """Return SQL with the same value and type as `function(argument)`.
 
         `suffix` is a FILTER clause or an empty string. The clause must use only fixed expressions.
@@ -61,18 +60,9 @@ class AggregateRewrite:
         Raises:
             UnsupportedExpression: If the rollup lacks a measure that the aggregate needs.
         """
-        measures = stored_measures(function, argument)
-        parts = [self._partial(measure) for measure in measures]
-        if function in VARIANCES:
-            variance = _variance(*parts, suffix=suffix, is_sample=not function.endswith("_pop"))
-            return f"sqrt({variance})" if function in _ROOTS else variance
-        if function == "count":
-            return total_count(parts[0], suffix)
-        if len(parts) == 1:
-            return f"{measures[0].function}({parts[0]}){suffix}"
-        # DuckDB uses the same formula for an average when it knows that the sum cannot overflow.
-        total, count = (f"CAST(sum({part}){suffix} AS DOUBLE)" for part in parts)
-        return f"({total} / nullif({count}, 0))"
+        results = [self._partial(measure) for measure in stored_measures(function, argument)]
+        assert function.rollup is not None
+        return function.rollup.merged(results, suffix)
 
     def _partial(self, measure: Measure) -> str:
         """Return SQL that computes `measure` for one rollup row, cast to the measure's type."""
@@ -80,7 +70,8 @@ class AggregateRewrite:
         is_own = node is None or all(not column.table for column in node.columns)
         if is_own and (column := self.contents.stored(measure)) is not None:
             self.measures.add(measure)
-            return _converted(f"{quoted(self.table)}.{quoted(column.name)}", column.type, kind)
+            name = f"{quoted(self.table)}.{quoted(column.name)}"
+            return _converted(name, Type.of(column.type), kind)
         assert node is not None, "every rollup stores count(*)"
         if function == "count" and self._is_never_null(node):
             return self._partial(COUNT)
@@ -96,7 +87,7 @@ class AggregateRewrite:
             )
             arms = zip(map(self._fixed, operands[:-1:2]), results, strict=True)
             return f"CASE {' '.join(f'WHEN {c} THEN {r}' for c, r in arms)} ELSE {otherwise} END"
-        if node.operator == "*" and exact_size(node.type) and function in {"sum", "count"}:
+        if node.operator == "*" and node.type.is_exact and function in {"sum", "count"}:
             for factor, other in (operands, operands[::-1]):
                 if self._is_fixed(factor):
                     part, value = self._partial(Measure(function, other)), self._fixed(factor)
@@ -105,7 +96,7 @@ class AggregateRewrite:
                     return f"CAST({part} * {value} AS {kind})"
         raise UnsupportedExpression("it is not a measure of the rollup")
 
-    def _of_fixed(self, function: str, node: Expression, kind: str) -> str:
+    def _of_fixed(self, function: str, node: Expression, kind: Type) -> str:
         value = self._fixed(node)
         if function == "count":
             return _unless_null(value, self._partial(COUNT))
@@ -131,36 +122,9 @@ class AggregateRewrite:
         return f"({sql_of(node, lambda c: f'{quoted(c.table or self.table)}.{quoted(c.value)}')})"
 
 
-def total_count(part: str, suffix: str) -> str:
-    """Return SQL that adds up the partial counts `part`. The total is 0 if there are no rows."""
-    return f"coalesce(CAST(sum({part}){suffix} AS BIGINT), 0)"
-
-
-def _converted(sql: str, kind: str, target: str) -> str:
+def _converted(sql: str, kind: Type, target: Type) -> str:
     return sql if kind == target else f"CAST({sql} AS {target})"
 
 
 def _unless_null(value: str, count: str) -> str:
     return f"CASE WHEN {value} IS NULL THEN 0 ELSE {count} END"
-
-
-def _variance(count: str, mean: str, variance: str, *, suffix: str, is_sample: bool) -> str:
-    """Return SQL that combines the counts, means and population variances of groups.
-
-    Suppose that there are k groups with counts n and means m, and that the overall mean is M. The
-    sum of squared deviations between the groups is `sum(n * (m - M)^2) = k * (covar_pop(n * m, m) -
-    M * covar_pop(n, m))`.
-
-    This formula is as accurate as DuckDB's own variance. The textbook formula, which uses sums of
-    squares, would lose all significant digits if the mean were 10^8 times the standard deviation.
-    """
-    rows = f"CAST(sum({count}){suffix} AS DOUBLE)"
-    total = f"{count} * {mean}"
-    between = (
-        f"count({mean}){suffix} * (covar_pop({total}, {mean}){suffix} - "
-        f"sum({total}){suffix} / {rows} * covar_pop({count}, {mean}){suffix})"
-    )
-    squares = f"(sum({count} * {variance}){suffix} + greatest({between}, 0))"
-    if is_sample:
-        return f"CASE WHEN {rows} > 1 THEN {squares} / ({rows} - 1) END"
-    return f"CASE WHEN {rows} > 1 THEN {squares} / {rows} WHEN {rows} = 1 THEN 0 END"

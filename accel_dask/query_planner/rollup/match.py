@@ -13,7 +13,6 @@ the rollup.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -22,20 +21,29 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.datasets.measures import expressions
-from accel_dask.model.datasets.measures.measure import COUNT, Measure, parse_aggregate
+from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate, is_grouping
-from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, total_count
+from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
+from accel_dask.query_planner.rollup.arguments import measure_argument
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_children, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import (
+    distinct_argument,
+    is_aggregate,
+    plain_arguments,
+    row_of,
+    without_filter,
+)
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.frontends.duckdb.names import derived_name
-from accel_dask.sql.functions.table import AGGREGATES
+from accel_dask.sql.functions.aggregates import TOTAL_COUNT
+from accel_dask.sql.functions.records import Function
+from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import FLOATS
@@ -54,14 +62,6 @@ _REFUSED: Final = (
     exp.RespectNulls,
 )
 _NEVER_REFUSED: Final = (exp.Identifier, exp.DataType)
-_DUPLICATE_INSENSITIVE: Final = frozenset(
-    ["approx_count_distinct", "bit_and", "bit_or", "bool_and", "bool_or", "max", "min"]
-)
-"""Aggregates whose result is unaffected by duplicate rows."""
-_OF_DISTINCT: Final = frozenset(["avg", "count", "max", "min", "sum"])
-_MODIFIERS: Final = (exp.Order, exp.Ordered, exp.Limit, exp.HavingMax)
-_ARGUMENTS: Final = frozenset(["this", "expressions", "big_int"])
-_RANDOM: Final = re.compile(r'\b(random|gen_random_uuid|uuid|uuidv[47])"?\s*\(', re.IGNORECASE)
 
 
 class NoMatch(Exception):
@@ -109,8 +109,8 @@ class RollupMatch:
         self.times: Final = TimeUses(select, scan, text, names)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
-        self._typed_calls: dict[str, tuple[str, Expression | None]] = {}
-        """Maps the SQL text of each aggregate call to (function, typed argument)."""
+        self._arguments: dict[int, Expression | None] = {}
+        """The typed argument of each aggregate call, by node ID."""
         self.measures: set[Measure] = set()
         """The measures that the edits so far read."""
         self._check_shape()
@@ -161,7 +161,8 @@ class RollupMatch:
         distinct = select.args.get("distinct")
         if distinct is not None and distinct.args.get("on"):
             raise NoMatch("the query uses DISTINCT ON")
-        if not self._scope.is_plain or _RANDOM.search(self._text.text):
+        is_random = any(called(node) in RANDOM_FUNCTIONS for node in self._text.parsed.nodes)
+        if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")
         self._check_joins()
         nodes = list(self._own_nodes())
@@ -195,9 +196,6 @@ class RollupMatch:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
             raise NoMatch("the query uses dot syntax, as in x.lower() or f(x).field")
-        is_scalar = isinstance(node, exp.Func) and not (is_aggregate(node) or is_grouping(node))
-        if is_scalar and called(node) in AGGREGATES:
-            raise NoMatch(f"{called(node)} needs the individual rows")
 
     def _parts(self) -> list[exp.Expr]:
         """Return the select list and all clauses that read rows or groups, excluding WITH."""
@@ -270,49 +268,45 @@ class RollupMatch:
 
     def _rewritten(self, call: exp.Expr, fact: Fact) -> Edit | None:
         """Return the edit that computes `call` from the rollup, or None if it needs no change."""
-        start, end = self._span(call)
-        name = call_name(self._text.text[start:end])
-        close = _closing(self._text.text, start + len(name))
-        if close != end and not isinstance(call, exp.Filter):
-            raise NoMatch("an aggregate uses syntax that cannot be rewritten")
-        if call.find(exp.Query) or close is None:
+        row, function = row_of(call), without_filter(call)
+        assert row is not None
+        if call.find(exp.Query):
             raise NoMatch("an aggregate contains a subquery")
-        argument = _argument_of(call, name)
-        if isinstance(call, exp.Filter):
+        arguments, distinct = plain_arguments(call), distinct_argument(function)
+        if arguments is None and distinct is None:
+            raise NoMatch(f"{row.name} has additional arguments or modifiers")
+        (start, end), suffix = self._span(call), ""
+        if function is not call:
             # The condition is either part of a measure, or is applied to the rollup's rows.
-            if new := self._over_measures(call, end, fact):
+            if new := self._over_measures(row, call, "", fact):
                 return Edit(start=start, end=end, replacement=new)
             self._check_inside(call.expression, fact)
-        if isinstance(argument, exp.Distinct):
-            if name not in _OF_DISTINCT or argument.args.get("on"):
-                raise NoMatch(f"{name}(DISTINCT ...) needs the individual rows")
-            self._check_inside(argument, fact)
+            suffix = self._text.cut(self._span(function)[1], end)
+        new = self._over_measures(row, function, suffix, fact)
+        if new is None and (distinct is not None or row.ignores_duplicates):
+            self._check_inside(function, fact)
             return None
-        new = self._over_measures(call, close, fact)
-        if new is None and name in _DUPLICATE_INSENSITIVE and argument is not None:
-            self._check_inside(argument, fact)
-            return None
-        if new is None and name == "count" and argument is not None:
-            new = self._counted(argument, self._text.cut(close, end), fact)
+        if new is None and row.name == "count" and arguments:
+            new = self._counted(arguments[0], suffix, fact)
         if new is None:
-            what = self._text.text[start:close]
+            what = self._text.text[slice(*self._span(function))]
             raise NoMatch(f"{what[:60]} is not a measure of the rollup")
         return Edit(start=start, end=end, replacement=new)
 
-    def _over_measures(self, call: exp.Expr, end: int, fact: Fact) -> str | None:
+    def _over_measures(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:
         """Return SQL that computes the aggregate `call` from the rollup's measures.
 
-        Return None if `call` cannot be computed from the measures or needs no rewrite. If the call
-        has a FILTER clause, that clause starts at the offset `end` and is copied unchanged.
+        Return None if `call` cannot be computed from the measures or needs no rewrite. `suffix` is
+        a FILTER clause for the rollup's rows, or is empty.
         """
-        start, last = self._span(call)
         rewrite = AggregateRewrite(fact.name, fact)
         try:
-            function, argument = self._typed_call(call, self._text.text[start:end], fact)
-            sql = rewrite.sql(function, argument, self._text.cut(end, last))
+            if id(call) not in self._arguments:
+                self._arguments[id(call)] = measure_argument(call, self._measure_column)
+            sql = rewrite.sql(row, self._arguments[id(call)], suffix)
         except UnsupportedExpression:
             return None
-        if not rewrite.measures and function in _DUPLICATE_INSENSITIVE:
+        if not rewrite.measures and row.ignores_duplicates:
             return None  # The call can stay as it is.
         self._record(rewrite)
         return sql
@@ -320,31 +314,13 @@ class RollupMatch:
     def _record(self, rewrite: AggregateRewrite) -> None:
         self.measures |= rewrite.measures
 
-    def _typed_call(self, call: exp.Expr, text: str, fact: Fact) -> tuple[str, Expression | None]:
-        """Parse the aggregate `call` from its SQL `text`, and resolve its columns.
-
-        Raises:
-            UnsupportedExpression: If the call uses SQL that is not allowed in a measure.
-        """
-        if text in self._typed_calls:
-            return self._typed_calls[text]
-        written = {
-            ".".join(part.name for part in column.parts): column
-            for column in call.find_all(exp.Column)
-        }
-
-        def resolve(node: Expression) -> Expression:
-            column = written.get(f"{node.table}.{node.value}" if node.table else node.value)
-            found = self._scope.resolve(column) if column is not None else None
-            known = self._scope.column(column) if column is not None else None
-            if found is None or known is None or found[1] != folded(node.value) or not found[0]:
-                raise UnsupportedExpression("it uses a name that is not a dataset column")
-            table = "" if found[0] == fact.name else found[0]
-            return expressions.column(known.name, known.type, table)
-
-        function, argument = parse_aggregate(text)
-        self._typed_calls[text] = function, argument and expressions.typed(argument, resolve)
-        return self._typed_calls[text]
+    def _measure_column(self, column: exp.Column) -> Expression:
+        """Return the typed expression for a column reference in the argument of an aggregate."""
+        found, known = self._scope.resolve(column), self._scope.column(column)
+        if found is None or known is None or found[1] != folded(column.name) or not found[0]:
+            raise UnsupportedExpression("it uses a name that is not a dataset column")
+        table = "" if found[0] == self._whole_fact.name else found[0]
+        return expressions.column(known.name, known.type, table)
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
         """Return the lowercase column name if `node` is a column of the rollup's base table.
@@ -366,7 +342,7 @@ class RollupMatch:
         self.measures.add(COUNT)
         rows = f"{quoted(fact.name)}.{quoted(COUNT.column.name)}"
         value = self._text.cut(*self._span(argument))
-        return total_count(f"CASE WHEN ({value}) IS NOT NULL THEN {rows} END", suffix)
+        return TOTAL_COUNT.merged([f"CASE WHEN ({value}) IS NOT NULL THEN {rows} END"], suffix)
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):
@@ -429,45 +405,3 @@ def _in_window(window: exp.Window) -> list[exp.Expr]:
         function = function.this
     parts += function.iter_expressions()
     return [part for part in parts if not isinstance(part, exp.Query)]
-
-
-def _argument_of(call: exp.Expr, name: str) -> exp.Expr | None:
-    """Return the single argument of an aggregate, or None if it has none.
-
-    Raises:
-        NoMatch: If the aggregate has further arguments or an ORDER BY.
-    """
-    function = call.this if isinstance(call, exp.Filter) else call
-    argument = function.args.get("this")
-    is_plain = argument is None or isinstance(argument, exp.Expr)
-    is_plain = is_plain and not any(
-        value for key, value in function.args.items() if key not in _ARGUMENTS
-    )
-    if argument is not None and is_plain:
-        is_plain = not any(
-            isinstance(node, _MODIFIERS)
-            or (isinstance(node, exp.Distinct) and node is not argument)
-            for node in own_nodes(argument)
-        )
-    if not is_plain or function.args.get("expressions"):
-        raise NoMatch(f"{name} has additional arguments or modifiers")
-    return argument
-
-
-def _closing(text: str, start: int) -> int | None:
-    """Find the first `(` at or after `start`, and return the offset just after its matching `)`.
-
-    Return None if there is no match.
-    """
-    depth, quote = 0, ""
-    for at in range(start, len(text)):
-        letter = text[at]
-        if quote:
-            quote = "" if letter == quote else quote
-        elif letter in "\"'":
-            quote = letter
-        elif letter in "()":
-            depth += 1 if letter == "(" else -1
-            if depth == 0:
-                return at + 1
-    return None

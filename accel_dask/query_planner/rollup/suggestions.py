@@ -32,7 +32,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import BOOLEAN, Kind
 
 
 class FoundNeed(NamedTuple):
@@ -114,13 +114,13 @@ class _AnyRollup(Fact):
         return measure.column
 
     def is_dimension(self, column: Expression) -> bool:
-        return column.type in {"BOOLEAN", "DATE", "VARCHAR"} or bool(Type.of(column.type).labels)
+        return column.type.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM, Kind.TEXT}
 
 
 def _is_period(node: Expression) -> bool:
     """Return whether `node` compares a time with a constant."""
-    has_time = any(operand.type.startswith(("DATE", "TIMESTAMP")) for operand in node.operands)
-    return node.type == "BOOLEAN" and has_time and not all(one.columns for one in node.operands)
+    has_time = any(operand.type.is_time for operand in node.operands)
+    return node.type == BOOLEAN and has_time and not all(one.columns for one in node.operands)
 
 
 class _Requirements(RollupMatch):

@@ -2,55 +2,136 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from accel_dask.sql.functions import results
-from accel_dask.sql.functions.records import Group, Volatility, rows
-from accel_dask.sql.types import BIGINT, BOOLEAN, DOUBLE, HUGEINT, VARCHAR, Type
+from accel_dask.sql.functions.records import Decomposition, Group, Volatility, rows
+from accel_dask.sql.types import BIGINT, BOOLEAN, DOUBLE, HUGEINT, UNKNOWN, VARCHAR, Kind, Type
 
 _aggregates = partial(rows, Group.AGGREGATES)
 _windows = partial(rows, Group.WINDOWS)
+_unordered = partial(_aggregates, ignores_order=True, takes_distinct=True)
+_idempotent = partial(_unordered, ignores_duplicates=True)
+
+
+def _again(name: str) -> Decomposition:
+    """Return the decomposition that applies the aggregate `name` to the partial results."""
+    return Decomposition(name + "({0}){filter}")
+
+
+def _of_condition(name: str) -> Decomposition:
+    """Return the decomposition that computes an aggregate of booleans as the aggregate `name`."""
+    return replace(_again(name), parts=(name + "({x})",), accepts=lambda kind: kind == BOOLEAN)
+
+
+def _at_extreme(name: str) -> Decomposition:
+    """Return the decomposition of `arg_max` or `arg_min`, which ignore rows without a value."""
+    best = name + "(CASE WHEN ({x}) IS NOT NULL THEN {y} END)"
+    return Decomposition(f"arg_{name}({{0}}, {{1}}){{filter}}", ("{call}", best))
+
+
+def _variance(function: str, *, is_sample: bool) -> Decomposition:
+    """Return a decomposition into counts, means and variances. `function` is `sqrt` or is empty.
+
+    Suppose that there are k groups with counts n and means m, and that the overall mean is M. The
+    sum of squared deviations between the groups is `sum(n * (m - M)^2) = k * (covar_pop(n * m, m) -
+    M * covar_pop(n, m))`.
+
+    This formula is as accurate as DuckDB's own variance. The textbook formula, which uses sums of
+    squares, would lose all significant digits if the mean were 10^8 times the standard deviation.
+    """
+    count = "CAST(sum({0}){filter} AS DOUBLE)"
+    between = (
+        "count({1}){filter} * (covar_pop({0} * {1}, {1}){filter} - "
+        "sum({0} * {1}){filter} / " + count + " * covar_pop({0}, {1}){filter})"
+    )
+    squares = "(sum({0} * {2}){filter} + greatest(" + between + ", 0))"
+    rest = f"({count} - 1)" if is_sample else f"{count} WHEN {count} = 1 THEN 0"
+    return Decomposition(
+        f"{function}(CASE WHEN {count} > 1 THEN {squares} / {rest} END)",
+        ("count({x})", "mean_of_variance({x})", "var_pop({x})"),
+        lambda kind: kind.is_number,
+    )
+
+
+def _as_double(_: Type) -> Type:
+    return DOUBLE
+
+
+def _averaged_as(kind: Type) -> Type:
+    if kind.kind is Kind.FLOAT:
+        return DOUBLE
+    is_decimal = kind.kind is Kind.DECIMAL and kind.name
+    return kind if is_decimal or kind.name in {"SMALLINT", "INTEGER", "BIGINT"} else UNKNOWN
+
+
+def _hashed_as(kind: Type) -> Type:
+    is_signed = kind.kind is Kind.INTEGER and kind.name and not kind.is_unsigned
+    return kind if is_signed or kind.name in {"DATE", "TIMESTAMP", "VARCHAR"} else UNKNOWN
+
+
+TOTAL_COUNT: Final = Decomposition("coalesce(CAST(sum({0}){filter} AS BIGINT), 0)")
+# DuckDB uses the same formula when it knows that the sum cannot overflow.
+_AVERAGE: Final = Decomposition(
+    "(CAST(sum({0}){filter} AS DOUBLE) / nullif(CAST(sum({1}){filter} AS DOUBLE), 0))",
+    ("sum({x})", "count({x})"),
+    lambda kind: kind.is_number,
+)
+_variances = partial(_unordered, state=_as_double, rounding_error="1e-9 * pow(max({}), 2)")
+_deviations = partial(_unordered, state=_as_double, rounding_error="1e-6 * max({})")
 
 # fmt: off
 AGGREGATE_ROWS: Final = (
-    *_aggregates("count", BIGINT),
-    *_aggregates("count_star", BIGINT),
-    *_aggregates("count_if/countif", HUGEINT),
-    *_aggregates("sum", results.summed),
-    *_aggregates("avg/mean", results.average),
-    *_aggregates("min", results.one_or_list(1)),
-    *_aggregates("max", results.one_or_list(1)),
-    *_aggregates("bool_and", BOOLEAN),
-    *_aggregates("bool_or", BOOLEAN),
-    *_aggregates("bit_and bit_or", results.magnitude),
-    *_aggregates("bit_xor", results.magnitude),
-    *_aggregates("product", DOUBLE),
-    *_aggregates("any_value", results.first),
-    *_aggregates("arg_max/argmax/max_by", results.one_or_list(2)),
-    *_aggregates("arg_min/argmin/min_by", results.one_or_list(2)),
-    *_aggregates("approx_count_distinct", BIGINT),
-    *_aggregates("var_samp/variance", DOUBLE),
-    *_aggregates("var_pop", DOUBLE),
-    *_aggregates("stddev_samp/stddev", DOUBLE),
-    *_aggregates("stddev_pop", DOUBLE),
-    *_aggregates("favg kahan_sum/fsum/sumkahan kurtosis kurtosis_pop sem skewness", DOUBLE),
+    *_unordered("count", BIGINT, partial=TOTAL_COUNT, rollup=TOTAL_COUNT),
+    # With FILTER, the measure of `count_star` has an argument, as that of `count(*)` has.
+    *_aggregates("count_star", BIGINT, arity=0, ignores_order=True, partial=TOTAL_COUNT,
+        rollup=replace(TOTAL_COUNT, parts=("count({x})",))),
+    *_unordered("count_if/countif", HUGEINT, partial=_again("sum"), rollup=_of_condition("sum")),
+    *_unordered("sum", results.summed, partial=_again("sum"), rollup=_again("sum"),
+        rounding_error="1e-9 * sum({})"),
+    *_unordered("avg/mean", results.average, state=_averaged_as, partial=_AVERAGE, rollup=_AVERAGE,
+        rounding_error="1e-9 * max({})"),
+    *_idempotent("min", results.one_or_list(1), partial=_again("min"), rollup=_again("min")),
+    *_idempotent("max", results.one_or_list(1), partial=_again("max"), rollup=_again("max")),
+    *_idempotent("bool_and", BOOLEAN, partial=_again("bool_and"), rollup=_of_condition("min")),
+    *_idempotent("bool_or", BOOLEAN, partial=_again("bool_or"), rollup=_of_condition("max")),
+    *_idempotent("bit_and", results.magnitude, partial=_again("bit_and")),
+    *_idempotent("bit_or", results.magnitude, partial=_again("bit_or")),
+    *_unordered("bit_xor", results.magnitude, partial=_again("bit_xor")),
+    *_aggregates("product", DOUBLE, partial=_again("product"), takes_distinct=True),
+    *_aggregates("any_value", results.first, partial=_again("any_value")),
+    *_aggregates("arg_max/argmax/max_by", results.one_or_list(2), arity=2,
+        partial=_at_extreme("max")),
+    *_aggregates("arg_min/argmin/min_by", results.one_or_list(2), arity=2,
+        partial=_at_extreme("min")),
+    *_aggregates("approx_count_distinct", BIGINT, state=_hashed_as,
+        rollup=_again("approx_count_distinct"), ignores_duplicates=True),
+    *_variances("var_samp/variance", DOUBLE, rollup=_variance("", is_sample=True)),
+    *_variances("var_pop", DOUBLE, rollup=_variance("", is_sample=False)),
+    *_deviations("stddev_samp/stddev", DOUBLE, rollup=_variance("sqrt", is_sample=True)),
+    *_deviations("stddev_pop", DOUBLE, rollup=_variance("sqrt", is_sample=False)),
+    *_aggregates("favg kahan_sum/fsum/sumkahan kurtosis kurtosis_pop sem skewness", DOUBLE,
+        state=_as_double),
     *_aggregates("""corr covar_pop covar_samp regr_avgx regr_avgy regr_intercept regr_r2 regr_slope
-        regr_sxx regr_sxy regr_syy""", DOUBLE),
-    *_aggregates("regr_count", Type.of("UINTEGER")),
-    *_aggregates("median", results.interpolated),
-    *_aggregates("geomean/geometric_mean", DOUBLE),
+        regr_sxx regr_sxy regr_syy""", DOUBLE, arity=2, state=_as_double),
+    *_aggregates("regr_count", Type.of("UINTEGER"), arity=2,
+        partial=Decomposition("CAST(coalesce(sum({0}){filter}, 0) AS UINTEGER)")),
+    *_unordered("median", results.interpolated),
+    *_aggregates("geomean/geometric_mean", DOUBLE, is_macro=True),
+    *_aggregates("weighted_avg/wavg", is_macro=True),
     *_aggregates("arg_max_null arg_min_null first/arbitrary last mode", results.first),
     *_aggregates("approx_top_k list/array_agg", results.listed),
     *_aggregates("percentile_cont quantile_cont", results.interpolated),
     *_aggregates("percentile_disc quantile_disc/quantile", results.quantile),
     *_aggregates("string_agg/group_concat/listagg", VARCHAR),
     *_aggregates("entropy", DOUBLE),
-    *_aggregates("approx_quantile histogram mad sum_no_overflow weighted_avg/wavg"),
+    *_aggregates("approx_quantile histogram mad sum_no_overflow"),
     *_aggregates("reservoir_quantile", volatility=Volatility.VOLATILE),
-    *_aggregates("grouping/grouping_id", BIGINT),
+    *_aggregates("grouping/grouping_id", BIGINT, ignores_order=True),
 
-    *_windows("rank dense_rank/rank_dense", BIGINT),
+    *_windows("rank dense_rank/rank_dense", BIGINT, ignores_order=True),
     *_windows("ntile row_number", BIGINT),
     *_windows("cume_dist percent_rank", DOUBLE),
     *_windows("first_value lag last_value lead nth_value", results.first),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -38,6 +39,31 @@ class Volatility(Enum):
     """Chance. Each call can return another result."""
 
 
+@dataclass(frozen=True, slots=True)
+class Decomposition:
+    """Computes an aggregate in two steps: for subsets of the rows, and then over those results.
+
+    A subset is either the rows on one executor or the rows of one group in a rollup.
+    """
+
+    formula: str
+    """The second step, which must not need parentheses when it is used as an operand.
+
+    `{0}`, `{1}` and so on stand for the results of `parts`. `{filter}` follows each aggregate call.
+    """
+    parts: tuple[str, ...] = ("{call}",)
+    """The first step: aggregate calls in which `{x}` and `{y}` stand for the arguments.
+
+    `{call}` stands for the original call.
+    """
+    accepts: Callable[[Type], bool] = lambda _: True
+    """Returns whether the two steps give the right result for the first argument's type."""
+
+    def merged(self, results: Sequence[str], suffix: str = "") -> str:
+        """Return `formula` over the SQL in `results`. `suffix` is a FILTER clause or is empty."""
+        return self.formula.format(*results, filter=suffix)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Function:
     """A function, aggregate or window function of DuckDB that statements may call."""
@@ -57,6 +83,36 @@ class Function:
     """Whether the arguments determine the size of the result, so that each call must be checked."""
     returns_rows: bool = False
     """Whether a call can produce several rows, as `unnest` does."""
+    in_measures: tuple[tuple[Type, ...], ...] = ()
+    """The argument types with which the expression in a rollup's measure may call the function."""
+
+    # The remaining columns describe aggregates. The defaults are always safe.
+    arity: int = 1
+    """The number of arguments to which `state`, `partial` and `rollup` apply."""
+    state: Callable[[Type], Type] | None = None
+    """Maps the argument's type to the type that DuckDB needs to restore an exported state.
+
+    If the result is known, executors send the aggregate's internal state instead of `partial`.
+    """
+    partial: Decomposition | None = None
+    """The partial results that executors compute, and the formula that merges them."""
+    rollup: Decomposition | None = None
+    """The measures that a rollup stores, and the formula over them.
+
+    Each part calls `count`, `sum`, `min`, `max` or another function that `Measure` can store.
+    """
+    takes_distinct: bool = False
+    """Whether `f(DISTINCT x)` may be computed from rows that have the same set of values of `x`."""
+    ignores_duplicates: bool = False
+    ignores_order: bool = False
+    """Whether the order of the rows changes the result by at most `rounding_error`."""
+    rounding_error: str = ""
+    """SQL for the largest acceptable rounding error, where `{}` is the argument's absolute value.
+
+    The error depends on the inputs rather than the result, because large inputs can add up to zero.
+    """
+    is_macro: bool = False
+    """Whether DuckDB defines the aggregate as a macro, and therefore rejects FILTER."""
 
     @property
     def is_aggregate(self) -> bool:

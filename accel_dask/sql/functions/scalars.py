@@ -21,6 +21,7 @@ from accel_dask.sql.types import (
     BOOLEAN,
     DATE,
     DOUBLE,
+    FLOAT,
     INTEGER,
     INTERVAL,
     JSON,
@@ -42,15 +43,22 @@ _times = partial(rows, Group.TIMES)
 _clock = partial(_times, volatility=Volatility.CLOCK)
 _nested = partial(rows, Group.NESTED)
 _others = partial(rows, Group.OTHERS)
+_OF_DOUBLE: Final = ((DOUBLE,),)
+_OF_STRING: Final = ((VARCHAR,),)
+_OF_STRINGS: Final = ((VARCHAR, VARCHAR),)
 _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
 
 # fmt: off
 SCALAR_ROWS: Final = (
     *_numbers("""acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees even exp gamma
-        lgamma ln log log10 log2 pi pow/power radians sin sinh sqrt tan tanh""", DOUBLE),
+        lgamma log log10 log2 pi pow/power radians sin sinh tan tanh""", DOUBLE),
+    *_numbers("ln sqrt", DOUBLE, in_measures=_OF_DOUBLE),
     *_numbers("abs", results.magnitude),
-    *_numbers("ceil/ceiling floor", results.whole),
-    *_numbers("round trunc", results.rounded),
+    *_numbers("ceil/ceiling floor", results.whole, in_measures=_OF_DOUBLE),
+    *_numbers("round", results.rounded, in_measures=((DOUBLE,), (DOUBLE, INTEGER))),
+    *_numbers("round_even/roundbankers", lambda kinds: DOUBLE if kinds[0] == DOUBLE else NUMBER,
+        in_measures=((DOUBLE, INTEGER),)),
+    *_numbers("trunc", results.rounded),
     *_numbers("add", results.operator("+")),
     *_numbers("subtract", results.operator("-")),
     *_numbers("multiply", results.operator("*")),
@@ -58,24 +66,27 @@ SCALAR_ROWS: Final = (
     *_numbers("mod", results.operator("%")),
     *_numbers("sign", Type.of("TINYINT")),
     *_numbers("""bit_count factorial fdiv fmod gcd/greatest_common_divisor lcm/least_common_multiple
-        nextafter round_even/roundbankers""", NUMBER),
+        nextafter""", NUMBER),
     *_numbers("xor"),
     *_numbers("greatest least", common_type),
-    *_numbers("isfinite isinf isnan signbit", BOOLEAN),
+    *_numbers("isfinite isinf signbit", BOOLEAN),
+    *_numbers("isnan", BOOLEAN, in_measures=((FLOAT,), (DOUBLE,))),
     *_numbers("random", DOUBLE, volatility=Volatility.VOLATILE),
 
     *_strings("""bin chr concat_ws decode format_bytes formatreadabledecimalsize
-        formatreadablesize hex/to_hex icu_sort_key left left_grapheme ltrim md5
-        nfc_normalize overlay regexp_escape regexp_replace replace reverse right right_grapheme
-        rtrim sha1 sha256 split_part substring/substr substring_grapheme
-        to_base64/base64 translate url_decode url_encode""", VARCHAR),
-    *_strings("lower/lcase strip_accents trim upper/ucase", VARCHAR, leakproof=(VARCHAR,)),
-    *_strings("length/len/char_length/character_length", BIGINT, leakproof=(VARCHAR,)),
+        formatreadablesize hex/to_hex left left_grapheme ltrim md5 nfc_normalize overlay
+        regexp_escape regexp_replace replace reverse right right_grapheme rtrim sha1 sha256
+        split_part substring/substr substring_grapheme to_base64/base64 translate url_decode
+        url_encode""", VARCHAR),
+    *_strings("lower/lcase upper/ucase", VARCHAR, leakproof=(VARCHAR,), in_measures=_OF_STRING),
+    *_strings("strip_accents trim", VARCHAR, leakproof=(VARCHAR,)),
+    *_strings("icu_sort_key", VARCHAR, in_measures=_OF_STRINGS),
     *_strings("concat", results.concatenated),
-    *_strings("""bit_length length_grapheme octet_length
-        strlen strpos/instr/position""", BIGINT),
-    *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches starts_with",
-        BOOLEAN),
+    *_strings("length/len/char_length/character_length", BIGINT, leakproof=(VARCHAR,),
+        in_measures=_OF_STRING),
+    *_strings("bit_length length_grapheme octet_length strlen strpos/instr/position", BIGINT),
+    *_strings("starts_with", BOOLEAN, in_measures=_OF_STRINGS),
+    *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches", BOOLEAN),
     *_strings("ascii unicode/ord", INTEGER),
     *_strings("encode from_base64 unhex", BLOB),
     *_strings("hash", Type.of("UBIGINT")),
@@ -85,7 +96,8 @@ SCALAR_ROWS: Final = (
         string_split_regex/regexp_split_to_array/str_split_regex""", list_of(VARCHAR)),
     *_strings("format lpad printf rpad", VARCHAR, is_sized=True),
 
-    *_times("""century date_diff/datediff date_sub/datesub dayofweek/weekday
+    *_times("date_diff/datediff", BIGINT, in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),
+    *_times("""century date_sub/datesub dayofweek/weekday
         dayofyear decade epoch_ns epoch_us era hour isodow isoyear microsecond
         millennium millisecond minute nanosecond second timezone_hour timezone_minute
         week/weekofyear yearweek days_in_month""", BIGINT),
@@ -100,7 +112,8 @@ SCALAR_ROWS: Final = (
     *_times("date_part/datepart extract", results.date_part),
     *_times("date_trunc/datetrunc", results.truncated),
     *_times("dayname monthname strftime", VARCHAR),
-    *_times("epoch julian", DOUBLE),
+    *_times("epoch", DOUBLE, in_measures=tuple((kind,) for kind in _TIMES)),
+    *_times("julian", DOUBLE),
     *_times("epoch_ms", results.epoch_ms),
     *_times("make_time", TIME),
     *_times("make_timestamp make_timestamp_ms", TIMESTAMP),

@@ -46,7 +46,7 @@ def _check_types(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
         if argument is None or argument.operator == "COLUMN" or measure.function == "count":
             continue
         (found,) = connection.sql(f"SELECT {measure.argument_sql} FROM main.data").types
-        if found != connection.sqltype(argument.type):
+        if found != connection.sqltype(argument.type.name):
             raise ValidationFailed(
                 f"Rollup {table.name} cannot be built, because the argument of measure number "
                 f"{number} has the type {found} in DuckDB, but the planner expected "

@@ -19,35 +19,21 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import bare, count_of, has_only
-from accel_dask.sql.functions.table import names_where
+from accel_dask.sql.calls import plain_arguments, row_of
+from accel_dask.sql.functions.table import FUNCTIONS, names_where
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.tree import ParsedQuery, called
 
 _OVER_ROWS: Final = names_where(lambda row: row.is_aggregate or row.is_window)
 """The functions that combine several rows."""
 _OPEN_WORDS: Final = frozenset(["asof", "collate", "positional", "rowid", "summarize"])
-_EXACT_CALLS: Final = (
-    exp.Count, exp.CountIf, exp.Min, exp.Max, exp.Median, exp.LogicalAnd, exp.LogicalOr,
-    exp.Grouping, exp.Rank, exp.DenseRank,
-)  # fmt: skip
 _EXACT_OPERATIONS: Final = (
     exp.Add, exp.Sub, exp.Mul, exp.Neg, exp.Paren, exp.Case, exp.If, exp.Coalesce, exp.Distinct,
     exp.Null,
 )  # fmt: skip
 _EXACT_TYPE: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?|BOOLEAN|DECIMAL(\(.*\))?")
 _EXACT_NUMBER: Final = re.compile(r"[\d.]{1,30}")
-_TOLERANCES: Final[dict[type[exp.Expr], str]] = {
-    exp.Sum: "1e-9 * sum({})",
-    exp.Avg: "1e-9 * max({})",
-    **dict.fromkeys((exp.Variance, exp.VariancePop), "1e-9 * pow(max({}), 2)"),
-    **dict.fromkeys((exp.Stddev, exp.StddevPop, exp.StddevSamp), "1e-6 * max({})"),
-}
-"""For each aggregate function, SQL that computes the largest acceptable rounding error.
-
-The placeholder `{}` stands for the absolute value of the argument. The error depends on the inputs
-rather than the result, because large inputs can add up to zero.
-"""
 _MAX_DIGITS: Final = 30
 
 
@@ -91,7 +77,9 @@ def expectation_of(
     columns of the statement's datasets, and `names` are the column names of its result.
     """
     tree = parsed.tree
-    calls = [node for node in tree.walk() if _combines_rows(node)]
+    calls = [
+        node for node in tree.walk() if isinstance(node, exp.Func) and called(node) in _OVER_ROWS
+    ]
     if _has_open_construct(parsed, len(calls)):
         return None
     statement = _Statement(tree, _items(tree, len(names)))
@@ -116,12 +104,6 @@ def expectation_of(
         limit=None if limit is None else count_of(limit) or 0,
         has_offset=bool(tree.args.get("offset")),
     )
-
-
-def _combines_rows(node: exp.Expr) -> bool:
-    if isinstance(node, exp.Anonymous):
-        return folded(node.name) in _OVER_ROWS
-    return isinstance(node, (exp.AggFunc, exp.RowNumber, *_EXACT_CALLS))
 
 
 def _has_open_construct(parsed: ParsedQuery, call_count: int) -> bool:
@@ -169,9 +151,10 @@ def _exact_columns(tree: exp.Expr, columns: Iterable[Column]) -> set[str]:
 
 def _is_exact(call: exp.Expr, columns: set[str]) -> bool:
     """Return whether the aggregate `call` has the same value for any order of its input rows."""
-    if isinstance(call, exp.Sum):
+    row = FUNCTIONS[called(call)]
+    if row.name == "sum":
         return _is_exact_number(call.this, columns)
-    return isinstance(call, _EXACT_CALLS)
+    return row.ignores_order and not row.rounding_error
 
 
 def _is_exact_number(node: exp.Expr, columns: set[str]) -> bool:
@@ -233,13 +216,14 @@ def _is_aggregated(column: exp.Column) -> bool:
 
 def _tolerance(node: exp.Expr, text: SplicedText) -> str:
     """Return SQL for the largest rounding error of `node`, or '' if that is unknown."""
-    inner = node.args.get("this")
+    row, inner = row_of(node), node.args.get("this")
+    if row is not None and row.rounding_error:
+        arguments = plain_arguments(node)
+        span = arguments and not arguments[0].find(exp.Placeholder) and text.span(arguments[0])
+        size = span and f"abs(TRY_CAST({text.cut(*span)} AS DOUBLE))"
+        return row.rounding_error.format(size) if size else ""
     if not isinstance(inner, exp.Expr):
         return ""
-    if type(node) in _TOLERANCES:
-        span = None if inner.find(exp.Placeholder) else text.span(inner)
-        size = span and f"abs(TRY_CAST({text.cut(*span)} AS DOUBLE))"
-        return _TOLERANCES[type(node)].format(size) if size else ""
     if isinstance(node, exp.Round) and has_only(
         node, "this", "decimals", "casts_non_integer_decimals"
     ):
@@ -249,7 +233,7 @@ def _tolerance(node: exp.Expr, text: SplicedText) -> str:
         tolerance = _tolerance(inner, text)
         return tolerance and f"{tolerance} + 1.01e-{min(int(digits.name), _MAX_DIGITS)}"
     keeps_value = (
-        isinstance(node, exp.Paren | exp.Filter)
+        isinstance(node, exp.Paren)
         or (isinstance(node, exp.Cast) and node.to.is_type(exp.DType.DOUBLE))
         or (isinstance(node, exp.Coalesce) and all(e.is_number for e in node.expressions))
     )

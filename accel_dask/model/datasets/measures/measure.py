@@ -11,11 +11,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from accel_dask.model.datasets.measures.expressions import (
-    MAX_DIGITS,
     OPERATORS,
     cast,
-    exact_size,
     is_scalar,
+    typed,
 )
 from accel_dask.model.datasets.measures.syntax import (
     Expression,
@@ -26,7 +25,9 @@ from accel_dask.model.datasets.measures.syntax import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.sql.types import FLOATS, Type
+from accel_dask.sql.functions.records import Function
+from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.types import BIGINT, BOOLEAN, DOUBLE, FLOAT, FLOATS, INTEGER, Type, sum_type
 
 MEAN: Final = "mean_of_variance"
 """The internal name of the mean that a rollup stores with each variance.
@@ -46,19 +47,6 @@ same sketch as all values of the group. A query can therefore apply `approx_coun
 stored values.
 """
 _REGISTER_BITS: Final = 10
-VARIANCES: Final = frozenset(
-    ["stddev", "stddev_pop", "stddev_samp", "var_pop", "var_samp", "variance"]
-)
-_STORED: Final = {
-    **{function: (function,) for function in ("count", "sum", "min", "max", SKETCH)},
-    **dict.fromkeys(["avg", "mean"], ("sum", "count")),
-    **dict.fromkeys(["count_if", "countif"], ("sum",)),
-    **dict.fromkeys(VARIANCES, ("count", MEAN, "var_pop")),
-    "bool_and": ("min",),
-    "bool_or": ("max",),
-}
-"""Maps each supported aggregate to the measures that a rollup must store for it."""
-_OF_BOOLEANS: Final = frozenset(["bool_and", "bool_or", "count_if", "countif"])
 _PREFIX: Final = "rollup:"
 """The prefix of measure column names. It keeps them distinct from source column names."""
 _MAX_SUMMED_DIGITS: Final = 26
@@ -91,17 +79,13 @@ class Measure:
         return sql_of(self.argument, lambda c: plain_or_quoted(c.value)) if self.argument else "*"
 
     @property
-    def type(self) -> str:
+    def type(self) -> Type:
         """The DuckDB type of the stored value. It is defined only for stored measures."""
         if self.argument is None or self.function == "count":
-            return "BIGINT"
-        kind = self.argument.type
+            return BIGINT
         if self.function in {"min", "max", SKETCH}:
-            return kind
-        if self.function != "sum" or kind in FLOATS:
-            return "DOUBLE"
-        size = exact_size(kind)
-        return f"DECIMAL({MAX_DIGITS},{size[1]})" if size and "DECIMAL" in kind else "HUGEINT"
+            return self.argument.type.plain
+        return sum_type(self.argument.type) if self.function == "sum" else DOUBLE
 
     @property
     def column(self) -> Column:
@@ -111,7 +95,7 @@ class Measure:
             # Column names ignore case, but the strings in an expression do not.
             text = f"#{hashlib.sha256(text.encode()).hexdigest()[:16]}"
         name = f"{_PREFIX}{self.function}({text})"
-        return Column(name=name, type=self.type, nullable=self.function != "count")
+        return Column(name=name, type=self.type.name, nullable=self.function != "count")
 
     @property
     def argument_sql(self) -> str:
@@ -159,67 +143,78 @@ def _key(function: str, argument: Expression | None) -> str:
     if function == "count":
         while argument.operator == "CAST":  # A cast returns NULL only for NULL.
             argument = argument.operands[0]
-    elif function == "sum" and argument.type == "BOOLEAN":
-        argument = cast(argument, "INTEGER")
-    elif function in {MEAN, "var_pop"} or (function == "sum" and argument.type == "FLOAT"):
-        argument = cast(argument, "DOUBLE")
+    elif function == "sum" and argument.type == BOOLEAN:
+        argument = cast(argument, INTEGER)
+    elif function in {MEAN, "var_pop"} or (function == "sum" and argument.type == FLOAT):
+        argument = cast(argument, DOUBLE)
     return argument.key
 
 
 COUNT: Final = Measure("count")
 
 
-def parse_aggregate(text: str) -> tuple[str, Expression | None]:
+def parse_aggregate(text: str) -> tuple[Function, Expression | None]:
     """Parse an aggregate call, and check that it uses only the supported functions.
 
-    Return the aggregate's lowercase name and its untyped argument. For `count(*)`, the argument is
-    None.
+    Return the aggregate's row and its untyped argument. For `count(*)`, the argument is None.
 
     Raises:
         UnsupportedExpression: If a rollup cannot store the aggregate.
     """
     function, argument = parse_call(text)
-    if function not in _STORED:
+    if function not in FUNCTIONS or FUNCTIONS[function].rollup is None:
         raise UnsupportedExpression(f"the aggregate {function} is not supported")
+    if FUNCTIONS[function].arity == 0:
+        raise UnsupportedExpression(f"{function} takes no argument")
     for node in argument.walk() if argument else ():
         if node.operator not in OPERATORS:
             raise UnsupportedExpression(f"the function {node.operator} is not supported")
-    return function, argument
+    return FUNCTIONS[function], argument
 
 
-def stored_measures(function: str, argument: Expression | None) -> tuple[Measure, ...]:
+def stored_measures(function: Function, argument: Expression | None) -> tuple[Measure, ...]:
     """Return the measures that a rollup must store to compute `function(argument)`.
 
     Raises:
-        UnsupportedExpression: If the aggregate does not support the argument's type.
+        UnsupportedExpression: If no rollup can store the aggregate for the argument's type.
     """
+    if function.rollup is None:
+        raise UnsupportedExpression(f"the aggregate {function.name} is not supported")
     if argument is None:
         return (COUNT,)
-    why = _refusal(function, argument)
-    if why:
-        what = f"column {argument.value}" if argument.operator == "COLUMN" else "its argument"
-        raise UnsupportedExpression(f"{what} has the type {argument.type}: {why}")
-    return tuple(Measure(stored, argument) for stored in _STORED[function])
+    why = f"{function.name} is not supported for that type"
+    if function.rollup.accepts(argument.type):
+        parts = (part.replace("{call}", function.name + "({x})") for part in function.rollup.parts)
+        measures = tuple(measure_of(part, argument) for part in parts)
+        if not (why := next(filter(None, map(_refusal, measures)), "")):
+            return measures
+    what = f"column {argument.value}" if argument.operator == "COLUMN" else "its argument"
+    raise UnsupportedExpression(f"{what} has the type {argument.type}: {why}")
 
 
-def _refusal(function: str, argument: Expression) -> str:
-    kind, size = argument.type, exact_size(argument.type)
-    if function == "count" or (function == "sum" and kind == "BOOLEAN"):
-        return ""
-    if function in {"min", "max"}:
-        return "" if is_scalar(kind) else "min and max are not supported for that type"
-    if function == SKETCH:
+def measure_of(template: str, argument: Expression) -> Measure:
+    """Return the measure `template`, such as `sum(ln({x}))`, of the typed expression `argument`."""
+    function, node = parse_call(template.format(x="x"))
+    return Measure(function, node and typed(node, lambda _: argument))
+
+
+def _refusal(measure: Measure) -> str:
+    """Return the reason why a rollup cannot store `measure`, or an empty string if it can."""
+    function, argument = measure.function, measure.argument
+    assert argument is not None
+    kind = argument.type
+    if function == SKETCH and argument.operator != "COLUMN":
         # A cast changes the hash, even if it does not change the value.
-        if argument.operator != "COLUMN":
-            return "only the values of a plain column can be counted approximately"
-        is_hashed = is_scalar(kind) and kind not in FLOATS and not Type.of(kind).labels
-        return "" if is_hashed else f"{SKETCH} is not supported for that type"
-    if function in _OF_BOOLEANS:
-        return "" if kind == "BOOLEAN" else "it is not a condition"
-    if size is None and kind not in FLOATS and kind != "UHUGEINT":
+        return "only the values of a plain column can be counted approximately"
+    if function in {"min", "max", SKETCH}:
+        is_hashed = kind.name not in FLOATS and not kind.labels
+        is_stored = is_scalar(kind) and (is_hashed or function != SKETCH)
+        return "" if is_stored else f"{function} is not supported for that type"
+    if function != "sum" or kind == BOOLEAN:
+        return ""
+    if not kind.is_number:
         return "it is not a number"
     # Only plain columns are checked. The dialect translators cast expressions to the widest type,
     # so the type of an expression says nothing about the size of its values.
-    is_wide = size is not None and size[0] > _MAX_SUMMED_DIGITS and argument.operator == "COLUMN"
-    may_overflow = kind == "UHUGEINT" or (is_wide and function not in VARIANCES)
-    return "its sums may overflow" if may_overflow else ""
+    is_wide = kind.precision > _MAX_SUMMED_DIGITS and argument.operator == "COLUMN"
+    return "its sums may overflow" if is_wide or kind.name == "UHUGEINT" else ""

@@ -2,16 +2,21 @@
 
 The grammar has no subqueries, parameters or table functions. A loader receives only SQL that was
 printed from the parsed tree, never the user's original text.
+
+Declarations have a parser of their own, because loaders read them and must start without importing
+sqlglot. The aggregates of queries are converted from the syntax tree with the same constructors.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from accel_dask.model.names import folded, quoted
+from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.types import UNKNOWN, Type
 
 MAX_CHARACTERS: Final = 2000
 _MAX_DEPTH: Final = 40
@@ -22,7 +27,7 @@ _TOKEN: Final = re.compile(
     re.VERBOSE,
 )
 _WORD: Final = re.compile(r"[^\W\d]\w*")
-_NUMBER: Final = re.compile(r"[0-9][-+.0-9e]*")
+_NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
 _RESERVED_LIST: Final = """
 all and as between case cast distinct else end false from ilike in is like not null or order select
 then true when where
@@ -62,8 +67,8 @@ class Expression:
     """The name of a column, the SQL of a literal, or the target type of a cast."""
     table: str = ""
     """The qualifier of a column."""
-    type: str = ""
-    """The DuckDB type. It is empty until `expressions.typed` sets it."""
+    type: Type = UNKNOWN
+    """The DuckDB type. It is unknown until `expressions.typed` sets it."""
     key: str = ""
     """Identifies the expression's value: expressions with the same key have the same value.
 
@@ -97,9 +102,58 @@ def parse_call(text: str) -> tuple[str, Expression | None]:
     if len(text) > MAX_CHARACTERS:
         raise UnsupportedExpression(f"it is longer than {MAX_CHARACTERS:,} characters")
     function, argument = _Parser(text).call()
-    if argument is not None and _depth(argument) > _MAX_DEPTH:
-        raise UnsupportedExpression("it is nested too deeply")
-    return function, argument
+    return function, argument and within_limits(argument)
+
+
+def within_limits(node: Expression) -> Expression:
+    """Return `node`, or raise `UnsupportedExpression` if it is nested too deeply."""
+    level = [node]
+    for _ in range(_MAX_DEPTH):
+        if not (level := [operand for one in level for operand in one.operands]):
+            return node
+    raise UnsupportedExpression("it is nested too deeply")
+
+
+def filtered(argument: Expression | None, condition: Expression) -> Expression:
+    """Return the argument that is equivalent to `argument` with a FILTER clause."""
+    return Expression("CASE", (condition, argument or number("1"), NULL))
+
+
+def number(text: str) -> Expression:
+    if not _NUMBER.fullmatch(text):
+        raise UnsupportedExpression(f"the number {text} is not supported in that notation")
+    return Expression("NUMBER", value=text.lower())
+
+
+def negated(node: Expression) -> Expression:
+    if node.operator != "NUMBER":
+        return Expression("NEGATE", (node,))
+    if node.value.startswith("-"):
+        raise UnsupportedExpression("a number has two minus signs")
+    return Expression("NUMBER", value=f"-{node.value}")
+
+
+def cast_to(node: Expression, kind: Type) -> Expression:
+    if kind.name.partition("(")[0] not in _TYPES.values():
+        raise UnsupportedExpression(f"a cast to {kind.abbreviated} is not supported")
+    return Expression("CAST", (node,), kind.name)
+
+
+def case_of(
+    subject: Expression | None, arms: Sequence[Expression], otherwise: Expression
+) -> Expression:
+    """Return a CASE expression. In `arms`, the WHEN and THEN expressions alternate."""
+    operands = [
+        Expression("=", (subject, one)) if subject and index % 2 == 0 else one
+        for index, one in enumerate(arms)
+    ]
+    return Expression("CASE", (*operands, otherwise))
+
+
+def call_of(name: str, arguments: tuple[Expression, ...]) -> Expression:
+    if name == "if" and len(arguments) == 3:
+        return Expression("CASE", arguments)
+    return Expression(FUNCTIONS[name].name if name in FUNCTIONS else name, arguments)
 
 
 def sql_of(node: Expression, name_of: Callable[[Expression], str]) -> str:
@@ -141,13 +195,6 @@ def _is_atom(node: Expression) -> bool:
     return not node.operands or node.operator in {"CAST", "CASE"} or node.operator.islower()
 
 
-def _depth(node: Expression) -> int:
-    depth, level = 0, [node]
-    while level:
-        depth, level = depth + 1, [operand for one in level for operand in one.operands]
-    return depth
-
-
 class _Parser:
     """A recursive-descent parser. It rejects chained comparisons, such as `a < b < c`."""
 
@@ -177,8 +224,7 @@ class _Parser:
         if self._skip("filter"):
             self._expect("(")
             self._skip("where")
-            counted = argument or Expression("NUMBER", value="1")
-            argument = Expression("CASE", (self._expression(), counted, NULL))
+            argument = filtered(argument, self._expression())
             self._expect(")")
         self._expect("")
         return function, argument
@@ -231,13 +277,7 @@ class _Parser:
         node = self._operand()
         while self._skip("::"):
             node = Expression("CAST", (node,), self._type())
-        if not is_negative:
-            return node
-        if node.operator != "NUMBER":
-            return Expression("NEGATE", (node,))
-        if node.value.startswith("-"):
-            raise UnsupportedExpression("a number has two minus signs")
-        return Expression("NUMBER", value=f"-{node.value}")
+        return negated(node) if is_negative else node
 
     def _operand(self) -> Expression:
         word = self._peek()
@@ -258,7 +298,7 @@ class _Parser:
             kind = self._type()
             return Expression("CAST", (self._operand(),), kind)
         if _WORD.fullmatch(word) and word not in _RESERVED and self._peek(1) == "(":
-            return self._function()
+            return call_of(folded(self._take()), self._arguments())
         return self._literal() or self._column()
 
     def _literal(self) -> Expression | None:
@@ -266,16 +306,10 @@ class _Parser:
         if word.startswith("'"):
             return Expression("STRING", value=self._take())
         if _NUMBER.fullmatch(word):
-            return Expression("NUMBER", value=self._take().lower())
+            return number(self._take())
         if word in {"true", "false"}:
             return Expression("BOOLEAN", value=self._take().lower())
         return NULL if self._skip("null") else None
-
-    def _function(self) -> Expression:
-        name, arguments = folded(self._take()), self._arguments()
-        if name == "if" and len(arguments) == 3:
-            return Expression("CASE", arguments)
-        return Expression("coalesce" if name == "ifnull" else name, arguments)
 
     def _column(self) -> Expression:
         parts = [self._name()]
@@ -295,15 +329,14 @@ class _Parser:
         subject = None if self._peek() == "when" else self._column()
         operands: list[Expression] = []
         while self._skip("when"):
-            condition = self._expression()
+            operands.append(self._expression())
             self._expect("then")
-            operands.append(Expression("=", (subject, condition)) if subject else condition)
             operands.append(self._expression())
         if not operands:
             raise self._unexpected()
         otherwise = self._expression() if self._skip("else") else NULL
         self._expect("end")
-        return Expression("CASE", (*operands, otherwise))
+        return case_of(subject, operands, otherwise)
 
     def _arguments(self) -> tuple[Expression, ...]:
         self._expect("(")
