@@ -8,24 +8,80 @@ Other partial results are derived from *fixed* expressions. A fixed expression u
 and the columns of joined tables, so it has one value for the whole group. For example, `p.kind = 1`
 is fixed if `p` is a joined table. `sum(CASE WHEN p.kind = 1 THEN price END)` then needs only the
 measure `sum(price)`.
+
+An argument that chooses between two constants needs only the number of rows that satisfy its
+condition. For example, `sum(CASE WHEN x IS NOT NULL THEN 1 ELSE 0 END)` needs only `count(x)`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, NamedTuple, Protocol
 
-from accel_dask.model.datasets.measures.expressions import cast
+from accel_dask.model.datasets.measures.expressions import cast, typed
 from accel_dask.model.datasets.measures.measure import (
     COUNT,
     Measure,
+    measure_of,
     stored_measures,
 )
-from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, sql_of
+from accel_dask.model.datasets.measures.syntax import (
+    Expression,
+    UnsupportedExpression,
+    number,
+    sql_of,
+)
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.types import Type
+
+_ZERO, _ONE = (typed(number(digit), lambda column: column) for digit in "01")
+_COUNTS: Final = (
+    "count(*) FILTER (WHERE {x})",
+    "sum({x})",
+    "sum(CASE WHEN {x} THEN 1 ELSE 0 END)",
+    "sum(CASE WHEN {x} THEN 1 END)",
+)
+"""The measures that count the rows that satisfy the condition `{x}`. A sum can be NULL for none."""
+
+
+class _Choice(NamedTuple):
+    """An expression that is one constant where `condition` is true, and another elsewhere."""
+
+    condition: Expression
+    then: Expression
+    otherwise: Expression
+
+    @property
+    def tests_null(self) -> bool:
+        return self.condition.operator == "IS NULL"
+
+    @property
+    def non_null_count(self) -> Measure:
+        """The measure `count(x)`, for the condition `x IS NULL`."""
+        return Measure("count", self.condition.operands[0])
+
+
+def _choice_of(measure: Measure) -> _Choice | None:
+    """Return the argument of a count or sum as a `_Choice`, or None if it is not one."""
+    node = measure.argument
+    if node is None or measure.function not in {"count", "sum"}:
+        return None
+    while node.operator == "CAST" and Measure(measure.function, node.operands[0]) == measure:
+        node = node.operands[0]
+    is_case = node.operator == "CASE" and len(node.operands) == 3
+    found = _Choice(*node.operands) if is_case else _Choice(node, _ONE, _ZERO)
+    positive = found
+    while positive.condition.operator == "NOT":
+        positive = _Choice(positive.condition.operands[0], positive.otherwise, positive.then)
+    if positive.tests_null:  # Only a condition that is never NULL can be negated or summed.
+        found = positive
+    if not (is_case or found.tests_null) or found.then.columns or found.otherwise.columns:
+        return None
+    if is_case:
+        return _Choice(found.condition, *(cast(value, node.type) for value in found[1:]))
+    return found
 
 
 class Contents(Protocol):
@@ -67,16 +123,19 @@ class AggregateRewrite:
     def _partial(self, measure: Measure) -> str:
         """Return SQL that computes `measure` for one rollup row, cast to the measure's type."""
         function, node, kind = measure.function, measure.argument, measure.type
-        is_own = node is None or all(not column.table for column in node.columns)
-        if is_own and (column := self.contents.stored(measure)) is not None:
-            self.measures.add(measure)
-            name = f"{quoted(self.table)}.{quoted(column.name)}"
-            return _converted(name, Type.of(column.type), kind)
+        choice = _choice_of(measure)
+        # Prefer `count(x)` to a measure with the query's spelling, because it serves more queries.
+        if choice and choice.tests_null and self._stored(choice.non_null_count):
+            return self._of_choice(function, choice, kind)
+        if stored := self._stored(measure):
+            return stored
         assert node is not None, "every rollup stores count(*)"
         if function == "count" and self._is_never_null(node):
             return self._partial(COUNT)
         if self._is_fixed(node):
             return self._of_fixed(function, node, kind)
+        if choice and not self._is_fixed(choice.condition):
+            return self._of_choice(function, choice, kind)
         operands = node.operands
         if node.operator == "CAST" and (inner := Measure(function, operands[0])) == measure:
             return _converted(self._partial(inner), inner.type, kind)
@@ -96,14 +155,47 @@ class AggregateRewrite:
                     return f"CAST({part} * {value} AS {kind})"
         raise UnsupportedExpression("it is not a measure of the rollup")
 
-    def _of_fixed(self, function: str, node: Expression, kind: Type) -> str:
+    def _stored(self, measure: Measure) -> str:
+        """Return SQL that reads `measure`, or an empty string if the rollup does not store it."""
+        node = measure.argument
+        is_own = node is None or all(not column.table for column in node.columns)
+        if not is_own or (column := self.contents.stored(measure)) is None:
+            return ""
+        self.measures.add(measure)
+        name = f"{quoted(self.table)}.{quoted(column.name)}"
+        return _converted(name, Type.of(column.type), measure.type)
+
+    def _of_choice(self, function: str, choice: _Choice, kind: Type) -> str:
+        """Return SQL for the count or sum of `choice` over the rows of one group."""
+        rows, values = self._partial(COUNT), choice[1:]
+        if choice.tests_null:
+            hits, values = self._partial(choice.non_null_count), values[::-1]
+        else:
+            counts = (self._stored(measure_of(one, choice.condition)) for one in _COUNTS)
+            if not (hits := next(filter(None, counts), "")):
+                raise UnsupportedExpression("the rollup does not count its condition")
+            hits = f"coalesce(CAST({hits} AS BIGINT), 0)"
+        arms = list(zip(values, (hits, f"({rows} - {hits})"), strict=True))
+        if function == "count":
+            return f"({' + '.join(self._of_fixed(function, v, kind, n) for v, n in arms)})"
+        if kind.is_exact and all(map(self._is_never_null, values)):
+            terms = [self._of_fixed(function, v, kind, n) for v, n in arms if v.key != "0"]
+            return f"({' + '.join(terms) or f'CAST(0 AS {kind})'})"
+        # A value that is NULL, or that no row has, must not contribute to the sum.
+        first, second = (self._of_fixed(function, v, kind, f"nullif({n}, 0)") for v, n in arms)
+        return f"coalesce({first} + {second}, {first}, {second})"
+
+    def _of_fixed(self, function: str, node: Expression, kind: Type, rows: str = "") -> str:
+        """Return SQL for `function(node)` over `rows` rows, or by default over the whole group."""
         value = self._fixed(node)
         if function == "count":
-            return _unless_null(value, self._partial(COUNT))
+            return _unless_null(value, rows or self._partial(COUNT))
         if node.key == "NULL":
             return f"CAST(NULL AS {kind})"
         if function == "sum":
-            return f"(CAST({value} AS {kind}) * {self._partial(COUNT)})"
+            rows = rows or self._partial(COUNT)
+            is_one = node.key == "1"
+            return f"CAST({rows} AS {kind})" if is_one else f"(CAST({value} AS {kind}) * {rows})"
         if function == "var_pop":
             # The variance is NaN, not 0, if the value is infinite.
             return f"(CAST({value} AS DOUBLE) - CAST({value} AS DOUBLE))"
@@ -112,6 +204,8 @@ class AggregateRewrite:
     def _is_never_null(self, node: Expression) -> bool:
         if node.operator == "COLUMN":
             return not node.table and self.contents.is_never_null(node)
+        if node.operator == "CAST":
+            return self._is_never_null(node.operands[0])
         return node.operator in {"NUMBER", "STRING"}
 
     def _is_fixed(self, node: Expression) -> bool:

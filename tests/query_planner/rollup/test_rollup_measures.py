@@ -123,6 +123,10 @@ select distinct sum(qty + 1) from sales group by store order by sum(qty + 1)
 SCANNED = """
 select sum(price * (1 + discount)) from sales
 select sum(price) filter (where qty > 4) from sales
+select count_if(qty > 3) from sales
+select sum(case when not qty > 3 then 1 else 0 end) as n from sales
+select sum(case when discount + qty is null then 1 else 0 end) as n from sales
+select max(qty = 8 is null) as n from sales
 select sum(price * (1 - discount)::int) from sales
 select sum(weight * rate) from sales join stores using (store)
 select sum(discount) from sales where web
@@ -148,6 +152,38 @@ def test_rollup_gives_same_result(worlds: list[SpreadWorld], sql: str) -> None:
 @pytest.mark.parametrize("sql", SCANNED.strip().splitlines())
 def test_other_measure_reads_the_rows(worlds: list[SpreadWorld], sql: str) -> None:
     assert not check(worlds[0], sql)
+
+
+COUNTING = """
+SUM(CASE WHEN {x} IS NOT NULL THEN 1 ELSE 0 END); sum((case when ({x}) is null then 0 else (1) end)::bigint)
+sum(if(not {x} is null, 1, null)); sum(case when {x} is null then 2.5 else -1 end); avg(case when {x} is null then 1.0 else 0 end)
+count_if({x} is not null); countif({x} is null); sum(({x} notnull)::int); sum({x} is null); count({x} is null)
+count(case when {x} is not null then 'y' end); count(*) filter (where {x} is null); count(cast(({x}) as double))
+sum(case when {x} is null then 1e999 else 1 end); sum(case when {x} is not null then 1 else 0 end) filter (where web)
+count(1); count((1)::bigint); sum(1); sum(cast(1 as bigint)); count_star()
+"""
+
+
+@pytest.mark.parametrize("rest", ["group by store order by store", "", "where store + 1 > 99"])
+def test_spellings_of_a_count_read_the_stored_count(worlds: list[SpreadWorld], rest: str) -> None:
+    # Every weight of store 4 is NULL. The rollup counts `qty > 3` and sums `weight > 2`.
+    calls = COUNTING.strip().format(x="weight").replace("\n", "; ").split("; ")
+    for condition in ("qty > 3", "weight > 2"):
+        calls += [
+            f"sum(case when {condition} then 1 else 0 end)",
+            f"sum(case when {condition} then 2 end)",
+            f"count(*) filter (where {condition})",
+            f"count(case when {condition} then null else 1 end)",
+        ]
+    sql = f"select {', '.join(f'{call} as c{n}' for n, call in enumerate(calls))} from sales {rest}"
+    assert check(worlds[0], sql), worlds[0].plan(sql).rollups
+
+
+def test_spellings_of_a_count_need_the_same_measure(worlds: list[SpreadWorld]) -> None:
+    for call in COUNTING.strip().format(x="status").replace("\n", "; ").split("; ")[:12]:
+        (found,) = needs_of(f"select {call} as c from sales", worlds[0].context)
+        assert found.need.measures == {"count(*)", "count(status)"}, call
+        assert not found.need.dimensions, call
 
 
 def test_rollup_files_of_other_decimal_scales_are_not_shared() -> None:
