@@ -79,6 +79,7 @@ _AVERAGE: Final = Decomposition(
     ("sum({x})", "count({x})"),
     lambda kind: kind.is_number,
 )
+_GEOMEAN: Final = Decomposition(f"exp({_AVERAGE.formula})", ("sum(ln({x}))", "count({x})"))
 _variances = partial(_unordered, state=_as_double, rounding_error="1e-9 * pow(max({}), 2)")
 _deviations = partial(_unordered, state=_as_double, rounding_error="1e-6 * max({})")
 
@@ -119,7 +120,8 @@ AGGREGATE_ROWS: Final = (
     *_aggregates("regr_count", Type.of("UINTEGER"), arity=2,
         partial=Decomposition("CAST(coalesce(sum({0}){filter}, 0) AS UINTEGER)")),
     *_unordered("median", results.interpolated),
-    *_aggregates("geomean/geometric_mean", DOUBLE, is_macro=True),
+    *_aggregates("geomean/geometric_mean", DOUBLE, is_macro=True, partial=_GEOMEAN,
+        rollup=_GEOMEAN),
     *_aggregates("weighted_avg/wavg", is_macro=True),
     *_aggregates("arg_max_null arg_min_null first/arbitrary last mode", results.first),
     *_aggregates("approx_top_k list/array_agg", results.listed),

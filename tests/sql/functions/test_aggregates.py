@@ -128,3 +128,30 @@ def test_macros_and_aliases_are_duckdb_s() -> None:
     assert names_where(lambda row: row.is_macro) == macros & aggregates
     pairs = [(name, other) for name, _, other in rows if name in FUNCTIONS and other in FUNCTIONS]
     assert [pair for pair in pairs if FUNCTIONS[pair[0]] is not FUNCTIONS[pair[1]]] == []
+
+
+def test_geometric_mean_of_zeros_negatives_and_nulls() -> None:
+    groups = "[2, 8, 4], [0, 3, 5], [-1, 3, 5], [NULL, 9, NULL], [NULL, NULL, NULL], [0, -1, NULL]"
+    items = "geomean(n) AS a, geometric_mean(price) AS b, 2 ^ geomean(n / 2) AS c"
+    with plain_database() as plain:
+        plain.execute(
+            f"CREATE TABLE t AS SELECT k, [{groups}][k][i] AS n, (n * 0.25)::DECIMAL(9, 2) AS price"
+            " FROM range(1, 7) a(k), range(1, 4) b(i), range(2) ORDER BY i, k"
+        )
+        rows = plain.sql("FROM t").to_arrow_table()
+        cuts = {"t": [rows[:12], rows[12:24], rows[24:]]}
+        rollups = {"t": ("r: k; geomean(n), geomean(price), geometric_mean(n / 2)",)}
+        stored = world_of(random.Random(2), plain, cuts, set(), 3, set(), rollups)
+        with stored.sharded:
+            for rest in ("GROUP BY k ORDER BY k", "WHERE k IN (1, 4, 5)", "WHERE k + 1 < 0"):
+                sql = f"SELECT {items} FROM t {rest}"
+                assert checked_plan(stored, sql).datasets[0].rollup
+                plan = checked_plan(without_rollups(stored), sql)
+                assert "partial results" in plan.fragments[0].inputs[0].because
+
+
+@pytest.mark.parametrize("call", ["geomean(n) FILTER (WHERE flag)", "geomean(DISTINCT k)"])
+def test_geometric_mean_rejects_what_duckdb_rejects(world: SpreadWorld, call: str) -> None:
+    for run in (world.expected, world.answer, without_rollups(world).answer):
+        with pytest.raises(duckdb.InvalidInputException, match="geomean"):
+            run(f"SELECT {call} AS c FROM t")
