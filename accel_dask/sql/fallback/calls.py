@@ -1,12 +1,13 @@
 """Compiles the functions that can be sent to a fallback engine.
 
-These are date parts, date truncation, interval arithmetic, string functions and `abs`.
+A function of one argument needs only `Function.fallback` in the function table. This module has the
+calls that need more checks: date truncation, interval arithmetic, string functions and `abs`.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -14,6 +15,8 @@ from sqlglot import exp
 
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import Node, signed
+from accel_dask.sql.functions.records import Function, Group
+from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
@@ -26,13 +29,11 @@ from accel_dask.sql.types import (
 Read = Callable[[exp.Expr], Node]
 
 _TRUNCATIONS: Final = frozenset({"YEAR", "QUARTER", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE"})
-_DATE_PARTS: Final = frozenset({"YEAR", "QUARTER", "MONTH", "DAY", "DOW", "ISODOW", "DOY", "WEEK"})
-_TIME_PARTS: Final = frozenset({"HOUR", "MINUTE", "SECOND"})
-_PART_NAMES: Final = {
-    "YEARS": "YEAR", "MONTHS": "MONTH", "DAYS": "DAY", "DAYOFWEEK": "DOW", "WEEKDAY": "DOW",
-    "DAYOFYEAR": "DOY", "HOURS": "HOUR", "MINUTES": "MINUTE", "SECONDS": "SECOND",
-}  # fmt: skip
 _SHIFTS: Final = frozenset({"YEAR", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE", "SECOND"})
+_PART_FUNCTIONS: Final = {"dow": "dayofweek", "doy": "dayofyear"} | {
+    f"{unit}s": unit for unit in map(str.lower, _SHIFTS)
+}
+"""The date parts that do not have the name of the function that extracts them."""
 _COUNT: Final = re.compile(r"-?\d{1,6}")
 _COUNT_AND_UNIT: Final = re.compile(r"(-?\d{1,6}) +([A-Za-z]+)")
 
@@ -62,31 +63,20 @@ def _extracted(node: exp.Expr, read: Read) -> Node:
 
 def date_parts(part: str, of: exp.Expr, read: Read) -> Node:
     """Compile `extract(part FROM value)`. The argument `of` is the date or timestamp value."""
-    name = _PART_NAMES.get(part.upper(), part.upper())
-    value = _date_or_timestamp(of, read)
-    if name not in _DATE_PARTS | _TIME_PARTS:
-        refuse(f"the date part {part}")
-    if name in _TIME_PARTS and value.type == DATE:
-        refuse(f"the date part {part}", "a date has no time of day")
-    return Node("part", BIGINT, (value,), text=name, size=14)
+    row = FUNCTIONS.get(_PART_FUNCTIONS.get(part.lower(), part.lower()))
+    if row is None or row.group is not Group.TIMES:
+        return refuse(f"the date part {part}")
+    return portable_call(row, [of], read)
 
 
-def _part(name: str) -> Callable[[exp.Expr, Read], Node]:
-    def read_part(node: exp.Expr, read: Read) -> Node:
-        check_arguments(node, "this")
-        return date_parts(name, node.this, read)
-
-    return read_part
-
-
-def _day_of_week(node: exp.Expr, read: Read) -> Node:
-    """Compile `dayofweek`, which returns 0 for Sunday.
-
-    Newer versions of sqlglot set the argument `zero_based` on this node. It is accepted and
-    ignored, because DuckDB always counts from 0.
-    """
-    check_arguments(node, "this", "zero_based")
-    return date_parts("DOW", node.this, read)
+def portable_call(row: Function, arguments: Sequence[exp.Expr], read: Read) -> Node:
+    """Compile a call of a function that has its spellings in the function table."""
+    if row.fallback is None or len(arguments) != 1:
+        return refuse(f"{row.name}()")
+    value = read(arguments[0])
+    if value.type not in row.fallback.accepts:
+        refuse(f"{row.name}({describe(arguments[0])})", f"the argument has the type {value.type}")
+    return Node("call", row.result_of([value.type]), (value,), row.name, row.fallback.bits)
 
 
 def _anonymous(node: exp.Expr, read: Read) -> Node:
@@ -171,14 +161,6 @@ def _abs(node: exp.Expr, read: Read) -> Node:
     return signed(value, "abs")
 
 
-def _length(node: exp.Expr, read: Read) -> Node:
-    check_arguments(node, "this")
-    value = read(node.this)
-    if value.type != VARCHAR:
-        refuse(describe(node))
-    return Node("length", BIGINT, (value,), size=40)
-
-
 def _substring(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this", "start", "length")
     value, start = read(node.this), read(node.args["start"])
@@ -235,22 +217,10 @@ CALLS: Final[Mapping[type[exp.Expr], Callable[[exp.Expr, Read], Node]]] = Mappin
         exp.DateTrunc: _truncated,
         exp.DateDiff: _days_between,
         exp.Extract: _extracted,
-        exp.Year: _part("YEAR"),
-        exp.Quarter: _part("QUARTER"),
-        exp.Month: _part("MONTH"),
-        exp.Week: _part("WEEK"),
-        exp.WeekOfYear: _part("WEEK"),
-        exp.Day: _part("DAY"),
-        exp.DayOfMonth: _part("DAY"),
-        exp.DayOfWeek: _day_of_week,
-        exp.DayOfWeekIso: _part("ISODOW"),
-        exp.DayOfYear: _part("DOY"),
-        exp.Hour: _part("HOUR"),
-        exp.Minute: _part("MINUTE"),
-        exp.Second: _part("SECOND"),
+        # sqlglot has this node for `extract(dow FROM x)`.
+        exp.DayOfWeek: lambda node, read: date_parts("dow", node.this, read),
         exp.Anonymous: _anonymous,
         exp.Abs: _abs,
-        exp.Length: _length,
         exp.Substring: _substring,
         exp.Left: _left,
         exp.DPipe: _concatenated,

@@ -46,10 +46,6 @@ class PostgresWriter(Writer):
             return f"NULLIF({name}, CAST('NaN' AS DOUBLE PRECISION))"
         return name
 
-    def part(self, node: Node) -> str:
-        value = self.expression(node.args[0])
-        return f"CAST(FLOOR(EXTRACT({node.text} FROM {value})) AS BIGINT)"
-
     def shifted(self, node: Node) -> str:
         return f"({self.expression(node.args[0])} + INTERVAL '{node.text}')"
 
@@ -115,16 +111,6 @@ class SparkWriter(Writer):
         written = super().expression(node)
         is_signed = node.op in {"neg", "mul", "div"} and node.type.kind is Kind.FLOAT
         return self._unsigned(written) if is_signed else written
-
-    def part(self, node: Node) -> str:
-        value = self.expression(node.args[0])
-        spellings = {
-            "DOW": f"(dayofweek({value}) - 1)",
-            "ISODOW": f"((dayofweek({value}) + 5) % 7 + 1)",
-            "DOY": f"dayofyear({value})",
-            "WEEK": f"weekofyear({value})",
-        }
-        return self.cast(spellings.get(node.text) or f"{node.text.lower()}({value})", BIGINT)
 
     def shifted(self, node: Node) -> str:
         number, unit = node.text.split()
@@ -224,17 +210,6 @@ class MariaDbWriter(Writer):
         minutes = f"HOUR({value}) * 60" + (f" + MINUTE({value})" if node.text == "MINUTE" else "")
         return f"({start} + INTERVAL ({minutes}) MINUTE)"
 
-    def part(self, node: Node) -> str:
-        value = self.expression(node.args[0])
-        spellings = {
-            "DAY": f"DAYOFMONTH({value})",
-            "DOW": f"(DAYOFWEEK({value}) - 1)",
-            "ISODOW": f"(WEEKDAY({value}) + 1)",
-            "DOY": f"DAYOFYEAR({value})",
-            "WEEK": f"WEEK({value}, 3)",
-        }
-        return spellings.get(node.text) or f"{node.text}({value})"
-
     def shifted(self, node: Node) -> str:
         count, unit = node.text.split()
         value = self.expression(node.args[0])
@@ -317,13 +292,6 @@ class StarRocksWriter(MariaDbWriter):
 
     def truncated(self, node: Node) -> str:
         return f"date_trunc('{node.text.lower()}', {self.expression(node.args[0])})"
-
-    def part(self, node: Node) -> str:
-        if node.text == "WEEK":
-            return f"weekofyear({self.expression(node.args[0])})"
-        if node.text == "ISODOW":
-            return f"((dayofweek({self.expression(node.args[0])}) + 5) % 7 + 1)"
-        return super().part(node)
 
     def shifted(self, node: Node) -> str:
         count, unit = node.text.split()

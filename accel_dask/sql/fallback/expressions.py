@@ -15,7 +15,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.fallback import literals
-from accel_dask.sql.fallback.calls import CALLS, only_handles_infinity, shift
+from accel_dask.sql.fallback.calls import CALLS, only_handles_infinity, portable_call, shift
 from accel_dask.sql.fallback.coerce import adapted, cast, coerced, compared, unified
 from accel_dask.sql.fallback.names_in_scope import Scope
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
@@ -27,6 +27,8 @@ from accel_dask.sql.fallback.tree import (
     is_portable,
     signed,
 )
+from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.tree import called
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
@@ -94,6 +96,8 @@ class Reader:
             return self._arithmetic(node)
         if isinstance(node, exp.Anonymous) and str(node.this).lower() == "divide":
             return self._divided("intdiv", node, *node.expressions)
+        if (row := FUNCTIONS.get(called(node))) is not None and row.fallback is not None:
+            return portable_call(row, list(node.iter_expressions()), self.read)
         if type(node) in CALLS:
             return CALLS[type(node)](node, self.read)
         if type(node) in _BOOL_AGGREGATES:

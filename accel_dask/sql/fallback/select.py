@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-import sqlglot
 from sqlglot import exp
+from sqlglot.dialects.duckdb import DuckDB
 from sqlglot.errors import SqlglotError
 
 from accel_dask.model.names import folded
@@ -42,6 +42,7 @@ from accel_dask.sql.fallback.tree import (
     UnionBlock,
 )
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
+from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.types import NULL, Kind, common_type
 
@@ -109,11 +110,9 @@ class QueryReader:
         """Compile the row filter of a dataset, resolving its column names in `scope`."""
         if table.row_filter is None:
             return None
+        sql = f"SELECT 1 FROM t WHERE ({table.row_filter})"  # noqa: S608 - the SQL is only parsed
         try:
-            parsed = sqlglot.parse_one(
-                f"SELECT 1 FROM t WHERE ({table.row_filter})",  # noqa: S608 - the SQL is only parsed
-                read="duckdb",
-            )
+            parsed = Parser(dialect="duckdb").parse(DuckDB().tokenize(sql), sql)[0] or exp.Null()
         except SqlglotError as error:
             return refuse(f"the row filter of {table.dataset}", str(error).splitlines()[0])
         where = parsed.args.get("where")

@@ -25,8 +25,7 @@ class Node:
     type: Type
     args: tuple[Node, ...] = ()
     text: str = ""
-    """The value of a literal, the name of a column, or a time unit such as DAY, depending on `op`.
-    """
+    """The value of a literal, the name of a column or function, or a time unit such as DAY."""
     size: int = 0
     """The maximum size of the value: in bits for an integer, and in digits for a decimal."""
     is_exact: bool = True

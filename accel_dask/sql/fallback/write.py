@@ -26,6 +26,7 @@ from accel_dask.sql.fallback.tree import (
     ScannedColumn,
     UnionBlock,
 )
+from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import BIGINT, Kind, Type, decimal
 
 _INFIX: Final = {
@@ -59,7 +60,7 @@ class EngineTable:
 class Writer:
     """Writes standard SQL. Subclasses adapt it to the dialect of each fallback engine."""
 
-    name: ClassVar[str] = ""
+    name: ClassVar[str] = "standard"
     is_verified: ClassVar[bool] = True
     """Whether the project's tests compare this dialect's results with DuckDB's."""
     as_of: ClassVar[str] = ""
@@ -377,17 +378,20 @@ class Writer:
         left, right = (self.expression(argument) for argument in node.args)
         return f"({left} || {right})"
 
-    def length(self, node: Node) -> str:
-        return f"CHAR_LENGTH({self.expression(node.args[0])})"
+    def call(self, node: Node) -> str:
+        """Return the SQL for a function that has its spellings in the function table."""
+        portable = FUNCTIONS[node.text].fallback
+        assert portable is not None
+        for writer in type(self).__mro__:
+            if spelling := portable.spellings.get(getattr(writer, "name", "")):
+                return spelling.format(self.expression(node.args[0]))
+        raise NotPortable(f"The function {node.text} is not supported in the {self.name} dialect.")
 
     def substring(self, node: Node) -> str:
         return f"SUBSTRING({self.expression(node.args[0])}, {node.text.replace(',', ', ')})"
 
     def truncated(self, node: Node) -> str:
         return f"DATE_TRUNC('{node.text}', {self.expression(node.args[0])})"
-
-    def part(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
-        raise NotPortable(f"Date parts are not supported in the {self.name} dialect.")
 
     def shifted(self, node: Node) -> str:
         count, unit = node.text.split()
@@ -454,10 +458,9 @@ _WRITERS: Final[Mapping[str, Callable[[Writer, Node], str]]] = {
     "nullif": lambda writer, node: writer.nullif(node),
     "like": lambda writer, node: writer.like(node),
     "concat": lambda writer, node: writer.concat(node),
-    "length": lambda writer, node: writer.length(node),
+    "call": lambda writer, node: writer.call(node),
     "substring": lambda writer, node: writer.substring(node),
     "trunc": lambda writer, node: writer.truncated(node),
-    "part": lambda writer, node: writer.part(node),
     "shift": lambda writer, node: writer.shifted(node),
     "add_days": lambda writer, node: writer.add_days(node),
     "days_between": lambda writer, node: writer.days_between(node),

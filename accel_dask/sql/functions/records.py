@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -64,6 +64,22 @@ class Decomposition:
         return self.formula.format(*results, filter=suffix)
 
 
+@dataclass(frozen=True, slots=True)
+class Portable:
+    """How fallback engines compute a function of one argument."""
+
+    accepts: tuple[Type, ...]
+    """The argument types for which the engines return exactly DuckDB's result."""
+    spellings: Mapping[str, str]
+    """The SQL for each dialect, where `{0}` is the argument.
+
+    A dialect without an entry uses that of the dialect from which it is derived, and finally that
+    of `standard`. If there is none, the call cannot be sent.
+    """
+    bits: int = 0
+    """The maximum size of an integer result."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Function:
     """A function, aggregate or window function of DuckDB that statements may call."""
@@ -85,6 +101,8 @@ class Function:
     """Whether a call can produce several rows, as `unnest` does."""
     in_measures: tuple[tuple[Type, ...], ...] = ()
     """The argument types with which the expression in a rollup's measure may call the function."""
+    fallback: Portable | None = None
+    """The spellings for fallback engines. `fallback/calls.py` compiles more complex calls."""
 
     # The remaining columns describe aggregates. The defaults are always safe.
     arity: int = 1
@@ -113,6 +131,9 @@ class Function:
     """
     is_macro: bool = False
     """Whether DuckDB defines the aggregate as a macro, and therefore rejects FILTER."""
+
+    def result_of(self, arguments: Sequence[Type]) -> Type:
+        return self.returns if isinstance(self.returns, Type) else self.returns(arguments)
 
     @property
     def is_aggregate(self) -> bool:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from accel_dask.sql.functions import results
-from accel_dask.sql.functions.records import Group, Volatility, rows
+from accel_dask.sql.functions.records import Group, Portable, Volatility, rows
 from accel_dask.sql.types import (
     BIGINT,
     BLOB,
@@ -47,6 +47,19 @@ _OF_DOUBLE: Final = ((DOUBLE,),)
 _OF_STRING: Final = ((VARCHAR,),)
 _OF_STRINGS: Final = ((VARCHAR, VARCHAR),)
 _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
+_ALL_TIMES: Final = (*_TIMES, *(Type.of(f"TIMESTAMP_{unit}") for unit in ("S", "MS", "NS")))
+
+
+def _part(field: str, *, spark: str = "", **others: str) -> Portable:
+    """Return the spellings of `extract(field FROM x)`. Most engines have a function `field`."""
+    spellings = {
+        "postgres": f"CAST(FLOOR(EXTRACT({field} FROM {{0}})) AS BIGINT)",
+        "spark": f"CAST({spark or field.lower() + '({0})'} AS BIGINT)",
+        "mariadb": field + "({0})",
+    }
+    accepts = (TIMESTAMP,) if field in {"HOUR", "MINUTE", "SECOND"} else (DATE, TIMESTAMP)
+    return Portable(accepts, spellings | others, bits=14)
+
 
 # fmt: off
 SCALAR_ROWS: Final = (
@@ -83,7 +96,8 @@ SCALAR_ROWS: Final = (
     *_strings("icu_sort_key", VARCHAR, in_measures=_OF_STRINGS),
     *_strings("concat", results.concatenated),
     *_strings("length/len/char_length/character_length", BIGINT, leakproof=(VARCHAR,),
-        in_measures=_OF_STRING),
+        in_measures=_OF_STRING,
+        fallback=Portable((VARCHAR,), {"standard": "CHAR_LENGTH({0})"}, bits=40)),
     *_strings("bit_length length_grapheme octet_length strlen strpos/instr/position", BIGINT),
     *_strings("starts_with", BOOLEAN, in_measures=_OF_STRINGS),
     *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches", BOOLEAN),
@@ -97,15 +111,28 @@ SCALAR_ROWS: Final = (
     *_strings("format lpad printf rpad", VARCHAR, is_sized=True),
 
     *_times("date_diff/datediff", BIGINT, in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),
-    *_times("""century date_sub/datesub dayofweek/weekday
-        dayofyear decade epoch_ns epoch_us era hour isodow isoyear microsecond
-        millennium millisecond minute nanosecond second timezone_hour timezone_minute
-        week/weekofyear yearweek days_in_month""", BIGINT),
+    *_times("year", BIGINT, leakproof=_ALL_TIMES, fallback=_part("YEAR")),
+    *_times("quarter", BIGINT, leakproof=_ALL_TIMES, fallback=_part("QUARTER")),
+    *_times("month", BIGINT, leakproof=_ALL_TIMES, fallback=_part("MONTH")),
+    *_times("week/weekofyear", BIGINT, fallback=_part("WEEK", spark="weekofyear({0})",
+        mariadb="WEEK({0}, 3)", starrocks="weekofyear({0})")),
+    *_times("day/dayofmonth", BIGINT, leakproof=_ALL_TIMES,
+        fallback=_part("DAY", mariadb="DAYOFMONTH({0})")),
+    *_times("dayofweek/weekday", BIGINT,
+        fallback=_part("DOW", spark="(dayofweek({0}) - 1)", mariadb="(DAYOFWEEK({0}) - 1)")),
+    *_times("isodow", BIGINT, fallback=_part("ISODOW", spark="((dayofweek({0}) + 5) % 7 + 1)",
+        mariadb="(WEEKDAY({0}) + 1)", starrocks="((dayofweek({0}) + 5) % 7 + 1)")),
+    *_times("dayofyear", BIGINT,
+        fallback=_part("DOY", spark="dayofyear({0})", mariadb="DAYOFYEAR({0})")),
+    *_times("hour", BIGINT, fallback=_part("HOUR")),
+    *_times("minute", BIGINT, fallback=_part("MINUTE")),
+    *_times("second", BIGINT, fallback=_part("SECOND")),
+    *_times("""century date_sub/datesub days_in_month decade epoch_ns epoch_us era isoyear
+        microsecond millennium millisecond nanosecond timezone_hour timezone_minute yearweek""",
+        BIGINT),
     *_times("""normalized_interval to_centuries to_days to_decades to_hours to_microseconds
         to_millennia to_milliseconds to_minutes to_months to_quarters to_seconds to_weeks
         to_years""", INTERVAL),
-    *_times("day/dayofmonth month quarter year", BIGINT,
-        leakproof=(*_TIMES, *(Type.of(f"TIMESTAMP_{unit}") for unit in ("S", "MS", "NS")))),
     *_times("date", DATE, leakproof=_TIMES),
     *_times("last_day make_date", DATE),
     *_times("date_add", results.operator("+")),

@@ -229,8 +229,7 @@ def _by_signature(node: Expression) -> tuple[Type, list[str]]:
     signatures = row.in_measures if row else [_SIGNATURES.get(node.operator)]
     if kinds not in signatures or "NULL" in keys:
         raise _unsupported(node.operator, node.operands)
-    rule = row.returns if row else BOOLEAN
-    return rule if isinstance(rule, Type) else rule(kinds), keys
+    return row.result_of(kinds) if row else BOOLEAN, keys
 
 
 def _unsupported(name: str, operands: Sequence[Expression]) -> UnsupportedExpression:
