@@ -136,7 +136,11 @@ class AggregateRewrite:
             return self._of_fixed(function, node, kind)
         if choice and not self._is_fixed(choice.condition):
             return self._of_choice(function, choice, kind)
-        operands = node.operands
+        return self._of_operands(measure, node)
+
+    def _of_operands(self, measure: Measure, node: Expression) -> str:
+        """Return SQL that derives `measure` from measures of the operands of its argument."""
+        function, operands, kind = measure.function, node.operands, measure.type
         if node.operator == "CAST" and (inner := Measure(function, operands[0])) == measure:
             return _converted(self._partial(inner), inner.type, kind)
         if node.operator == "CASE" and all(map(self._is_fixed, operands[:-1:2])):

@@ -15,7 +15,7 @@ from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.calls import plain_arguments
 from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import called, parameter_of
 
 _ARITHMETIC: Final[dict[type, str]] = {
     exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.IntDiv: "//", exp.Mod: "%",
@@ -54,7 +54,7 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Expression:  # noqa: PLR0911
     match node:
         case exp.Column():
             return resolve(node)
-        case exp.Literal() | exp.Boolean() | exp.Null():
+        case exp.Literal() | exp.Boolean() | exp.Null() if parameter_of(node) is None:
             return _literal(node)
         case exp.Paren() if not node.meta_get(IS_PLUS):
             return _converted(node.this, resolve)

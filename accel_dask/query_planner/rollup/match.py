@@ -29,10 +29,12 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.arguments import measure_argument
 from accel_dask.query_planner.rollup.periods import TimeUses
-from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_children, own_nodes
+from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
+    below,
+    calls_in,
     distinct_argument,
     is_aggregate,
     plain_arguments,
@@ -114,7 +116,7 @@ class RollupMatch:
         self.measures: set[Measure] = set()
         """The measures that the edits so far read."""
         self._check_shape()
-        self._calls = [call for part in self._values() for call in _calls_in(part)]
+        self._calls = [call for part in self._values() for call in calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows")
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
@@ -228,17 +230,15 @@ class RollupMatch:
     def _grouped_columns(self) -> list[exp.Column]:
         """The column references outside aggregates. The list is the same for every rollup."""
         columns = []
-        pending = self._parts()[::-1]
+        pending = [(part, False) for part in reversed(self._parts())]
         while pending:
-            node = pending.pop()
-            if id(node) in self._bound.bindings.item_names:
+            node, is_windowed = pending.pop()
+            if id(node) in self._bound.bindings.item_names or isinstance(node, exp.Query):
                 continue
             if isinstance(node, exp.Column):
                 columns.append(node)
-            elif isinstance(node, exp.Window):
-                pending += _in_window(node)
-            elif not is_aggregate(node):
-                pending += own_children(node)
+            elif is_windowed or not is_aggregate(node):
+                pending += below(node, is_windowed)
         return columns
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
@@ -376,32 +376,3 @@ class RollupMatch:
         if span is None:
             raise NoMatch("the query uses syntax that cannot be rewritten")
         return span
-
-
-def _calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the outermost aggregates in `part`, excluding those in subqueries."""
-    pending = [part]
-    while pending:
-        node = pending.pop()
-        if isinstance(node, exp.Window):
-            pending += _in_window(node)
-            continue
-        if is_aggregate(node):
-            yield node
-            continue
-        pending += own_children(node)
-
-
-def _in_window(window: exp.Window) -> list[exp.Expr]:
-    """Return the arguments, FILTER, PARTITION BY and ORDER BY expressions of a window function.
-
-    The function call itself is omitted. For example, in `sum(count(*)) OVER ()`, only `count(*)`
-    aggregates the table's rows.
-    """
-    function = window.this
-    parts = [child for child in window.iter_expressions() if child is not function]
-    if isinstance(function, exp.Filter):
-        parts.append(function.expression)
-        function = function.this
-    parts += function.iter_expressions()
-    return [part for part in parts if not isinstance(part, exp.Query)]

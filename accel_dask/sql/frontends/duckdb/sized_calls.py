@@ -13,7 +13,8 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
-from accel_dask.sql.functions.table import SIZED
+from accel_dask.sql.functions.records import Volatility
+from accel_dask.sql.functions.table import SIZED, names_where
 from accel_dask.sql.tree import called
 
 SERIES: Final = frozenset(["generate_series", "range"])
@@ -40,10 +41,16 @@ field.
 """
 _NUMBER: Final = re.compile(r"[0-9]+")
 _VARYING: Final = (
-    exp.Column, exp.Columns, exp.Dot, exp.Query, exp.Values, exp.Star, exp.Lambda, exp.Explode,
-    exp.Window, exp.AggFunc, exp.Rand, exp.Uuid,
+    exp.Column, exp.Columns, exp.Dot, exp.Query, exp.Values, exp.Star, exp.Lambda, exp.Window,
 )  # fmt: skip
-_VARYING_CALLS: Final = SERIES | {"gen_random_uuid", "uuidv4", "uuidv7"}
+_VARYING_CALLS: Final = SERIES | names_where(
+    lambda row: (
+        row.is_aggregate
+        or row.is_window
+        or row.returns_rows
+        or row.volatility is Volatility.VOLATILE
+    )
+)
 
 
 def is_series(node: object) -> bool:
