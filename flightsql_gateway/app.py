@@ -263,7 +263,7 @@ class GatewayApp:
             self._fallback,
             self.pipeline.transactions,
             heat=self._observations.heat,
-            needs=self._observations.needs,
+            workload=self._observations.workload,
             urls=_advertised(self.urls, self._settings.advertised_host),
             http_port=self._settings.metrics_port,
             report_token=self._report_token,

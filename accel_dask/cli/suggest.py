@@ -21,10 +21,10 @@ from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, describe_ro
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway
 from accel_dask.model.names import folded
-from accel_dask.model.rollup_needs import Demand, content_of
+from accel_dask.model.rollup_workload import Demand, content_of
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.scheduler_plugin.advisor.design import Available, Limits, in_order, propose
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, sizes_of
 from accel_dask.wire.flight_client import trusted_certificates
@@ -132,8 +132,8 @@ def suggest(
     context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
     demands: dict[DatasetId, list[Demand]] = {}
     for shape in shapes:
-        for name, need, share in needs_of(shape.sql, context):
-            demand = Demand(need, shape.queries, share * shape.total_ms / shape.queries)
+        for name, requirement, share in requirements_of(shape.sql, context):
+            demand = Demand(requirement, shape.queries, share * shape.total_ms / shape.queries)
             demands.setdefault(name, []).append(demand)
     found: list[Suggestion] = []
     for name, own in demands.items():

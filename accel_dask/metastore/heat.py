@@ -1,9 +1,9 @@
 """Stores query statistics. Gateways write reports, and the master adds them up per dataset.
 
 A dataset's totals are called its ledger. There are two kinds of statistics. "Heat" counts the reads
-of each shard. "Needs" describe the rollups that would make queries faster. Each kind uses at most
-one key per live gateway and one per dataset. These keys are outside the prefix of the cluster's
-records, so a `Mirror` does not receive them.
+of each shard. The "workload" describes the rollups that would make queries faster. Each kind uses
+at most one key per live gateway and one per dataset. These keys are outside the prefix of the
+cluster's records, so a `Mirror` does not receive them.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ from accel_dask.metastore.base import (
 from accel_dask.metastore.keys import (
     HEAT,
     LEDGERS,
-    NEEDS,
     ROLLUP_LEDGERS,
+    WORKLOAD,
     heat_key,
     ledger_key,
-    needs_key,
     rollup_ledger_key,
+    workload_key,
 )
 from accel_dask.metastore.leadership import is_leader
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.heat import DatasetLedger, HeatReport
 from accel_dask.model.ids import DatasetId, GatewayId
 from accel_dask.model.member import FencingToken
-from accel_dask.model.rollup_needs import NeedsReport, RollupLedger
+from accel_dask.model.rollup_workload import RollupLedger, WorkloadReport
 
 logger = logging.getLogger(__name__)
 
@@ -95,19 +95,19 @@ def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) ->
     _as_leader(store, token, [DeleteOp(ledger_key(dataset))])
 
 
-def send_needs(
-    store: StateStore, gateway: GatewayId, reports: Sequence[NeedsReport], lease_id: int
+def send_workload(
+    store: StateStore, gateway: GatewayId, reports: Sequence[WorkloadReport], lease_id: int
 ) -> None:
     """Store a gateway's reports on which rollups would make its queries faster.
 
     This function raises the same errors as `send_reports`.
     """
-    _send(store, needs_key(gateway), reports, lease_id)
+    _send(store, workload_key(gateway), reports, lease_id)
 
 
-def take_needs(store: StateStore, token: FencingToken) -> list[NeedsReport]:
+def take_workload(store: StateStore, token: FencingToken) -> list[WorkloadReport]:
     """Return the rollup statistics that gateways have stored, and delete them."""
-    return [report for one in _take(store, token, NEEDS, list[NeedsReport]) for report in one]
+    return [report for one in _take(store, token, WORKLOAD, list[WorkloadReport]) for report in one]
 
 
 def read_rollup_ledgers(store: StateStore) -> list[RollupLedger]:

@@ -15,7 +15,7 @@ BLOBS: Final = "blob/"
 AUDIT_EVENTS: Final = "audit/"
 HEAT: Final = "heat/"
 LEDGERS: Final = "ledger/"
-NEEDS: Final = "needs/"
+WORKLOAD: Final = "workload/"
 ROLLUP_LEDGERS: Final = "rollup_ledger/"
 
 _EMPTY_SEGMENT: Final = "%"
@@ -68,8 +68,8 @@ def ledger_key(dataset: DatasetId) -> str:
     return LEDGERS + "/".join(map(_escape, dataset))
 
 
-def needs_key(gateway: GatewayId) -> str:
-    return NEEDS + _escape(gateway)
+def workload_key(gateway: GatewayId) -> str:
+    return WORKLOAD + _escape(gateway)
 
 
 def rollup_ledger_key(dataset: DatasetId) -> str:

@@ -73,6 +73,7 @@ class CompiledQuery:
     def __init__(self, names: Names) -> None:
         workarounds, self._reasons = workaround_edits(names)
         self.names: Final = names.with_edits(workarounds) if workarounds else names
+        self._bound = names
         self._estimator = Estimator(names)
         self._columns = [scan.route.columns for scan in names.scans.values()]
         self._parameters = parameter_types(names) if names.parsed.marks else ()
@@ -172,6 +173,7 @@ class CompiledQuery:
             routes=tuple(datasets.values()),
             rollups=tuple(dict.fromkeys([*rollups, *why_not])),
             not_repeatable=self._not_repeatable,
+            statement=self._bound,
         )
 
     def _printer(self, chosen: Mapping[int, Choice], compile_lock: Turn) -> Printer:

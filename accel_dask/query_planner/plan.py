@@ -16,6 +16,7 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
+from accel_dask.sql.bind.scopes import Names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -207,6 +208,8 @@ class QueryPlan:
     """Notes that say which rollups are used, and why the other declared rollups are not."""
     not_repeatable: str = ""
     """The reason why two runs on the same data could give different results, or '' if none."""
+    statement: Names | None = field(default=None, repr=False, compare=False)
+    """The bound statement. All plans from one compilation share this object."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,7 +19,7 @@ from typing import Final
 from accel_dask import __version__
 from accel_dask.errors import AccelError, StoreError, StoreUnavailable
 from accel_dask.metastore.base import Lease, StateStore
-from accel_dask.metastore.heat import send_needs, send_reports
+from accel_dask.metastore.heat import send_reports, send_workload
 from accel_dask.metastore.records import delete_record, put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
@@ -34,8 +34,8 @@ from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.load_statistics import LoadStatistics
-from flightsql_gateway.observability.needs import NeedCounter
 from flightsql_gateway.observability.query_log.log import QueryLog
+from flightsql_gateway.observability.workload import WorkloadSampler
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
@@ -62,7 +62,7 @@ class Registration:
         transactions: Transactions,
         *,
         heat: HeatCounter,
-        needs: NeedCounter,
+        workload: WorkloadSampler,
         urls: Mapping[WireProtocol, str],
         http_port: int,
         report_token: str,
@@ -96,7 +96,7 @@ class Registration:
         self._fallback = fallback
         self._transactions = transactions
         self._heat = heat
-        self._needs = needs
+        self._workload = workload
         self._current_routes = routing.current
         self._urls = urls
         self._lease_seconds = lease_seconds
@@ -214,10 +214,10 @@ class Registration:
             self._known_with = lease
         send = partial(send_reports, self._store, self.gateway, lease_id=lease.lease_id)
         self._heat.report(time.monotonic(), send)
-        self._needs.report(
+        self._workload.report(
             time.monotonic(),
             self._current_routes,
-            partial(send_needs, self._store, self.gateway, lease_id=lease.lease_id),
+            partial(send_workload, self._store, self.gateway, lease_id=lease.lease_id),
         )
 
     def record(self) -> Gateway:

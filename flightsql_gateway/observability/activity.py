@@ -48,6 +48,8 @@ class RecentQueries:
         self._lock = threading.Lock()
         self._minutes = TenantLocal[dict[int, _Minute]](tenants, lambda _: {})
         self._dataset_failures = DatasetFailures(clock)
+        self._slowest: dict[str, QuerySample] = {}
+        """The slowest queries of the previous summary by ID. Most of them are in the next, too."""
 
     def add(self, receipt: Receipt) -> None:
         """Record a finished query."""
@@ -76,10 +78,15 @@ class RecentQueries:
                 for code, receipt in minute.last_failed.items():
                     counts[receipt.tenant, code] += minute.failed[code]
                     last[receipt.tenant, code] = receipt
+        known = self._slowest
+        slowest = self._slowest = {
+            one.query_id: known.get(one.query_id) or _sample(one)
+            for one in _interleaved(_slowest_first(slow))
+        }
         return Activity(
             running_count=len(running),
             running=tuple(map(_without_values, _interleaved(_slowest_first(running)))),
-            slowest=tuple(map(_sample, _interleaved(_slowest_first(slow)))),
+            slowest=tuple(slowest.values()),
             failures=tuple(
                 Failures(count=counts[receipt.tenant, receipt.outcome], last=_sample(receipt))
                 for receipt in _interleaved(last[key] for key, _ in counts.most_common())

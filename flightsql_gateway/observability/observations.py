@@ -12,8 +12,8 @@ from typing import Final, Protocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.serving.activity import QuerySample
 from flightsql_gateway.observability.heat import HeatCounter
-from flightsql_gateway.observability.needs import NeedCounter
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.observability.workload import WorkloadSampler
 from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
@@ -45,7 +45,7 @@ class Observations:
         self, observers: tuple[Observer, ...], tenants: TenantStates | None = None
     ) -> None:
         self.heat: Final = HeatCounter()
-        self.needs: Final = NeedCounter(tenants)
+        self.workload: Final = WorkloadSampler(tenants)
         self.tracer: Tracer | None = None
         self.log: Callable[[Principal, Receipt, str], None] | None = None
         """A callback that receives each receipt and the complete text of the statement."""

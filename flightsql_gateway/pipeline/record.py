@@ -155,7 +155,7 @@ class QueryRecord:
             executor, measured = (stream.executor, stream.measured) if stream else (None, None)
             self._observations.heat.ran(plan, executor, measured)
             if measured and self.query.options.use_rollups and self.query.options.shard is None:
-                self._observations.needs.ran(plan, measured.total_cpu_ms)
+                self._observations.workload.ran(plan, measured.total_cpu_ms)
         receipt, query = self.receipt(), self.query
         self._observations.report(
             receipt, query.options.traceparent, query.text or query.sql, self._started

@@ -30,8 +30,8 @@ from accel_dask.model.access.roles import Grant, Mask
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
-from accel_dask.query_planner.rollup.suggestions import needs_of
-from flightsql_gateway.observability.needs import NeedCounter
+from accel_dask.query_planner.rollup.suggestions import requirements_of
+from flightsql_gateway.observability.workload import WorkloadSampler
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.query import Query
@@ -319,14 +319,16 @@ def test_need_for_an_automatic_rollup_includes_the_column_of_the_policy(
 ) -> None:
     site.define_view("priced", "SELECT customer AS buyer, paid, price FROM orders")
     plans: list[QueryPlan] = []
-    monkeypatch.setattr(NeedCounter, "ran", lambda _self, plan, _cpu_ms: plans.append(plan))
+    monkeypatch.setattr(WorkloadSampler, "ran", lambda _self, plan, _cpu_ms: plans.append(plan))
     for customer in "01":
         user = site.grantee(grant, customer=customer, login=customer)
         sql = f"SELECT paid, sum(price) FROM {grant.table} GROUP BY paid"
         site.rows(user, sql, "flight", NO_CACHE)
     site.receipt()  # The gateway processes finished queries before it returns a receipt.
     context = PlanContext(tenant=TENANT, routing=site.app.routing.current())
-    one, other = (found.need for plan in plans[-2:] for found in needs_of(plan.sql, context))
+    one, other = (
+        found.requirement for plan in plans[-2:] for found in requirements_of(plan.sql, context)
+    )
     assert one == other
     assert {dimension.column for dimension in one.dimensions} == {"paid", *columns}
 

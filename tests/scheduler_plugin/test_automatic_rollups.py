@@ -14,7 +14,13 @@ from simulated_world import SECOND, make_dataset
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, check_rollups, parse_rollup
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.rollup_needs import Need, NeedCount, NeedsReport, RollupLedger, content_of
+from accel_dask.model.rollup_workload import (
+    RequirementCount,
+    RollupLedger,
+    RollupRequirement,
+    WorkloadReport,
+    content_of,
+)
 from accel_dask.model.serving.rollups import MissingCause
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.advisor import policy
@@ -35,7 +41,7 @@ DAY = "date_trunc('day', ts)"
 HOUR = 3600
 
 
-def need(dimensions: str, measures: str = "count(*)") -> Need:
+def requirement(dimensions: str, measures: str = "count(*)") -> RollupRequirement:
     return content_of(SALES.dataset_id, parse_rollup(f"n: {dimensions}; {measures}"), COLUMNS)
 
 
@@ -45,15 +51,15 @@ def sizes(rows: int = ROWS, columns: tuple[Column, ...] = COLUMNS) -> Sizes:
 
 
 TILES = (
-    need(DAY, "sum(price)"),
-    need(DAY, "avg(quantity)"),
-    need(f"{DAY}, channel"),
-    need(f"{DAY}, country, status", "sum(price)"),
-    need(f"{DAY}, store", "sum(price)"),
-    need(f"{DAY}, product", "sum(quantity)"),
-    need("date_trunc('month', ts), channel", "max(price)"),
-    need("date_trunc('hour', ts)"),
-    need("country"),
+    requirement(DAY, "sum(price)"),
+    requirement(DAY, "avg(quantity)"),
+    requirement(f"{DAY}, channel"),
+    requirement(f"{DAY}, country, status", "sum(price)"),
+    requirement(f"{DAY}, store", "sum(price)"),
+    requirement(f"{DAY}, product", "sum(quantity)"),
+    requirement("date_trunc('month', ts), channel", "max(price)"),
+    requirement("date_trunc('hour', ts)"),
+    requirement("country"),
 )
 
 
@@ -75,7 +81,7 @@ class Site:
     def rollups(self) -> tuple[Rollup, ...]:
         return tuple(one.rollup for one in self.ledger.chosen)
 
-    def serving(self, wanted: Need) -> list[str]:
+    def serving(self, wanted: RollupRequirement) -> list[str]:
         contents = {one.name: self.facts.content(one) for one in self.rollups}
         return [
             name
@@ -84,18 +90,24 @@ class Site:
         ]
 
     def run(
-        self, needs: Iterable[Need] = (), steps: int = 1, seconds: int = 2, cpu_ms: float = 40
+        self,
+        requirements: Iterable[RollupRequirement] = (),
+        steps: int = 1,
+        seconds: int = 2,
+        cpu_ms: float = 40,
     ) -> None:
-        """Report five queries for each of `needs` in each step."""
-        needs = list(needs)
+        """Report five queries for each of `requirements` in each step."""
+        requirements = list(requirements)
         for _ in range(steps):
             self.now_ns += seconds * SECOND
-            read = {one: self.serving(one) if self.reads_rollups else [] for one in needs}
-            report = NeedsReport(
+            read = {one: self.serving(one) if self.reads_rollups else [] for one in requirements}
+            report = WorkloadReport(
                 dataset_id=SALES.dataset_id,
                 counts=tuple(
-                    NeedCount(one, 5, 0, 0) if read[one] else NeedCount(one, 5, 5, 5 * cpu_ms)
-                    for one in needs
+                    RequirementCount(one, 5, 0, 0)
+                    if read[one]
+                    else RequirementCount(one, 5, 5, 5 * cpu_ms)
+                    for one in requirements
                 ),
                 read=frozenset(name for names in read.values() for name in names),
             )
@@ -121,7 +133,7 @@ class Site:
 
 def test_dashboard_gets_few_rollups_and_then_nothing_changes() -> None:
     site = Site()
-    too_fine = need(f"{DAY}, customer")
+    too_fine = requirement(f"{DAY}, customer")
     site.run([*TILES, too_fine], steps=5)
     assert all(site.serving(tile) for tile in TILES)
     assert not site.serving(too_fine)
@@ -156,16 +168,16 @@ def test_small_datasets_and_cheap_or_rare_queries_get_no_rollups() -> None:
 
 def test_one_view_of_a_dashboard_causes_no_build() -> None:
     site = Site()
-    counts = tuple(NeedCount(tile, 3, 3, 5000) for tile in TILES)
+    counts = tuple(RequirementCount(tile, 3, 3, 5000) for tile in TILES)
     assert not decided(site, *(replace(count, firsts=3) for count in counts))
     assert not decided(site, after_seconds=60)
     assert decided(site, *counts)
 
 
-def decided(site: Site, *counts: NeedCount, after_seconds: int = 0) -> tuple[Rollup, ...]:
+def decided(site: Site, *counts: RequirementCount, after_seconds: int = 0) -> tuple[Rollup, ...]:
     """Return the rollups that `site` has after one more report."""
     site.now_ns += after_seconds * SECOND
-    report = NeedsReport(dataset_id=SALES.dataset_id, counts=counts)
+    report = WorkloadReport(dataset_id=SALES.dataset_id, counts=counts)
     ledger = policy.with_reports(site.ledger, [report], site.facts, site.now_ns)
     site.ledger = policy.decide(ledger, site.facts)
     return site.rollups
@@ -173,8 +185,8 @@ def decided(site: Site, *counts: NeedCount, after_seconds: int = 0) -> tuple[Rol
 
 def test_slow_dashboard_gets_all_rollups_when_its_first_tile_repeats() -> None:
     site = Site(rows=60_000_000)
-    assert not decided(site, *(NeedCount(tile, 1, 1, 500) for tile in TILES))
-    assert not decided(site, NeedCount(TILES[0], 1, 1, 500))
+    assert not decided(site, *(RequirementCount(tile, 1, 1, 500) for tile in TILES))
+    assert not decided(site, RequirementCount(TILES[0], 1, 1, 500))
     assert site.ledger.note == policy.WATCHING
     contents = list(map(site.facts.content, decided(site, after_seconds=10)))
     assert site.ledger.builds == len(site.ledger.decisions) == len(contents)
@@ -182,7 +194,10 @@ def test_slow_dashboard_gets_all_rollups_when_its_first_tile_repeats() -> None:
 
 
 def test_large_savings_pay_for_a_rollup_that_saves_little() -> None:
-    slow, fast = NeedCount(TILES[5], 5, 5, 5 * 2000), NeedCount(TILES[7], 5, 5, 5 * 10)
+    slow, fast = (
+        RequirementCount(TILES[5], 5, 5, 5 * 2000),
+        RequirementCount(TILES[7], 5, 5, 5 * 10),
+    )
     alone, together = Site(rows=60_000_000), Site(rows=60_000_000)
     decided(alone, fast)
     decided(together, fast, slow)
@@ -195,14 +210,14 @@ def test_large_savings_pay_for_a_rollup_that_saves_little() -> None:
 @pytest.mark.parametrize(("seconds", "is_created"), [(60, True), (HOUR, False)])
 def test_same_queries_justify_a_rollup_only_at_a_high_rate(seconds: int, is_created: bool) -> None:
     site = Site()
-    decided(site, NeedCount(TILES[0], 1, 1, 100))
-    found = decided(site, NeedCount(TILES[0], 4, 4, 400), after_seconds=seconds)
+    decided(site, RequirementCount(TILES[0], 1, 1, 100))
+    found = decided(site, RequirementCount(TILES[0], 4, 4, 400), after_seconds=seconds)
     assert bool(found) is is_created
 
 
 def test_assumed_queries_justify_a_rollup_but_not_an_expression() -> None:
-    plain, expression = need("store", "sum(price)"), need("store", "sum(price * 3)")
-    counts = (NeedCount(one, 1, 1, 40, assumed=100) for one in (plain, expression))
+    plain, expression = requirement("store", "sum(price)"), requirement("store", "sum(price * 3)")
+    counts = (RequirementCount(one, 1, 1, 40, assumed=100) for one in (plain, expression))
     site = Site()
     decided(site, *counts)
     assert [one.measures for one in decided(site, after_seconds=10)] == [("count(*)", "sum(price)")]
@@ -220,20 +235,24 @@ def test_assumed_queries_justify_a_rollup_but_not_an_expression() -> None:
 def test_buckets_balance_the_edges_against_the_size(
     rows: int, column: str, has_period: bool, grain: str
 ) -> None:
-    wanted = replace(need(f"{DAY}, {column}"), periods=frozenset(["ts"] if has_period else []))
+    wanted = replace(
+        requirement(f"{DAY}, {column}"), periods=frozenset(["ts"] if has_period else [])
+    )
     site = Site(rows)
-    decided(site, NeedCount(wanted, 100, 100, 100 * 50))
+    decided(site, RequirementCount(wanted, 100, 100, 100 * 50))
     (rollup,) = decided(site, after_seconds=10)
     assert rollup.dimensions == (f"date_trunc('{grain}', ts)", column)
 
 
 def test_ten_thousand_shapes_cause_bounded_building() -> None:
-    site, rng, seen = Site(), random.Random(1), set[Need]()
+    site, rng, seen = Site(), random.Random(1), set[RollupRequirement]()
     while len(seen) < 10_000:
         # The popular columns keep changing, so each new rollup looks worthwhile.
         columns = rng.sample(sorted(DISTINCT), 12)
         batch = {
-            Need(frozenset(map(Dimension, rng.sample(columns, 4))), frozenset({"count(*)"}))
+            RollupRequirement(
+                frozenset(map(Dimension, rng.sample(columns, 4))), frozenset({"count(*)"})
+            )
             for _ in range(300)
         }
         seen |= batch
@@ -247,7 +266,7 @@ def test_ten_thousand_shapes_cause_bounded_building() -> None:
 
 def test_new_measure_replaces_the_rollup() -> None:
     site = Site()
-    first, second = need("store", "sum(price)"), need("store", "max(quantity)")
+    first, second = requirement("store", "sum(price)"), requirement("store", "max(quantity)")
     site.run([first], steps=5)
     site.run([first, second], steps=10, seconds=10)
     assert len(site.builds) == 2
@@ -257,8 +276,11 @@ def test_new_measure_replaces_the_rollup() -> None:
 def test_rollup_that_turns_out_too_large_is_not_tried_again_or_widened() -> None:
     site = Site()
     site.size_error = 10
-    site.run([need(f"{DAY}, product")], steps=10)
-    site.run([need(f"{DAY}, product, status"), need(f"{DAY}, product", "sum(price)")], steps=10)
+    site.run([requirement(f"{DAY}, product")], steps=10)
+    site.run(
+        [requirement(f"{DAY}, product, status"), requirement(f"{DAY}, product", "sum(price)")],
+        steps=10,
+    )
     assert (len(site.builds), site.rollups) == (1, ())
 
 
@@ -277,7 +299,10 @@ def test_rollup_that_fails_or_is_never_read_is_retried_only_after_hours(
 
 def test_failing_expression_does_not_block_other_measures() -> None:
     site = Site()
-    good, bad = need("store", "sum(price * 2)"), need("store", "sum(price * quantity)")
+    good, bad = (
+        requirement("store", "sum(price * 2)"),
+        requirement("store", "sum(price * quantity)"),
+    )
     site.cause = MissingCause.FAILED
     site.run([good], cpu_ms=2)
     site.run([good, bad], cpu_ms=200)
@@ -307,9 +332,9 @@ def test_rollups_stay_within_their_memory() -> None:
     assert site.rollups == ()
 
 
-def test_schema_change_drops_invalid_rollups_and_needs() -> None:
+def test_schema_change_drops_invalid_rollups_and_requirements() -> None:
     site = Site()
-    tiles = need("store", "sum(price)"), need("store", "sum(quantity)")
+    tiles = requirement("store", "sum(price)"), requirement("store", "sum(quantity)")
     site.run(tiles, steps=5)
     columns = tuple(column for column in COLUMNS if column.name != "price")
     site.facts = replace(site.facts, sizes=sizes(columns=columns))
@@ -326,13 +351,13 @@ def test_declared_rollups_take_precedence() -> None:
     assert len(site.rollups) == 1
     other = Site()
     other.facts = replace(other.facts, dataset=replace(SALES, rollups=declared))
-    other.run([need("c1")], steps=20)
+    other.run([requirement("c1")], steps=20)
     assert other.builds == []
 
 
 def test_explanation_contains_no_constants_of_queries() -> None:
     site = Site()
-    site.run([need("store", "sum(price * 987654)")], steps=5)
+    site.run([requirement("store", "sum(price * 987654)")], steps=5)
     report = explain_rollups([site.ledger], site.now_ns)
     assert "987654" in str(site.rollups)
     assert [row.rollup for row in report.rollup_decisions] == [site.rollups[0].name]

@@ -12,19 +12,19 @@ from simulated_world import SECOND, World, make_dataset, shard_task
 from store_support import install_leader
 
 from accel_dask import admin
-from accel_dask.metastore.heat import read_rollup_ledgers, send_needs
-from accel_dask.metastore.keys import NEEDS
+from accel_dask.metastore.heat import read_rollup_ledgers, send_workload
+from accel_dask.metastore.keys import WORKLOAD
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
 from accel_dask.model.datasets.rollup import Dimension, parse_rollup
 from accel_dask.model.ids import GatewayId
-from accel_dask.model.rollup_needs import Need, NeedCount, NeedsReport
+from accel_dask.model.rollup_workload import RequirementCount, RollupRequirement, WorkloadReport
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.tenant import Tenant
 from accel_dask.scheduler_plugin.advisor.advisor import Advisor
 
 FLIGHTS = make_dataset()
-BY_DAY = Need(frozenset({Dimension("day")}), frozenset({"count(*)", "sum(delay)"}))
+BY_DAY = RollupRequirement(frozenset({Dimension("day")}), frozenset({"count(*)", "sum(delay)"}))
 ROWS = 1_000_000
 
 
@@ -47,12 +47,12 @@ class Site:
 
     @property
     def revision(self) -> int:
-        return self.store.read(NEEDS).revision
+        return self.store.read(WORKLOAD).revision
 
     def report(self) -> None:
-        counts = (NeedCount(BY_DAY, 100, 100, 2000),)
-        reports = [NeedsReport(dataset_id=FLIGHTS.dataset_id, counts=counts)]
-        send_needs(self.store, GatewayId("g"), reports, 0)
+        counts = (RequirementCount(BY_DAY, 100, 100, 2000),)
+        reports = [WorkloadReport(dataset_id=FLIGHTS.dataset_id, counts=counts)]
+        send_workload(self.store, GatewayId("g"), reports, 0)
 
     def run(self, steps: int = 5, seconds: int = 2) -> tuple[Rollup, ...]:
         for _ in range(steps):

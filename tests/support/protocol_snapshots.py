@@ -26,7 +26,7 @@ from accel_dask.model.gateway_reports import GatewayReport
 from accel_dask.model.heat import DatasetLedger, HeatReport
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId
 from accel_dask.model.reachability import ProbeReply
-from accel_dask.model.rollup_needs import NeedsReport, RollupLedger
+from accel_dask.model.rollup_workload import RollupLedger, WorkloadReport
 from accel_dask.model.serving.measured import Measured
 from accel_dask.model.serving.ticket import EpochToken, Ticket, sign, tenant_key
 from accel_dask.model.versions import PROTOCOL
@@ -45,7 +45,7 @@ MESSAGES: Final[dict[str, type]] = {
     "load_order": LoadOrder,
     "load_plan": LoadPlan,
     "measured": Measured,
-    "needs_report": NeedsReport,
+    "workload_report": WorkloadReport,
     "probe_reply": ProbeReply,
     "rollup_ledger": RollupLedger,
     "session_claims": SessionClaims,

@@ -1,10 +1,11 @@
-"""Derives a query's needs: the dimensions and measures that a rollup must have to answer it.
+"""Derives a query's requirements: the dimensions and measures that a rollup must have for it.
 
-Automatic rollups and `accel-dask suggest` are both based on these needs.
+Automatic rollups and `accel-dask suggest` are both based on these requirements.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -22,7 +23,8 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
-from accel_dask.model.rollup_needs import Need, content_of
+from accel_dask.model.rollup_workload import RollupRequirement, content_of
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
@@ -35,17 +37,17 @@ from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.types import BOOLEAN, Kind
 
 
-class FoundNeed(NamedTuple):
+class TableRequirement(NamedTuple):
     """The dimensions and measures that one SELECT needs in a rollup of one dataset."""
 
     dataset: DatasetId
-    need: Need
+    requirement: RollupRequirement
     share: float
     """The fraction of all scanned rows that this SELECT reads from the dataset."""
 
 
-def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
-    """Return a `FoundNeed` for each table in `sql` that could be replaced with a rollup.
+def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, ...]:
+    """Return the requirement of each table in `sql` that could be replaced with a rollup.
 
     The result is empty if the statement is no longer valid, for example because its dataset was
     dropped.
@@ -54,6 +56,13 @@ def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
         names, routes = bound_statement(sql, DUCKDB.fingerprint(sql), context)
     except AccelError:
         return ()
+    return bound_requirements(names, routes)
+
+
+def bound_requirements(
+    names: Names, routes: Sequence[DatasetRoute]
+) -> tuple[TableRequirement, ...]:
+    """Return the requirements of a bound statement. `routes` has the route of each table."""
     text = SplicedText(names.parsed, numbered_marks(names.parsed))
     scans = [
         Scan(reference=reference, route=route, shards=())
@@ -67,19 +76,21 @@ def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
         if select is None:
             continue
         try:
-            requirements = _Requirements(select, scan, text, names)
-            dimensions, measures = requirements.required()
+            match = _Requirements(select, scan, text, names)
+            dimensions, measures = match.required()
             rollup = Rollup(
                 name="needed",
                 dimensions=tuple(map(str, dimensions)),
                 measures=tuple(map(str, {COUNT, *measures})),
             )
             check_rollups(dataset, [rollup])
-            need = content_of(dataset, rollup, scan.route.columns)
+            requirement = content_of(dataset, rollup, scan.route.columns)
         except (NoMatch, AccelError, RecursionError):
             continue
-        periods = frozenset(one.column for one in dimensions if one.grain) & requirements.periods
-        found.append(FoundNeed(dataset, replace(need, periods=periods), own_rows / sum(rows)))
+        periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
+        found.append(
+            TableRequirement(dataset, replace(requirement, periods=periods), own_rows / sum(rows))
+        )
     return tuple(found)
 
 

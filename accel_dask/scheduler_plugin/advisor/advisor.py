@@ -18,7 +18,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Put
 from accel_dask.model.datasets.dataset import Dataset, dataset_path, publish_path
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.rollup_needs import Chosen, NeedsReport, RollupLedger
+from accel_dask.model.rollup_workload import Chosen, RollupLedger, WorkloadReport
 from accel_dask.scheduler_plugin.advisor import policy
 from accel_dask.scheduler_plugin.advisor.survey import facts_of
 from accel_dask.scheduler_plugin.round import Round
@@ -45,7 +45,7 @@ class _Tracked:
 
     ledger: RollupLedger
     stored: RollupLedger | None = None
-    reports: list[NeedsReport] = field(default_factory=list)
+    reports: list[WorkloadReport] = field(default_factory=list)
     evaluated_at: float = float("-inf")
     written_at: float = float("-inf")
     has_new_counts: bool = False
@@ -106,7 +106,7 @@ class Advisor:
         self._collected_at = now
         # If the feature is off, leave the reports in etcd. Gateways then prepare no new ones.
         if round_.settings.automatic_rollups:
-            for report in heat.take_needs(self._store, round_.token):
+            for report in heat.take_workload(self._store, round_.token):
                 dataset = round_.view.dataset(report.dataset_id)
                 if dataset is not None and dataset.allows_automatic_rollups:
                     tracked = self._track(round_, report.dataset_id)

@@ -1,7 +1,8 @@
 """Counts the queries that each possible rollup could answer, and forecasts future counts.
 
-A *need* is the set of dimensions and measures that a rollup must have to answer a query. Gateways
-report how many queries had each need. A *demand* is a need together with its query count.
+A *requirement* is the set of dimensions and measures that a rollup must have to answer a query.
+Gateways report how many queries had each requirement. A *demand* is a requirement together with its
+query count.
 
 The functions in this module have no side effects.
 """
@@ -12,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.model.rollup_needs import Demand, NeedCount, RollupLedger
+from accel_dask.model.rollup_workload import Demand, RequirementCount, RollupLedger
 
 HALF_LIFE_NS: Final = 3600 * 1_000_000_000
 MAX_DEMANDS: Final = 512
@@ -35,7 +36,7 @@ _SCAN_MS_PER_ROW: Final = 3e-6
 
 
 def with_counts(
-    ledger: RollupLedger, counts: Sequence[NeedCount], rows: int, now_ns: int
+    ledger: RollupLedger, counts: Sequence[RequirementCount], rows: int, now_ns: int
 ) -> tuple[Demand, ...]:
     """Decay the ledger's demands to the time `now_ns`, add `counts`, and return the result.
 
@@ -43,7 +44,7 @@ def with_counts(
     """
     decay = 0.5 ** (max(0, now_ns - ledger.at_ns) / HALF_LIFE_NS)
     demands = {
-        demand.need: replace(
+        demand.requirement: replace(
             demand,
             queries=demand.queries * decay,
             assumed=demand.assumed * decay,
@@ -53,14 +54,16 @@ def with_counts(
         if demand.queries * decay >= _MIN_DEMAND
     }
     for count in counts:
-        known = demands.pop(count.need, None) or Demand(count.need, 0.0, 0.0, since_ns=now_ns)
+        known = demands.pop(count.requirement, None) or Demand(
+            count.requirement, 0.0, 0.0, since_ns=now_ns
+        )
         scan_ms = known.scan_ms
         # If a rollup serves most of these queries, ignore the cost of the remaining scans. Those
         # scans are atypical, for example because they cover short periods.
         if count.scans and (count.scans >= count.queries or not scan_ms):
             weight = known.queries if scan_ms else 0.0
             scan_ms = (scan_ms * weight + count.scan_cpu_ms) / (weight + count.scans)
-        demands[count.need] = replace(
+        demands[count.requirement] = replace(
             known,
             queries=known.queries + count.queries,
             scan_ms=scan_ms,
@@ -75,8 +78,8 @@ def _trimmed(demands: list[Demand], rows: int) -> tuple[Demand, ...]:
         return tuple(demands)
     older = priced(demands, rows)[:-_RECENT_DEMANDS]
     older.sort(key=lambda demand: -(demand.queries + demand.assumed) * demand.scan_ms)
-    dropped = {demand.need for demand in older[MAX_DEMANDS - _RECENT_DEMANDS :]}
-    return tuple(demand for demand in demands if demand.need not in dropped)
+    dropped = {demand.requirement for demand in older[MAX_DEMANDS - _RECENT_DEMANDS :]}
+    return tuple(demand for demand in demands if demand.requirement not in dropped)
 
 
 def priced(demands: Sequence[Demand], rows: int) -> list[Demand]:
@@ -107,4 +110,4 @@ def expected(demand: Demand, now_ns: int, ignored: float) -> Demand:
     """
     factor = min(_MAX_FORECAST, max(1.0, HALF_LIFE_NS / max(1, now_ns - demand.since_ns)))
     repeats = max(0.0, demand.queries + demand.assumed - ignored)
-    return Demand(demand.need, repeats * factor, demand.scan_ms)
+    return Demand(demand.requirement, repeats * factor, demand.scan_ms)

@@ -1,4 +1,4 @@
-"""Designs the most valuable new rollup by merging the needs of many queries.
+"""Designs the most valuable new rollup by merging the requirements of many queries.
 
 Both the master and `accel-dask suggest` call `propose` repeatedly. A query is assumed to have a
 fixed cost plus a cost for each row read. If a query filters on a period, it reads the rollup's rows
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
-from accel_dask.model.rollup_needs import Demand, Need, merged, serves, serves_all
+from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
 
 CONSTANT_MS: Final = 1.0
@@ -36,7 +36,7 @@ _MAX_GROUPS: Final = 128
 class Available(NamedTuple):
     """A rollup that exists or is being built."""
 
-    content: Need
+    content: RollupRequirement
     fraction: float
     """The rollup's rows divided by the dataset's rows."""
 
@@ -62,7 +62,7 @@ class Limits:
 class Proposal:
     """A rollup that could be added, with its estimated size and benefit."""
 
-    content: Need
+    content: RollupRequirement
     fraction: float
     bytes: int
     saved_ms: float
@@ -77,7 +77,7 @@ class Proposal:
 class _Open(NamedTuple):
     """A group of queries that need the same dimensions, and their total row-dependent cost."""
 
-    need: Need
+    requirement: RollupRequirement
     queries: float
     full_ms: float
     """The cost if the queries read no rollup."""
@@ -103,12 +103,14 @@ class _Open(NamedTuple):
         return saved if is_enough else 0.0
 
 
-def covers(content: Need, need: Need) -> bool:
-    """Return whether a rollup can answer the queries that have the requirements in `need`.
+def covers(content: RollupRequirement, requirement: RollupRequirement) -> bool:
+    """Return whether a rollup can answer the queries that have the requirements in `requirement`.
 
     `content` lists the rollup's dimensions and measures.
     """
-    return need.measures <= content.measures and serves_all(content.dimensions, need.dimensions)
+    return requirement.measures <= content.measures and serves_all(
+        content.dimensions, requirement.dimensions
+    )
 
 
 def contributions(
@@ -149,7 +151,7 @@ def propose(
         if usable := _usable(one, rollups, sizes):
             one = one._replace(now_ms=usable[0][0])
         is_slow = demand.scan_ms >= 2 * CONSTANT_MS and one.saved_ms(0.0, 0.0)
-        if is_slow and sizes.fraction(demand.need.dimensions) <= limits.fraction:
+        if is_slow and sizes.fraction(demand.requirement.dimensions) <= limits.fraction:
             pending.append((one, demand))
     pending.sort(key=lambda pair: -pair[0].now_ms)
     candidates = dict.fromkeys(_dimension_sets([one for one, _ in pending], sizes, limits))
@@ -173,15 +175,18 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
 
 def _unserved(demand: Demand) -> _Open:
     full_ms = demand.queries * max(0.0, demand.scan_ms - CONSTANT_MS)
-    return _Open(demand.need, demand.queries, full_ms, full_ms)
+    return _Open(demand.requirement, demand.queries, full_ms, full_ms)
 
 
 def _usable(one: _Open, rollups: Sequence[Available], sizes: Sizes) -> list[tuple[float, int]]:
     """Return the cost and the index of each rollup that the queries can read, cheapest first."""
     return sorted(
-        (one.cost_ms(fraction, _edge_ms(content.dimensions, one.need.periods, sizes)), number)
+        (
+            one.cost_ms(fraction, _edge_ms(content.dimensions, one.requirement.periods, sizes)),
+            number,
+        )
         for number, (content, fraction) in enumerate(rollups)
-        if covers(content, one.need)
+        if covers(content, one.requirement)
     )
 
 
@@ -198,10 +203,10 @@ def _groups(pending: Iterable[_Open]) -> list[_Open]:
     """Group the queries that differ only in their measures, and return the costliest groups."""
     groups: dict[object, _Open] = {}
     for one in pending:
-        key = one.need.dimensions, one.need.periods, one.now_ms == one.full_ms
-        known = groups.get(key) or _Open(one.need, 0.0, 0.0, 0.0)
+        key = one.requirement.dimensions, one.requirement.periods, one.now_ms == one.full_ms
+        known = groups.get(key) or _Open(one.requirement, 0.0, 0.0, 0.0)
         groups[key] = _Open(
-            one.need,
+            one.requirement,
             known.queries + one.queries,
             known.full_ms + one.full_ms,
             known.now_ms + one.now_ms,
@@ -222,8 +227,8 @@ def _dimension_sets(
     buckets make the edges cheaper to read.
     """
     groups = _groups(pending)
-    wanted = list(dict.fromkeys(group.need.dimensions for group in groups))
-    periods = {group.need.periods for group in groups}
+    wanted = list(dict.fromkeys(group.requirement.dimensions for group in groups))
+    periods = {group.requirement.periods for group in groups}
     finer = [
         frozenset({Dimension(column, grain)})
         for column in sorted(frozenset[str]().union(*periods))
@@ -231,7 +236,7 @@ def _dimension_sets(
     ]
     # Sets of dimensions are compared as bit masks, because this is the innermost loop.
     bits = {dimension: 1 << n for n, dimension in enumerate(frozenset().union(*wanted))}
-    masks = [(sum(bits[d] for d in group.need.dimensions), group) for group in groups]
+    masks = [(sum(bits[d] for d in group.requirement.dimensions), group) for group in groups]
     dates = {column.name for column in sizes.columns if column.type == "DATE"}
     served: dict[Dimension, int] = {}
     savings: dict[frozenset[Dimension], float] = {}
@@ -246,7 +251,7 @@ def _dimension_sets(
             lacking = ~sum(served[own] for own in dimensions)
             edge_ms = {columns: _edge_ms(dimensions, columns, sizes) for columns in periods}
             savings[dimensions] = sum(
-                group.saved_ms(fraction, edge_ms[group.need.periods])
+                group.saved_ms(fraction, edge_ms[group.requirement.periods])
                 for mask, group in masks
                 if not mask & lacking
             )
@@ -274,26 +279,33 @@ def _filled(
     measures: frozenset[str] = frozenset()
     helped, saved_ms = [], 0.0
     for one, demand in pending:
-        need = demand.need
-        if serves_all(dimensions, need.dimensions) and len(measures | need.measures) <= room:
-            saved = one.saved_ms(fraction, _edge_ms(dimensions, need.periods, sizes))
+        requirement = demand.requirement
+        if (
+            serves_all(dimensions, requirement.dimensions)
+            and len(measures | requirement.measures) <= room
+        ):
+            saved = one.saved_ms(fraction, _edge_ms(dimensions, requirement.periods, sizes))
             if saved:
-                measures |= need.measures
+                measures |= requirement.measures
                 helped.append(demand)
                 saved_ms += saved
-    # If an existing rollup of about the same size already meets a need, include that need's
-    # measures. The existing rollup then becomes redundant and is dropped. While there is memory to
-    # spare, also include the measures of needs with fewer dimensions, because users add filters to
-    # existing queries.
+    # If an existing rollup of about the same size already meets a requirement, include that
+    # requirement's measures. The existing rollup then becomes redundant and is dropped. While there
+    # is memory to spare, also include the measures of requirements with fewer dimensions, because
+    # users add filters to existing queries.
     for demand in demands:
-        need, wider = demand.need, measures | demand.need.measures
-        if measures < wider and len(wider) <= room and serves_all(dimensions, need.dimensions):
+        requirement, wider = demand.requirement, measures | demand.requirement.measures
+        if (
+            measures < wider
+            and len(wider) <= room
+            and serves_all(dimensions, requirement.dimensions)
+        ):
             size = sizes.bytes(fraction, len(dimensions), len(wider))
-            is_similar = sizes.fraction(need.dimensions) * _MIN_SPEEDUP >= fraction
+            is_similar = sizes.fraction(requirement.dimensions) * _MIN_SPEEDUP >= fraction
             if is_similar or size <= min(limits.spare_bytes, limits.bytes):
                 measures = wider
     return Proposal(
-        content=Need(dimensions, measures),
+        content=RollupRequirement(dimensions, measures),
         fraction=fraction,
         bytes=sizes.bytes(fraction, len(dimensions), len(measures)),
         saved_ms=saved_ms,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from accel_dask.model.rollup_needs import RollupLedger
+from accel_dask.model.rollup_workload import RollupLedger
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,15 +24,15 @@ from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS
-from accel_dask.model.rollup_needs import (
+from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
     MIN_ROWS,
     Chosen,
     Decision,
-    Need,
-    NeedsReport,
     Rejection,
     RollupLedger,
+    RollupRequirement,
+    WorkloadReport,
     content_of,
 )
 from accel_dask.model.serving.rollups import MissingCause
@@ -110,7 +110,7 @@ class Facts:
         """The estimated CPU time for building one rollup."""
         return _MIN_BUILD_MS + self.sizes.rows * _BUILD_MS_PER_ROW
 
-    def content(self, rollup: Rollup) -> Need | None:
+    def content(self, rollup: Rollup) -> RollupRequirement | None:
         """Return the dimensions and measures of `rollup`, or None if the rollup is invalid."""
         try:
             return _content_of(self.dataset.dataset_id, rollup, self.sizes.columns)
@@ -119,7 +119,7 @@ class Facts:
 
 
 def with_reports(
-    ledger: RollupLedger, reports: Sequence[NeedsReport], facts: Facts, now_ns: int
+    ledger: RollupLedger, reports: Sequence[WorkloadReport], facts: Facts, now_ns: int
 ) -> RollupLedger:
     """Decay the ledger's counts to `now_ns`, add the gateways' reports, and return the result."""
     elapsed = max(0, now_ns - ledger.at_ns)
@@ -128,7 +128,9 @@ def with_reports(
     chosen = []
     for one in ledger.chosen:
         content = facts.content(one.rollup) if one.is_built and not one.is_read else None
-        missed = sum(count.scans for count in counts if content and covers(content, count.need))
+        missed = sum(
+            count.scans for count in counts if content and covers(content, count.requirement)
+        )
         is_read = one.is_read or one.rollup.name in read
         chosen.append(replace(one, is_read=is_read, missed=one.missed + missed))
     return replace(
@@ -251,7 +253,7 @@ class _Choice:
             watched_ms = (self._now_ns - min(one.since_ns for one in self._demands)) / 1e6
             if watched_ms < min(self._facts.build_ms, _MAX_WATCH_MS):
                 return WATCHING
-            # Once some needs repeat, the other needs probably come from the same dashboards, so
+            # Once some requirements repeat, the others probably come from the same dashboards, so
             # count them too. Waiting for them to repeat would take a long time if scans are slow.
             self._expected = [expected(d, self._now_ns, 0) for d in self._demands]
         if all(one.is_built for one in self.ledger.chosen):
@@ -338,7 +340,7 @@ class _Choice:
         surplus_ms = max(0.0, self._total_saved_ms(kept) - len(kept) * build_ms)
         min_ms = max(_MIN_GAIN_MS if self._new else _MIN_BUILD_MS, build_ms - surplus_ms) + more_ms
         return propose(
-            [one for one in self._expected if one.need.measures <= allowed],
+            [one for one in self._expected if one.requirement.measures <= allowed],
             [*self._declared, *self._available(kept)],
             self._sizes,
             Limits(
@@ -362,7 +364,7 @@ class _Choice:
         saved_ms = total_saved_ms(self._expected, both, self._sizes)
         return saved_ms - total_saved_ms(self._expected, self._declared, self._sizes)
 
-    def _rollup(self, content: Need) -> Rollup:
+    def _rollup(self, content: RollupRequirement) -> Rollup:
         parts = in_order(content.dimensions, self._sizes), tuple(sorted(content.measures))
         return Rollup(
             name=AUTOMATIC_PREFIX + digest(parts)[:8], dimensions=parts[0], measures=parts[1]
@@ -371,14 +373,14 @@ class _Choice:
     def _forget_invalid(self, proposal: Proposal) -> None:
         """Forget the demands that made `proposal` invalid by referring to outdated columns."""
         invalid = {
-            demand.need
+            demand.requirement
             for demand in self._demands
-            if covers(proposal.content, demand.need)
-            and self._facts.content(self._rollup(demand.need)) is None
-        } or {demand.need for demand in proposal.helped}
-        self._demands = [demand for demand in self._demands if demand.need not in invalid]
-        self._expected = [demand for demand in self._expected if demand.need not in invalid]
-        valid = tuple(demand for demand in self.ledger.demands if demand.need not in invalid)
+            if covers(proposal.content, demand.requirement)
+            and self._facts.content(self._rollup(demand.requirement)) is None
+        } or {demand.requirement for demand in proposal.helped}
+        self._demands = [demand for demand in self._demands if demand.requirement not in invalid]
+        self._expected = [demand for demand in self._expected if demand.requirement not in invalid]
+        valid = tuple(demand for demand in self.ledger.demands if demand.requirement not in invalid)
         self.ledger = replace(self.ledger, demands=valid)
 
     def _measured(self, one: Chosen) -> Chosen:
@@ -423,7 +425,7 @@ class _Choice:
         """Return the number of recent queries that use each measure."""
         uses: Counter[str] = Counter()
         for demand in self._demands:
-            uses.update(dict.fromkeys(demand.need.measures, demand.queries))
+            uses.update(dict.fromkeys(demand.requirement.measures, demand.queries))
         return uses
 
     def _is_plain(self, measure: str) -> bool:

@@ -16,7 +16,7 @@ from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
-from accel_dask.model.rollup_needs import serves_all
+from accel_dask.model.rollup_workload import serves_all
 from accel_dask.model.serving.replica import Replica
 
 _SAMPLED_SHARDS: Final = 16

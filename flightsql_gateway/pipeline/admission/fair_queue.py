@@ -153,10 +153,9 @@ class FairQueue(Generic[W]):
     def limit_of(self, line: Line[W]) -> int:
         return self._limit(line.tenant, line.quota)
 
-    def capacity_of(self, line: Line[W]) -> Capacity:
-        """Return the slots that this gateway can currently assign to a tenant."""
-        limit, quota = self.limit_of(line), line.quota
-        elsewhere = self._users_elsewhere(line.tenant)
+    def capacity_of(self, line: Line[W], limit: int) -> Capacity:
+        """Return the slots that this gateway can assign to a tenant. `limit` is from `limit_of`."""
+        quota, elsewhere = line.quota, self._users_elsewhere(line.tenant)
         # A gateway that has lost its lease must not start any query.
         reserve = quota.reserve_concurrency if limit or elsewhere is not None else 0
         return Capacity(limit, reserve, quota.concurrency, elsewhere or frozenset())
@@ -164,7 +163,7 @@ class FairQueue(Generic[W]):
     def _capacity_now(self, line: Line[W]) -> Capacity:
         """Return the capacity for starting one query. A free regular slot needs no reserve."""
         limit = self._limit(line.tenant, line.quota)
-        return Capacity(limit) if len(line.slots.running) < limit else self.capacity_of(line)
+        return Capacity(limit) if len(line.slots.running) < limit else self.capacity_of(line, limit)
 
     def enter(self, line: Line[W], query: W, user: str = NO_USER) -> float | None:
         """Take a slot without waiting, and return the query's predicted duration in seconds.

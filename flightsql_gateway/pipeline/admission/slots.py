@@ -217,7 +217,9 @@ class AdmissionController:
             if (
                 waiter not in slots.waiting
                 or slots.running_of(waiter.user) == len(slots.running)
-                or not slots.is_below_share(waiter.user, self._queue.capacity_of(line))
+                or not slots.is_below_share(
+                    waiter.user, self._queue.capacity_of(line, self._queue.limit_of(line))
+                )
             ):
                 return
             stalled = [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -34,7 +35,8 @@ RECORD = Gateway(gateway=GatewayId("g"), address="", applied_revision=Revision(1
 
 def receipt(tenant: str, total_ms: float, outcome: str = "OK", sql: str = "SELECT 1") -> Receipt:
     return Receipt(
-        query_id="0" * 32, tenant=tenant, user="ann", sql=sql, outcome=outcome, reason="",
+        query_id=secrets.token_hex(16), tenant=tenant, user="ann", sql=sql, outcome=outcome,
+        reason="",
         verdict="bounded", total_ms=total_ms,
     )  # fmt: skip
 

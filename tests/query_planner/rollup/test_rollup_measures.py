@@ -22,7 +22,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.pipeline import plan_query
-from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
 from accel_dask.sql.frontends.mysql.column_types import sql_type
@@ -231,9 +231,12 @@ def test_cached_plan_is_not_reused_for_other_constants_in_a_measure(
 def test_rollup_derived_from_a_query_serves_it(
     plain: duckdb.DuckDBPyConnection, worlds: list[SpreadWorld], sql: str
 ) -> None:
-    (need,) = (n.need for n in needs_of(sql, worlds[0].context) if n.dataset.name == "sales")
-    assert {dimension.column for dimension in need.dimensions} <= {"store", "status", "web"}
-    rollup = f"r: {', '.join(map(str, need.dimensions))}; {', '.join(need.measures)}"
+    (requirement,) = (
+        n.requirement for n in requirements_of(sql, worlds[0].context) if n.dataset.name == "sales"
+    )
+    assert {dimension.column for dimension in requirement.dimensions} <= {"store", "status", "web"}
+    dimensions = ", ".join(map(str, requirement.dimensions))
+    rollup = f"r: {dimensions}; {', '.join(requirement.measures)}"
     world = world_with(plain, [rollup], hosts=1)
     with world.sharded:
         assert check(world, sql), world.plan(sql).rollups
@@ -254,8 +257,8 @@ def test_only_periods_and_distinct_values_become_dimensions(
 ) -> None:
     world = spread_world(3, plain)
     with world.sharded:
-        (found,) = needs_of(f"select {aggregate} as v from flights", world.context)
-    assert {dimension.column for dimension in found.need.dimensions} == dimensions
+        (found,) = requirements_of(f"select {aggregate} as v from flights", world.context)
+    assert {dimension.column for dimension in found.requirement.dimensions} == dimensions
 
 
 def columns_of(world: SpreadWorld, name: str) -> tuple[Column, ...]:

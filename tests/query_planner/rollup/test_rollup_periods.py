@@ -25,7 +25,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
@@ -500,6 +500,8 @@ def test_period_requires_a_bucket(
     )
     world = _with_route(grains, shards=shards, rollups=())
     sql = f"SELECT {key} AS k, sum(x) AS s FROM events WHERE {where} GROUP BY 1"
-    (found,) = needs_of(sql, world.context)
-    assert dimension in ": " + ", ".join(sorted(map(str, found.need.dimensions)))
-    assert found.need.periods == {one.column for one in found.need.dimensions if one.grain}
+    (found,) = requirements_of(sql, world.context)
+    assert dimension in ": " + ", ".join(sorted(map(str, found.requirement.dimensions)))
+    assert found.requirement.periods == {
+        one.column for one in found.requirement.dimensions if one.grain
+    }

@@ -14,7 +14,7 @@ from accel_dask.errors import AccelError, ConfigError, SchemaUnsupported, Valida
 from accel_dask.model.datasets.rollup import RollupTable, parse_rollup, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
-from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
 
 VISITS = """
@@ -71,8 +71,10 @@ def test_estimate_equals_that_of_a_scan(worlds: list[SpreadWorld], case: str) ->
 
 
 def test_automatic_rollups_need_no_sketch(worlds: list[SpreadWorld]) -> None:
-    (found,) = needs_of("select approx_count_distinct(visitor) from visits", worlds[0].context)
-    assert found.need.measures == {"count(*)"}
+    (found,) = requirements_of(
+        "select approx_count_distinct(visitor) from visits", worlds[0].context
+    )
+    assert found.requirement.measures == {"count(*)"}
 
 
 def table_of(measures: str, kind: str) -> RollupTable:

@@ -9,21 +9,28 @@ from __future__ import annotations
 
 import logging
 import random
-import re
 import time
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary, ref
 
-from accel_dask.errors import CommitConflict, StoreError
+from accel_dask.errors import AccelError, CommitConflict, StoreError
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.rollup_needs import AUTOMATIC_PREFIX, MIN_ROWS, Need, NeedCount, NeedsReport
+from accel_dask.model.rollup_workload import (
+    AUTOMATIC_PREFIX,
+    MIN_ROWS,
+    RequirementCount,
+    RollupRequirement,
+    WorkloadReport,
+)
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.plan import PlanContext, QueryPlan
-from accel_dask.query_planner.rollup.suggestions import FoundNeed, needs_of
-from accel_dask.sql.cache import BoundedCache, CacheBudget
-from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_LENGTH
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup.suggestions import TableRequirement, bound_requirements
+from accel_dask.sql.bind.resolve import resolve
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.log_privacy import without_text
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
@@ -47,24 +54,19 @@ _SLICE_SECONDS: Final = 0.1
 registration.
 """
 MAX_REPORTED: Final = 512
-"""The maximum number of useful rollups (called needs) that one round of reports can describe."""
+"""The maximum number of requirements in one round of reports."""
 _MAX_QUEUED: Final = 64
-_MAX_NEED_BYTES: Final = 1000
-"""The maximum length of the SQL that describes a needed rollup.
+_MAX_REQUIREMENT_BYTES: Final = 1000
+"""The maximum length of the SQL that describes a requirement.
 
 The limit keeps the records that list these rollups small enough for one etcd transaction.
 """
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
-_CACHE: Final = CacheBudget(entries=2048, bytes=2 * 1024 * 1024)
-_CLAUSE: Final = re.compile(
-    r"\b(?:filter\s*\(\s*where|(where|limit|offset)|select|group|having|order|qualify)\b",
-    re.IGNORECASE,
-)
 
 
 class _Run(NamedTuple):
-    sql: str
+    statement: ref[Names]
     cpu_ms: float
     rollups: tuple[tuple[DatasetId, str], ...]
     """The rollups that the query read, as pairs of a dataset and its rollup names."""
@@ -93,11 +95,10 @@ class _TenantQueries:
     cannot push them out of the sample.
     """
     others: _Queue = field(default_factory=_Queue)
-    columns: object = None
-    """The dataset columns that the cache `needs` is based on. A change clears the cache."""
-    needs: BoundedCache[Hashable, tuple[FoundNeed, ...]] = field(
-        default_factory=lambda: BoundedCache(_CACHE)
+    analyzed: WeakKeyDictionary[Names, tuple[TableRequirement, ...]] = field(
+        default_factory=WeakKeyDictionary
     )
+    """The requirements of each statement, for as long as its compilation is cached."""
 
     def take_earned_seconds(self) -> float:
         """Return the CPU seconds added to the analysis budget since the last call."""
@@ -109,18 +110,15 @@ class _TenantQueries:
 
 @dataclass(slots=True)
 class _Sample:
-    """The sampled statements of one queue that were not found in the cache.
-
-    These statements must be analyzed. They are grouped by `need_key`.
-    """
+    """The sampled statements of one queue that have not been analyzed before."""
 
     weight: float
     """Each query in the sample represents this many executed queries."""
-    waiting: list[tuple[Hashable, list[_Run]]] = field(default_factory=list)
-    analyzed: list[tuple[tuple[FoundNeed, ...], list[_Run]]] = field(default_factory=list)
+    waiting: list[tuple[Names, list[_Run]]] = field(default_factory=list)
+    analyzed: list[tuple[tuple[TableRequirement, ...], list[_Run]]] = field(default_factory=list)
 
 
-class NeedCounter:
+class WorkloadSampler:
     """Counts how often each rollup would have helped this gateway's queries.
 
     Any thread may call `ran`. Only one thread may call `report`.
@@ -133,16 +131,17 @@ class NeedCounter:
         self._cpu_time = cpu_time
         self._credit = BURST_SECONDS
         self._credited_at = self._counted_at = 0.0
-        self._counts: dict[tuple[DatasetId, Need], NeedCount] = {}
+        self._counts: dict[tuple[DatasetId, RollupRequirement], RequirementCount] = {}
         self._read: dict[DatasetId, set[str]] = {}
 
     def ran(self, plan: QueryPlan, cpu_ms: float) -> None:
         """Record a query that executors have run to completion."""
         rollups = tuple((used.dataset_id, used.rollup) for used in plan.datasets if used.rollup)
-        if (rollups or (plan.verdict.scan_rows or 0) >= MIN_ROWS) and len(plan.sql) <= MAX_LENGTH:
+        is_large = bool(rollups) or (plan.verdict.scan_rows or 0) >= MIN_ROWS
+        if is_large and plan.statement is not None and len(plan.sql) <= MAX_LENGTH:
             queries = self._tenants[plan.tenant]
             queue = queries.others if rollups else queries.scans
-            queue.runs.append(_Run(plan.sql, cpu_ms, rollups))
+            queue.runs.append(_Run(ref(plan.statement), cpu_ms, rollups))
             queue.count += 1
             queue.unpaid_ms += cpu_ms
 
@@ -150,7 +149,7 @@ class NeedCounter:
         self,
         now: float,
         routing: Callable[[], RoutingTable],
-        send: Callable[[list[NeedsReport]], None],
+        send: Callable[[list[WorkloadReport]], None],
     ) -> None:
         """Analyze the recorded queries, and pass any needed rollups to `send`.
 
@@ -172,7 +171,7 @@ class NeedCounter:
         self._counts, self._read = {}, {}
 
     def _analyze(self, now: float, routing: Callable[[], RoutingTable]) -> None:
-        """Find the rollups that queued queries need. Tenants take turns until time runs out."""
+        """Find the rollups that queued queries need. Alternate between the tenants."""
         elapsed = now - self._credited_at
         earned = sum(queries.take_earned_seconds() for _, queries in self._tenants.items())
         earned = min(elapsed * CPU_SHARE, elapsed * IDLE_SHARE + earned)
@@ -207,36 +206,33 @@ class NeedCounter:
         A query with a cached analysis is counted immediately. The other queries are added to
         `samples`.
         """
-        columns = [(route.dataset_id, route.columns) for route in routing.datasets_of(tenant)]
-        if columns != queries.columns:
-            queries.columns, queries.needs = columns, BoundedCache(_CACHE)
-        context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
         own = [self._sample(queue, queries) for queue in (queries.scans, queries.others)]
         samples += own
         yield True
         while unfinished := [sample for sample in own if sample.waiting]:
             for sample in unfinished:
-                key, group = sample.waiting.pop()
-                needs = _reportable_needs(group[-1].sql, context)
-                queries.needs.put(key, needs, len(group[-1].sql) + _MAX_NEED_BYTES * len(needs))
-                sample.analyzed.append((needs, group))
+                statement, group = sample.waiting.pop()
+                if (found := _reportable(statement, tenant, routing)) is not None:
+                    queries.analyzed[statement] = found
+                sample.analyzed.append((found or (), group))
                 yield True
 
     def _sample(self, queue: _Queue, queries: _TenantQueries) -> _Sample:
         """Empty `queue`. Count the queries that have a cached analysis, and return the others."""
         runs, weight = queue.take()
-        groups: dict[Hashable, list[_Run]] = {}
+        groups: dict[Names, list[_Run]] = {}
         for run in runs:
-            groups.setdefault(need_key(run.sql), []).append(run)
+            if (statement := run.statement()) is not None:
+                groups.setdefault(statement, []).append(run)
             for dataset, names in run.rollups:
                 if read := [n for n in names.split(", ") if n.startswith(AUTOMATIC_PREFIX)]:
                     self._read.setdefault(dataset, set()).update(read)
         sample = _Sample(weight)
-        for key, group in groups.items():
-            if (needs := queries.needs.get(key)) is None:
-                sample.waiting.append((key, group))
+        for statement, group in groups.items():
+            if (requirements := queries.analyzed.get(statement)) is None:
+                sample.waiting.append((statement, group))
             else:
-                self._count(needs, group, weight)
+                self._count(requirements, group, weight)
         # Each group's chance to be analyzed next is proportional to its CPU time.
         sample.waiting.sort(key=lambda one: -random.expovariate(_cpu_ms(one[1])))
         return sample
@@ -244,18 +240,24 @@ class NeedCounter:
     def _extrapolate(self, sample: _Sample) -> None:
         """Count the analyzed queries, and scale up their counts to cover the skipped queries."""
         left_out_ms = sum(_cpu_ms(group) for _, group in sample.waiting)
-        for needs, group in sample.analyzed:
+        for requirements, group in sample.analyzed:
             factor = 1 + left_out_ms / len(sample.analyzed) / _cpu_ms(group)
-            self._count(needs, group, sample.weight * factor, firsts=factor)
+            self._count(requirements, group, sample.weight * factor, firsts=factor)
 
     def _count(
-        self, needs: tuple[FoundNeed, ...], runs: list[_Run], weight: float, firsts: float = 0.0
+        self,
+        requirements: tuple[TableRequirement, ...],
+        runs: list[_Run],
+        weight: float,
+        firsts: float = 0.0,
     ) -> None:
-        for dataset, need, share in needs:
+        for dataset, requirement, share in requirements:
             scans = [run.cpu_ms for run in runs if all(dataset != one for one, _ in run.rollups)]
-            known = self._counts.get((dataset, need)) or NeedCount(need, 0.0, 0.0, 0.0)
-            self._counts[dataset, need] = NeedCount(
-                need,
+            known = self._counts.get((dataset, requirement)) or RequirementCount(
+                requirement, 0.0, 0.0, 0.0
+            )
+            self._counts[dataset, requirement] = RequirementCount(
+                requirement,
                 known.queries + len(runs),
                 known.scans + len(scans),
                 known.scan_cpu_ms + share * sum(scans),
@@ -263,13 +265,13 @@ class NeedCounter:
                 known.firsts + firsts,
             )
 
-    def _reports(self) -> list[NeedsReport]:
-        counts: dict[DatasetId, list[NeedCount]] = {dataset: [] for dataset in self._read}
+    def _reports(self) -> list[WorkloadReport]:
+        counts: dict[DatasetId, list[RequirementCount]] = {dataset: [] for dataset in self._read}
         for (dataset, _), count in self._counts.items():
             counts.setdefault(dataset, []).append(count)
         each = max(1, MAX_REPORTED // len(counts))
         return [
-            NeedsReport(
+            WorkloadReport(
                 dataset_id=dataset,
                 counts=tuple(sorted(own, key=lambda c: (-c.scan_cpu_ms, -c.queries))[:each]),
                 read=frozenset(self._read.get(dataset, ())),
@@ -278,38 +280,31 @@ class NeedCounter:
         ]
 
 
-def need_key(sql: str) -> Hashable:
-    """Return a key for `sql`. Statements with equal keys need the same rollups.
-
-    The key ignores the literals in WHERE and LIMIT clauses. Other literals are part of the key,
-    because they can affect a measure or the width of a time bucket.
-    """
-    form = DUCKDB.fingerprint(sql)
-    kept, is_ignored = [], False
-    for before, literal in zip(form.key[::2], form.literals, strict=False):
-        if clauses := _CLAUSE.findall(before):
-            is_ignored = bool(clauses[-1])
-        if not is_ignored:
-            kept.append(literal)
-    return form.key, tuple(kept)
-
-
 def _cpu_ms(runs: list[_Run]) -> float:
     """Return the total CPU time of `runs`, counting at least 1 ms for each of them."""
     return sum(max(1.0, run.cpu_ms) for run in runs)
 
 
-def _reportable_needs(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
+def _reportable(
+    names: Names, tenant: TenantId, routing: RoutingTable
+) -> tuple[TableRequirement, ...] | None:
+    """Return the requirements to report, or None if the statement does not fit `routing`."""
     try:
-        needs = needs_of(sql, context)
+        routes = resolve(names.parsed, tenant, routing)
+        if [one.columns for one in routes] != [one.route.columns for one in names.scans.values()]:
+            return None
+        requirements = bound_requirements(names, routes)
+    except AccelError:  # A dataset has been dropped.
+        return None
     except Exception as error:  # A bug in the analysis must not affect the gateway's registration.
         log.exception("Cannot analyze a query for rollups.", exc_info=without_text(error))
         return ()
     return tuple(
         found
-        for found in needs
-        if sum(shard.rows or 0 for shard in context.routing.datasets[found.dataset].shards)
-        >= MIN_ROWS
-        and len("".join([*map(str, found.need.dimensions), *found.need.measures]).encode())
-        <= _MAX_NEED_BYTES
+        for found in requirements
+        if sum(shard.rows or 0 for shard in routing.datasets[found.dataset].shards) >= MIN_ROWS
+        and len(
+            "".join([*map(str, found.requirement.dimensions), *found.requirement.measures]).encode()
+        )
+        <= _MAX_REQUIREMENT_BYTES
     )

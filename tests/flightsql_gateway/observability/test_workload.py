@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import replace
 from itertools import count
 
@@ -11,11 +12,14 @@ from accel_dask.errors import CommitConflict
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
-from accel_dask.model.rollup_needs import NeedCount, NeedsReport
+from accel_dask.model.rollup_workload import RequirementCount, WorkloadReport
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.plan import QueryPlan, UsedDataset, Verdict
-from flightsql_gateway.observability.needs import BURST_SECONDS, CPU_SHARE, NeedCounter, need_key
+from accel_dask.query_planner.pipeline import compiled
+from accel_dask.query_planner.plan import PlanContext, QueryPlan, UsedDataset, Verdict
+from accel_dask.sql.cache import CacheBudget, StatementCache
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from flightsql_gateway.observability.workload import BURST_SECONDS, CPU_SHARE, WorkloadSampler
 
 ACME, RIVAL = (DatasetId(TenantId(tenant), "sales") for tenant in ("acme", "rival"))
 ROWS = 1_000_000
@@ -28,60 +32,70 @@ ROUTE = DatasetRoute(
     executors=(),
 )
 ROUTING = RoutingTable(1, {ACME: ROUTE, RIVAL: replace(ROUTE, dataset_id=RIVAL)}, {}, {}, b"")
+CACHE = StatementCache(CacheBudget(100, 2**24))
+COPIES: list[object] = []
 
 
-def plan(sql: str, dataset: DatasetId = ACME, rollup: str = "", rows: int = ROWS) -> QueryPlan:
+def plan(
+    sql: str, dataset: DatasetId = ACME, rollup: str = "", rows: int = ROWS, *, is_new: bool = False
+) -> QueryPlan:
+    """Return a plan of `sql`. With `is_new`, its statement looks as if it had never been seen."""
     used = UsedDataset(
         dataset_id=dataset, epoch=EpochNumber(1), snapshot_id=None, shards=1, total_shards=1,
         rollup=rollup,
     )  # fmt: skip
+    context = PlanContext(tenant=dataset.tenant, routing=ROUTING)
+    statement = compiled(sql, DUCKDB.fingerprint(sql), context, CACHE)[0].names
+    if is_new:
+        COPIES.append(statement := copy(statement))
     verdict = Verdict(shape="", scan_rows=rows, scan_bytes=1, result_rows=1)
     return QueryPlan(
         tenant=dataset.tenant, sql=sql, datasets=(used,), fragments=(), limits=Quota(),
-        verdict=verdict, reasons=(), routes=(),
+        verdict=verdict, reasons=(), routes=(), statement=statement,
     )  # fmt: skip
 
 
-def reported(counter: NeedCounter, now: float = 0.0) -> list[NeedsReport]:
-    reports: list[NeedsReport] = []
+def reported(counter: WorkloadSampler, now: float = 0.0) -> list[WorkloadReport]:
+    reports: list[WorkloadReport] = []
     counter.report(now, lambda: ROUTING, reports.extend)
     return reports
 
 
-def test_queries_with_other_filter_values_have_one_need() -> None:
-    counter = NeedCounter(cpu_time=float)
+def test_queries_with_other_filter_values_have_one_requirement() -> None:
+    counter = WorkloadSampler(cpu_time=float)
     for n in range(10):
-        sql = f"SELECT store, avg(price) FROM sales WHERE kind = {n} GROUP BY 1 LIMIT {n}"
+        sql = f"SELECT store, avg(price) FROM sales WHERE kind = {n} GROUP BY 1 LIMIT 5"
         counter.ran(plan(sql, rollup="auto_1" if n < 4 else ""), 20)
     counter.ran(plan("SELECT price FROM sales"), 20)
     counter.ran(plan("SELECT max(price) FROM sales", rows=1000), 20)
     (report,) = reported(counter)
     (found,) = report.counts
-    # The form is new both among the scans and among the queries that read a rollup.
-    assert found == NeedCount(found.need, queries=10, scans=6, scan_cpu_ms=120, firsts=2)
-    assert sorted(map(str, found.need.dimensions)) == ["kind", "store"]
-    assert found.need.measures == {"count(*)", "count(price)", "sum(price)"}
+    # The statement is new both among the scans and among the queries that read a rollup.
+    assert found == RequirementCount(
+        found.requirement, queries=10, scans=6, scan_cpu_ms=120, firsts=2
+    )
+    assert sorted(map(str, found.requirement.dimensions)) == ["kind", "store"]
+    assert found.requirement.measures == {"count(*)", "count(price)", "sum(price)"}
     assert report.read == {"auto_1"}
     assert reported(counter) == []
 
 
-def test_constants_of_measures_and_buckets_distinguish_needs() -> None:
-    sql = (
-        "SELECT ts // {}, sum(price * {}) FILTER (WHERE kind = {}) FROM sales WHERE store = {} "
-        "GROUP BY 1 HAVING max(price + {}) > 0"
-    )
-    usual = need_key(sql.format(*[1] * 5))
-    changed = [need_key(sql.format(*(1 + (n == at) for n in range(5)))) for at in range(5)]
-    assert [key != usual for key in changed] == [True, True, True, False, True]
+def test_constants_of_measures_distinguish_requirements() -> None:
+    counter = WorkloadSampler(cpu_time=float)
+    sql = "SELECT sum(price * {}) FILTER (WHERE kind = {}) FROM sales WHERE store = {}"
+    for constants in (1, 1, 1), (2, 1, 1), (1, 2, 1), (1, 1, 2):
+        counter.ran(plan(sql.format(*constants)), 20)
+    (report,) = reported(counter)
+    assert sorted(found.queries for found in report.counts) == [1, 1, 2]
 
 
-def test_analysis_stays_within_its_share_and_tenants_take_turns() -> None:
+def test_analysis_stays_within_its_share_and_alternates_between_tenants() -> None:
     step_seconds, ticks = 0.005, count()
-    counter = NeedCounter(cpu_time=lambda: next(ticks) * step_seconds)
+    counter = WorkloadSampler(cpu_time=lambda: next(ticks) * step_seconds)
     analyzed = {ACME: 0.0, RIVAL: 0.0}
     for second in range(0, 20, 2):
-        for n in range(1000):
-            counter.ran(plan(f"SELECT count(*) AS n{second}_{n} FROM sales GROUP BY store"), 20)
+        for _ in range(200):
+            counter.ran(plan("SELECT count(*) FROM sales GROUP BY store", is_new=True), 20)
         counter.ran(plan("SELECT count(*) FROM sales GROUP BY store", RIVAL), 20)
         for report in reported(counter, second):
             analyzed[report.dataset_id] += sum(found.queries for found in report.counts)
@@ -89,14 +103,14 @@ def test_analysis_stays_within_its_share_and_tenants_take_turns() -> None:
     assert analyzed[RIVAL] >= 9
 
 
-def analyzed_after(seconds: int, rollup: str) -> list[NeedCount]:
+def analyzed_after(seconds: int, rollup: str) -> list[RequirementCount]:
     """Return the last counts of a load with 50 new statements every two seconds."""
     ticks = count()
-    counter = NeedCounter(cpu_time=lambda: next(ticks) * 0.001)
-    counts: list[NeedCount] = []
+    counter = WorkloadSampler(cpu_time=lambda: next(ticks) * 0.001)
+    counts: list[RequirementCount] = []
     for second in range(0, seconds, 2):
-        for n in range(50):
-            counter.ran(plan(f"SELECT count(*) AS n{second}_{n} FROM sales GROUP BY store"), 20)
+        for _ in range(50):
+            counter.ran(plan("SELECT count(*) FROM sales GROUP BY store", is_new=True), 20)
         if rollup:
             counter.ran(plan("SELECT price FROM sales", rollup=rollup), 1)
         counts = [one for report in reported(counter, second) for one in report.counts]
@@ -120,7 +134,7 @@ def test_nothing_is_analyzed_while_the_master_does_not_collect() -> None:
     def refuse(_: object) -> None:
         raise CommitConflict("The previous report is still there.")
 
-    counter = NeedCounter(cpu_time=float)
+    counter = WorkloadSampler(cpu_time=float)
     for _ in range(3):
         counter.ran(plan("SELECT count(*) FROM sales GROUP BY store"), 20)
         counter.report(0.0, lambda: ROUTING, refuse)

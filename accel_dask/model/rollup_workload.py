@@ -27,7 +27,7 @@ MIN_ROWS: Final = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class RollupRequirement:
     """The dimensions and measures that one SELECT needs from a rollup."""
 
     dimensions: frozenset[Dimension]
@@ -42,14 +42,14 @@ class Need:
     """
 
 
-def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) -> Need:
+def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) -> RollupRequirement:
     """Return the dimensions and the stored measures of `rollup` over a table with `columns`.
 
     Raises:
         ConfigError, SchemaUnsupported: See `rollup_table`.
     """
     table = rollup_table(dataset, rollup, columns)
-    return Need(
+    return RollupRequirement(
         frozenset(dimension for dimension, _ in table.dimensions),
         frozenset(str(measure) for measure, _ in table.measures),
     )
@@ -84,13 +84,13 @@ def merged(
 
 
 @dataclass(frozen=True, slots=True)
-class NeedCount:
+class RequirementCount:
     """A gateway's counts of the queries that need the same dimensions and measures.
 
     The counts cover the time since the gateway's last report.
     """
 
-    need: Need
+    requirement: RollupRequirement
     queries: float
     scans: float
     """The number of counted queries that read the dataset's rows instead of a rollup."""
@@ -102,18 +102,18 @@ class NeedCount:
     The gateway analyzes only a sample of its queries, and extrapolates this number from the sample.
     """
     firsts: float = 0.0
-    """How many of these queries had a form of SQL statement that the gateway had not yet analyzed.
+    """How many of these queries had a statement that the gateway had not yet analyzed.
 
-    Repetitions of a form are not counted. The number is extrapolated in the same way as `assumed`.
+    Repetitions with other parameters are not counted. The number is extrapolated like `assumed`.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NeedsReport:
+class WorkloadReport:
     """A gateway's report of the aggregate queries that it has recently run on one dataset."""
 
     dataset_id: DatasetId
-    counts: tuple[NeedCount, ...] = ()
+    counts: tuple[RequirementCount, ...] = ()
     read: frozenset[str] = frozenset()
     """The names of the automatic rollups that queries have read."""
 
@@ -122,15 +122,15 @@ class NeedsReport:
 class Demand:
     """How many queries need the same dimensions and measures, and their cost without a rollup."""
 
-    need: Need
+    requirement: RollupRequirement
     queries: float
     """The number of queries. In a ledger, this count decays exponentially."""
     scan_ms: float
     """The average cost of one such query without a rollup, or 0 if it was never measured."""
     assumed: float = 0.0
-    """See `NeedCount.assumed`. This count decays like `queries`."""
+    """See `RequirementCount.assumed`. This count decays like `queries`."""
     firsts: float = 0.0
-    """See `NeedCount.firsts`. This count decays like `queries`."""
+    """See `RequirementCount.firsts`. This count decays like `queries`."""
     since_ns: int = 0
     """The time at which a gateway first reported such a query."""
 
@@ -188,7 +188,7 @@ class RollupLedger:
     at_ns: int = 0
     """The time at which `demands` and `builds` were last updated."""
     demands: tuple[Demand, ...] = ()
-    """The needs of recent queries. The most recently reported one is last."""
+    """The requirements of recent queries. The most recently reported one is last."""
     builds: float = 0.0
     """The number of recently created rollups, which is used to limit how often rollups are built.
 
