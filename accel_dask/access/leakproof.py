@@ -27,9 +27,18 @@ from accel_dask.sql.bind.nodes import flat, has_only
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import OutputColumn, Place
 from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.constants import (
+    DAY_MICROSECONDS,
+    TIMES,
+    Evaluator,
+    calendar_day,
+    evaluator,
+    is_constant,
+)
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
-from accel_dask.sql.tree import called
+from accel_dask.sql.rewrites.clock import is_clock_call
+from accel_dask.sql.tree import Values, called
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
@@ -51,14 +60,15 @@ class Constant(NamedTuple):
     """The known properties of a constant expression that cannot fail."""
 
     kind: str
-    """One of `null`, `boolean`, `number`, `text`, `time` and `iso`.
+    """One of `null`, `boolean`, `number`, `text`, `time`, `iso` and `shift`.
 
-    `iso` is a string literal that contains a date or timestamp in ISO 8601 format.
+    `iso` is a string literal that contains a date or timestamp in ISO 8601 format. `shift` is an
+    interval or a number of days that is added to a time.
     """
     scale: int = 0
     """For a number, the digits after the decimal point."""
     days: float = 0
-    """For a date or timestamp, the most days by which it can lie outside the years `_YEARS`."""
+    """For a time, the most days by which it can lie outside `_YEARS`. For a shift, its length."""
 
 
 NULL: Final = Constant("null")
@@ -86,11 +96,12 @@ _ISO: Final = re.compile(
     r"(?:[ T]\d\d:\d\d(?::\d\d(?:\.\d{1,9})?(?:Z|[+-](?:0\d|1[0-4])(?::[0-5]\d)?)?)?)?",
     re.ASCII,
 )
-_INTERVAL: Final = re.compile(r"(-?[0-9]{1,9}) ([a-z]+?)s?")
 _YEARS: Final = range(1900, 2201)
 _NANOSECOND_MARGIN_DAYS: Final = 20_000
 """The range of TIMESTAMP_NS extends at least this many days beyond each end of `_YEARS`."""
 _MAX_DAYS: Final = 1e7
+_SHIFTS: Final = (4000, 16_000, 3e6)
+"""The limits, in days, by which the lengths of intervals are classified."""
 _SMALL_DIGITS: Final = 4
 _DAYS: Final = {
     "year": 366, "quarter": 92, "month": 31, "week": 7, "day": 1,
@@ -98,7 +109,6 @@ _DAYS: Final = {
 }  # fmt: skip
 _PART_DIGITS: Final = 18
 """The number of digits in which the year or any other part of a date certainly fits."""
-_MAX_UNIX_TIME: Final = 7e9
 _zones = cache(available_timezones)
 
 
@@ -107,7 +117,7 @@ def literal_classes(form: Fingerprint) -> tuple[object, ...]:
 
     This module treats all literals of one class alike. Replacing a literal with another of the same
     class therefore does not change whether a statement is leakproof, except for a fixed literal,
-    such as a LIMIT count (see `ParsedQuery.fixed`).
+    such as a LIMIT count (see `ParsedQuery.fixed`), and provided that each `Assumption` holds.
     """
     classes: list[object] = []
     for kind, value in zip(form.types, DUCKDB.values(form), strict=True):
@@ -132,6 +142,29 @@ def _string_class(text: str) -> Constant:
     return Constant("iso", days=0 if year in _YEARS else 3e6) if year else Constant("text")
 
 
+def _value_class(evaluate: Evaluator, values: Values) -> Constant | None:
+    value = evaluate(values)
+    if value is None or value.kind not in {*TIMES, "integer", "interval"}:
+        return None
+    number = int(value.value)
+    if value.kind in TIMES:
+        return Constant("time", days=0 if calendar_day(number).year in _YEARS else 3e6)
+    days = abs(number) / (1 if value.kind == "integer" else DAY_MICROSECONDS)
+    days += abs(value.months) * _DAYS["month"]
+    return next((Constant("shift", days=limit) for limit in _SHIFTS if days <= limit), None)
+
+
+class Assumption(NamedTuple):
+    """The class of a computed constant, which the classes of its literals do not determine."""
+
+    evaluate: Evaluator
+    constant: Constant | None
+
+    def holds(self, values: Values) -> bool:
+        """Return whether the constant has the same class in a statement with other literals."""
+        return _value_class(self.evaluate, values) == self.constant
+
+
 class Conditions:
     """Classifies the conditions of one statement."""
 
@@ -153,6 +186,8 @@ class Conditions:
                 is appropriate for an operator's SQL, but not for a user's.
         """
         self._types: dict[int, Type] = {}
+        self.assumptions: Final[dict[int, Assumption]] = {}
+        """What the results so far assume about computed constants, by the ID of their nodes."""
         self._names = names
         self._bindings = names.bindings
         self._is_safe = is_safe
@@ -459,10 +494,11 @@ class Conditions:
                 given = self._constant(argument)
                 is_time = given is not None and given.kind in {"iso", "time"}
                 return given._replace(kind="time") if given and is_time else None
-            case exp.UnixToTime() if has_only(node, "this") and _is_unix_time(node.this):
+            case _ if is_clock_call(node, self._names):
                 return Constant("time")
             case exp.Add() | exp.Sub():
-                days = _days_of(node.expression)
+                shift = self._evaluated(node.expression)
+                days = shift.days if shift is not None and shift.kind == "shift" else None
             case exp.DateTrunc() | exp.TimestampTrunc() if has_only(node, "this", "unit"):
                 days = _DAYS.get(node.text("unit").lower())
             case exp.AtTimeZone():
@@ -471,8 +507,21 @@ class Conditions:
                 argument, days = node.expressions[1], _zone_days(node.expressions[0])
         time = self._constant(argument) if days is not None and argument is not None else None
         if time is None or days is None or time.kind != "time" or time.days + days > _MAX_DAYS:
-            return None
+            time = self._evaluated(node)
+            return time if time is not None and time.kind == "time" else None
         return time._replace(days=time.days + days)
+
+    def _evaluated(self, node: exp.Expr) -> Constant | None:
+        """Classify a constant expression by its value, and record that as an assumption."""
+        if id(node) not in self.assumptions and is_constant(node):
+            parsed = self._names.parsed
+            numbers = {id(one.node): one.number for one in parsed.literals}
+            texts = {one.number: parsed.text[one.start : one.end] for one in parsed.literals}
+            evaluate = evaluator(node, number_of=lambda literal: numbers.get(id(literal)))
+            values = [texts.get(number, "") for number in range(max(texts, default=0) + 1)]
+            self.assumptions[id(node)] = Assumption(evaluate, _value_class(evaluate, values))
+        assumption = self.assumptions.get(id(node))
+        return assumption and assumption.constant
 
 
 def _literal(node: exp.Expr) -> Constant | None:
@@ -557,14 +606,6 @@ def _has_valid_escapes(node: exp.Escape) -> bool:
     return is_constant and all("\\" not in one.name for one in pattern.find_all(exp.Literal))
 
 
-def _is_unix_time(node: exp.Expr) -> bool:
-    """Return whether `node` is a literal Unix time, in seconds, within `_YEARS`."""
-    if type(node) is exp.Cast and _casts(node, DOUBLE):
-        node = node.this
-    is_number = isinstance(node, exp.Literal) and _NUMBER.fullmatch(node.name)
-    return bool(is_number) and float(node.name) < _MAX_UNIX_TIME
-
-
 def _is_integer_cast(node: exp.Expr) -> bool:
     targets = (exp.DType.SMALLINT, exp.DType.INT, exp.DType.BIGINT)
     return isinstance(node, exp.Cast) and node.to.this in targets
@@ -574,21 +615,6 @@ def _is_small(node: exp.Expr) -> bool:
     return (
         isinstance(node, exp.Literal) and _number_class(node.name) == (True, 0) and node.is_number
     )
-
-
-def _days_of(node: exp.Expr) -> float | None:
-    """Return an upper bound on the length of `node` in days, or None if no bound is known.
-
-    `node` is an interval or a number of days.
-    """
-    node = node.unnest()
-    if _is_small(node):
-        return float(10**_SMALL_DIGITS)
-    is_cast = isinstance(node, exp.Cast) and node.to.this is exp.DType.INTERVAL
-    if not (is_cast or isinstance(node, exp.Interval)) or not isinstance(node.this, exp.Literal):
-        return None
-    match = _INTERVAL.fullmatch(f"{node.this.name} {node.text('unit')}".strip().lower())
-    return abs(int(match[1])) * _DAYS[match[2]] if match and match[2] in _DAYS else None
 
 
 def _zone_days(zone: exp.Expr) -> int | None:

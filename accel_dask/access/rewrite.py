@@ -22,7 +22,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.access import holes
-from accel_dask.access.leakproof import Conditions, Constant
+from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge, where_edits
 from accel_dask.access.relations import Relation, column_value, names_of
 from accel_dask.model.names import folded, quoted
@@ -34,7 +34,7 @@ from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts
-from accel_dask.sql.tree import Edit, ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery, called
 
 _SOURCE: Final = "policy_source"
 """The alias of the table inside a generated subquery.
@@ -42,6 +42,11 @@ _SOURCE: Final = "policy_source"
 The alias must not start with `accel_`. The planner reserves that prefix for its own names, and does
 not distribute a statement that uses it.
 """
+_CLOCK_CALLS: Final = {
+    "current_date": "today()",
+    "current_timestamp": "now()",
+    "localtimestamp": "current_localtimestamp()",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +54,8 @@ class Rewritten:
     """A statement with its views expanded and its grants applied.
 
     It can be reused for a statement that differs only in literals that are not `fixed`, provided
-    that `literal_classes` returns the same result for both statements.
+    that `literal_classes` returns the same result for both statements and that its `assumptions`
+    hold.
     """
 
     sql: str
@@ -57,6 +63,7 @@ class Rewritten:
     has_barrier: bool
     fixed: tuple[int, ...]
     """The indexes of the literals that the result depends on, such as a label that is cast."""
+    assumptions: tuple[Assumption, ...]
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
         """Return the statement's SQL with all placeholders filled in.
@@ -157,7 +164,8 @@ class _Rewriter:
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
         sql = SplicedText(self._parsed, [*self._text.edits, *edits]).all()
         labels = self._parsed.literals if self._casts.depends_on_values else ()
-        return Rewritten(sql, has_barrier, (*self._parsed.fixed, *(one.number for one in labels)))
+        fixed = (*self._parsed.fixed, *(one.number for one in labels))
+        return Rewritten(sql, has_barrier, fixed, tuple(self._conditions.assumptions.values()))
 
     def _is_safe(self, place: Place) -> bool:
         relation = self._relations[id(self._names.bindings.nodes[place.table])]
@@ -215,4 +223,10 @@ class _Rewriter:
                 continue
             edits = [table.value_edit(node, self._text) for node in condition.find_all(exp.Column)]
             if edits and all(edits) and self._conditions.is_leakproof(condition):
+                # Inside the subquery, a keyword such as `current_date` could name a hidden column.
+                edits += (
+                    Edit(start=at[0], end=at[1], replacement=_CLOCK_CALLS[called(node)])
+                    for node in condition.walk()
+                    if called(node) in _CLOCK_CALLS and (at := self._text.span(node))
+                )
                 yield f"({self._text.cut(*span, filter(None, edits))})"

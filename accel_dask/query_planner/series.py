@@ -15,7 +15,7 @@ from sqlglot import exp
 from accel_dask.errors import TextLimit, UnsupportedQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.query_planner.plan import Series
-from accel_dask.sql.constants import constant_of, least_length
+from accel_dask.sql.constants import DAY_MICROSECONDS, TIMES, constant_of
 from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LIST
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
@@ -174,9 +174,9 @@ def _number(argument: exp.Expr) -> int | None:
 
     Dates, timestamps and intervals are converted to microseconds.
     """
-    if isinstance(argument, exp.Interval):
-        return least_length(argument)
     constant = constant_of(argument)
-    if constant is None or constant.kind not in {"integer", "date", "timestamp"}:
+    if constant is None or constant.kind not in {"integer", "interval", *TIMES}:
         return None
-    return int(constant.value)
+    if constant.months * int(constant.value) < 0:
+        return None
+    return int(constant.value) + constant.months * 28 * DAY_MICROSECONDS

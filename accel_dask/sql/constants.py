@@ -1,29 +1,59 @@
-"""Evaluates a query's constants as DuckDB does, so that they can be compared with shard bounds.
+"""Evaluates constant expressions as DuckDB does, for pruning, rollups, series and the clock.
 
-An expression evaluates to None unless its value is certain. This module performs no I/O.
+An expression evaluates to None unless its value is certain. Executors run in UTC, so a TIMESTAMP
+WITH TIME ZONE is computed like a TIMESTAMP, and a day always has 24 hours. This module performs no
+I/O and reads no clock.
 """
 
 from __future__ import annotations
 
 import calendar
 import math
+import operator
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
-from typing import Final, NamedTuple
+from itertools import compress
+from typing import Any, Final, NamedTuple, NoReturn
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.lexer.fingerprint import DUCKDB
-from accel_dask.sql.tree import Values, parameter_of
+from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, tokens_of
 
-DAY_MICROSECONDS: Final = 86_400_000_000
+DATE, TIMESTAMP, TIMESTAMPTZ = "date", "timestamp", "timestamptz"
+TIMES: Final = frozenset([DATE, TIMESTAMP, TIMESTAMPTZ])
+_INTEGERS: Final = frozenset(["integer"])
+_NUMBERS: Final = _INTEGERS | {"decimal", "double"}
+_STRINGS: Final = frozenset(["string", "text"])
+CLOCK_KINDS: Final = {
+    **dict.fromkeys(["current_date", "today"], DATE),
+    **dict.fromkeys(["localtimestamp", "current_localtimestamp"], TIMESTAMP),
+    **dict.fromkeys(
+        ["current_timestamp", "get_current_timestamp", "now", "transaction_timestamp"], TIMESTAMPTZ
+    ),
+}
+"""The functions that return the current date or time, with the kind of their result."""
+DATE_TYPES: Final = frozenset([exp.DType.DATE])
+TIMESTAMP_TYPES: Final = frozenset([exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ])
+
+SECOND: Final = 1_000_000
+"""The length of a second in microseconds, the unit of all times in this module."""
+DAY_MICROSECONDS: Final = 86_400 * SECOND
+UNITS: Final = {
+    "microsecond": (0, 1), "millisecond": (0, 1000), "second": (0, SECOND),
+    "minute": (0, 60 * SECOND), "hour": (0, 3600 * SECOND), "day": (0, DAY_MICROSECONDS),
+    "week": (0, 7 * DAY_MICROSECONDS), "month": (1, 0), "quarter": (3, 0), "year": (12, 0),
+}  # fmt: skip
+"""The length of each unit, in months and microseconds."""
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _EPOCH_DAY: Final = _EPOCH.toordinal()
 _MICROSECOND: Final = timedelta(microseconds=1)
+_FIRST_INSTANT: Final = (1 - _EPOCH_DAY) * DAY_MICROSECONDS
+_END_OF_TIME: Final = (date.max.toordinal() + 1 - _EPOCH_DAY) * DAY_MICROSECONDS
+_MAX_MONTHS: Final = 12 * date.max.year
 
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
 _TIMESTAMP: Final = re.compile(
@@ -32,11 +62,10 @@ _TIMESTAMP: Final = re.compile(
 _OFFSET: Final = re.compile(
     r"(.*:\d\d:\d\d(?:\.\d+)?)(?:Z|([+-])(0\d|1[0-4])(?::([0-5]\d))?)", re.ASCII
 )
-_INTEGER: Final = re.compile(r"\d+", re.ASCII)
+_COUNT: Final = re.compile(r"-?\d{1,9}", re.ASCII)
 _SIGNED_NUMBER: Final = re.compile(r"-?\d+(?:\.(\d+))?", re.ASCII)
-_DECIMAL: Final = re.compile(r"(\d*)\.(\d*)", re.ASCII)
+_DECIMAL: Final = re.compile(r"(?=.{2,19}$)\d*\.\d*", re.ASCII)
 _DOUBLE: Final = re.compile(r"\d+(?:\.\d*)?[eE][+-]?\d+", re.ASCII)
-_MAX_INTEGER: Final = 2**63
 _MAX_DECIMAL_DIGITS: Final = 18
 """Pruning uses a decimal constant only if it has at most this many digits.
 
@@ -63,11 +92,20 @@ class Constant(NamedTuple):
     """A constant value and its kind.
 
     `kind` is `integer`, `decimal`, `double`, `string` (an untyped literal), `text`, `boolean`,
-    `date`, `timestamp` or `null`. Dates and timestamps are in microseconds since 1970.
+    `date`, `timestamp`, `timestamptz`, `interval` or `null`. Dates and timestamps are in
+    microseconds since 1970, and an interval is in microseconds plus `months`.
     """
 
     kind: str
     value: Value
+    bits: int = 0
+    """The size of an integer's type."""
+    months: int = 0
+    days: int = 0
+    """The whole days that an interval's `value` includes, apart from its hours."""
+
+
+NULL: Final = Constant("null", 0)
 
 
 def day_start(text: str) -> int | None:
@@ -85,10 +123,10 @@ def instant(text: str) -> int | None:
 
     Return None if `text` is invalid or has a time zone.
     """
-    if not _TIMESTAMP.fullmatch(text):
+    if len(text) <= len("2000-01-01") or not _TIMESTAMP.fullmatch(text):
         return day_start(text)
     try:
-        return (datetime.fromisoformat(text) - _EPOCH) // _MICROSECOND
+        return instant_of(datetime.fromisoformat(text))
     except ValueError:
         return None
 
@@ -119,194 +157,240 @@ def microseconds_of(day: date) -> int:
     return (day.toordinal() - _EPOCH_DAY) * DAY_MICROSECONDS
 
 
-def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:
-    """Return the value of `node`, or None if it is not a recognized constant.
+def instant_of(time: datetime) -> int:
+    """Convert a naive datetime in UTC to microseconds since 1970."""
+    return (time - _EPOCH) // _MICROSECOND
 
-    `values` has the values of the statement's parameters.
+
+def datetime_of(at: int) -> datetime:
+    """Convert microseconds since 1970 to a naive datetime in UTC."""
+    return _EPOCH + at * _MICROSECOND
+
+
+def truncated(at: int, unit: str) -> int:
+    """Truncate the instant `at` to the start of a `unit`, such as "hour" or "month".
+
+    Raises:
+        ValueError, OverflowError: If the instant is outside the years 1 to 9999.
     """
-    try:
-        return _constant_of(node, values)
-    except (ValueError, OverflowError):
-        return None
+    months, length = UNITS[unit]
+    if not months:  # January 1 of the year 1 was a Monday, so this also works for weeks.
+        return at - (at - _FIRST_INSTANT) % length
+    day = calendar_day(at)
+    return microseconds_of(date(day.year, day.month - (day.month - 1) % months, 1))
 
+
+# Compiling
 
 Evaluator = Callable[[Values], Constant | None]
 """A function that computes a constant expression from the values of a statement's parameters."""
+_Compiled = Callable[[Values], Constant]
+_Operation = tuple[Callable[..., Constant], Sequence[exp.Expr]]
+"""A function and the nodes of its operands. The function raises one of `_UNKNOWN` if unsure."""
+_UNKNOWN: Final = (ValueError, ArithmeticError, RecursionError)
 
 
-def evaluator(node: exp.Expr) -> Evaluator:
-    """Return a function that computes `constant_of(node, values)`."""
-    return partial(constant_of, node)
+def evaluator(
+    node: exp.Expr,
+    *,
+    with_clock: bool = False,
+    number_of: Callable[[exp.Expr], int | None] = parameter_of,
+) -> Evaluator:
+    """Compile `node` into a function that returns its value, or None if that is not certain.
 
+    The value is also None if DuckDB would raise an error.
 
-def constants_of(items: Sequence[exp.Expr], values: Values) -> list[Constant | None]:
-    """Return the values of the items of an IN list, in which one parameter can be many items."""
-    found: list[Constant | None] = []
-    for item in items:
-        if (number := parameter_of(item)) is None:
-            found.append(constant_of(item, values))
-        else:
-            is_string = item.is_string
-            texts = DUCKDB.items(values[number])
-            found += [literal_constant(text, is_string=is_string) for text in texts]
-    return found
-
-
-def _constant_of(node: exp.Expr, values: Values) -> Constant | None:
-    match node:
-        case exp.Literal():
-            return _literal(node, values)
-        case exp.Paren():
-            return _constant_of(node.this, values)
-        case exp.Boolean():
-            return Constant("boolean", int(bool(node.this)))
-        case exp.Null():
-            return Constant("null", 0)
-        case exp.Neg():
-            return _negative(_constant_of(node.this, values))
-        case exp.Cast() if has_only(node, "this", "to", "safe"):  # includes TRY_CAST
-            inner = _constant_of(node.this, values)
-            return None if inner is None else cast_constant(inner, node.to)
-        case exp.Add() | exp.Sub() if has_only(node, "this", "expression"):
-            return _sum(node, values)
-        case _:
-            return None
-
-
-def _literal(node: exp.Literal, values: Values) -> Constant | None:
-    text = str(node.this)
-    if (number := parameter_of(node)) is not None:
-        if not values:
-            return None
-        text = DUCKDB.value(values[number])
-    return literal_constant(text, is_string=node.is_string)
-
-
-def literal_constant(text: str, *, is_string: bool) -> Constant | None:
-    """Convert a number or string literal to a `Constant`, or return None if it is not supported.
-
-    For a string, `text` is the content without the quotes.
+    Args:
+        node: Any expression.
+        with_clock: Whether to evaluate calls such as `now()`. The last of the values must then be
+            the current time, in microseconds since 1970.
+        number_of: Returns the index of a literal's value, or None if the literal is fixed.
     """
-    if is_string:
-        return Constant("string", text)
-    if _INTEGER.fullmatch(text):
-        return _integer(int(text))
+
+    def compiled(node: exp.Expr) -> _Compiled | Constant:
+        while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
+            node = node.this
+        if isinstance(node, exp.Literal):
+            return _compiled_literal(node, number_of(node))
+        if (
+            with_clock
+            and (kind := CLOCK_KINDS.get(called(node)))
+            and not any(node.iter_expressions())
+        ):
+            return lambda values: _as_time(kind, Constant(TIMESTAMPTZ, int(values[-1])))
+        function, operands = _operation(node) or _unknown()
+        parts = [compiled(operand) for operand in operands]
+        if all(isinstance(part, Constant) for part in parts):
+            return function(*parts)
+        first, *others = calls = [_callable(part) for part in parts]
+        if not others:
+            return lambda values: function(first(values))
+        return lambda values: function(*[call(values) for call in calls])
+
+    try:
+        compute = compiled(node)
+    except _UNKNOWN:
+        return lambda _: None
+    if isinstance(compute, Constant):
+        return _callable(compute)
+
+    def evaluate(values: Values) -> Constant | None:
+        try:
+            return compute(values) if values else None
+        except _UNKNOWN:
+            return None
+
+    return evaluate
+
+
+def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:
+    """Return the value of `node`, or None; see `evaluator`, which is faster for repeated use."""
+    return evaluator(node)(values)
+
+
+def list_evaluator(items: Sequence[exp.Expr]) -> Callable[[Values], list[Constant | None]]:
+    """Compile the items of an IN list, in which one parameter can stand for many items."""
+    parts = [(parameter_of(item), item.is_string, evaluator(item)) for item in items]
+
+    def evaluate(values: Values) -> list[Constant | None]:
+        found: list[Constant | None] = []
+        for number, is_string, compute in parts:
+            if number is None:
+                found.append(compute(values))
+                continue
+            try:
+                found += map(_string if is_string else _numeral, DUCKDB.items(values[number]))
+            except _UNKNOWN:
+                found.append(None)
+        return found
+
+    return evaluate
+
+
+def operands_of(node: exp.Expr) -> Sequence[exp.Expr] | None:
+    """Return the operands of `node`, or None unless it is an operation that constants can use.
+
+    Units, formats, time zones and types are part of the operation and do not count as operands.
+    """
+    operation = _operation(node)
+    return None if operation is None else operation[1]
+
+
+def is_constant(node: exp.Expr, *, with_clock: bool = False) -> bool:
+    """Return whether `node` computes one value from literals and parameters.
+
+    `evaluator` might still not know that value, for example if it depends on a time zone.
+    """
+    pending = [node]
+    while pending:
+        node = pending.pop()
+        is_leaf = isinstance(node, exp.Literal | exp.Placeholder)
+        if not is_leaf and not (with_clock and called(node) in CLOCK_KINDS):
+            if (operands := operands_of(node)) is None:
+                return False
+            pending += operands
+    return True
+
+
+def _callable(part: _Compiled | Constant) -> _Compiled:
+    return (lambda _: part) if isinstance(part, Constant) else part
+
+
+def _compiled_literal(node: exp.Literal, number: int | None) -> _Compiled | Constant:
+    convert = _string if node.is_string else _numeral
+    if number is None:
+        return convert(node.meta_get(WRITTEN, node.this))
+    return lambda values: convert(DUCKDB.value(values[number]))
+
+
+def _operation(node: exp.Expr) -> _Operation | None:
+    """Return how to compute `node`, or None if it is not a supported operator or function."""
+    # sqlglot adds the argument `scale` to tell `epoch_ms` from `to_timestamp`.
+    operands = [part for part in node.iter_expressions() if part.arg_key != "scale"]
+    function = _OPERATORS.get((type(node), len(operands))) or _FUNCTIONS.get(
+        (called(node), len(operands))
+    )
+    if function is not None:
+        return None if node.args.get("symmetric") else (function, operands)
+    match node:
+        case exp.Null() | exp.Boolean():
+            value = NULL if isinstance(node, exp.Null) else _boolean(bool(node.this))
+            return lambda: value, ()
+        case exp.Cast() if len(operands) == 2 and (cast := _cast(node.to)):
+            return cast, [node.this]  # TRY_CAST differs only where CAST fails
+        case exp.Interval() if node.this is not None:
+            unit = "" if is_whole_string(node) else _unit(node.args.get("unit"))
+            return partial(_interval_of, unit), [node.this]
+        case exp.Case() if node.this is None:
+            pairs = [part for one in node.args["ifs"] for part in (one.this, one.args["true"])]
+            return _case, [*pairs, node.args.get("default") or exp.Null()]
+        case exp.Coalesce() | exp.Greatest() | exp.Least():
+            return partial(_choice, _CHOICES[type(node)]), operands
+        case exp.Is() if isinstance(node.expression, exp.Null) and not node.args.get("negate"):
+            return lambda value: _boolean(value is NULL), [node.this]
+        case _:
+            return _operation_with_word(node, operands)
+
+
+def _operation_with_word(node: exp.Expr, operands: Sequence[exp.Expr]) -> _Operation | None:
+    """Return how to compute a function that takes a unit, a time zone or a format."""
+    function = _WITH_WORD.get(called(node) or node.key)
+    if function is None or len(operands) != 2:
+        return None
+    if isinstance(node, exp.DateTrunc | exp.TimestampTrunc):
+        word, operand = node.args["unit"], node.this
+    else:
+        word, operand = operands[::-1] if function is _strptime else operands
+        word, operand = (operand, word) if isinstance(node, exp.AtTimeZone) else (word, operand)
+    is_word = isinstance(word, exp.Var) or (word.is_string and parameter_of(word) is None)
+    return (partial(function, word.name), [operand]) if is_word else None
+
+
+def is_whole_string(interval: exp.Interval) -> bool:
+    """Return whether the units of an interval are inside its string, as in `INTERVAL '3 days'`."""
+    amount, whole = tokens_of(interval.this), tokens_of(interval)
+    return amount is not None and whole is not None and amount[1] == whole[1]
+
+
+def _unit(node: exp.Expr | None) -> str:
+    return node.name.lower().removesuffix("s") if isinstance(node, exp.Var) else "?"
+
+
+def _unknown(*_: object) -> NoReturn:
+    raise ValueError
+
+
+# Literals and casts
+
+
+def _string(text: str) -> Constant:
+    return Constant("string", text)
+
+
+def _numeral(text: str) -> Constant:
+    if text.isdigit() and text.isascii():
+        value = int(text)
+        return _integer(value, 32 if value < 2**31 else 64)
     if _DOUBLE.fullmatch(text):
         return _double(float(text))
-    match = _DECIMAL.fullmatch(text)
-    if match is None or not 0 < len(match[1]) + len(match[2]) <= _MAX_DECIMAL_DIGITS:
-        return None
-    return Constant("decimal", Decimal(text))
+    return _decimal(Decimal(text)) if _DECIMAL.fullmatch(text) else _unknown()
 
 
-def _integer(value: int) -> Constant | None:
-    return Constant("integer", value) if abs(value) < _MAX_INTEGER else None
+def _boolean(value: bool) -> Constant:
+    return Constant("boolean", int(value))
 
 
-def _double(value: float) -> Constant | None:
-    return Constant("double", value) if math.isfinite(value) else None
+def _integer(value: int, bits: int = 64) -> Constant:
+    return Constant("integer", value, bits) if abs(value) >> (bits - 1) == 0 else _unknown()
 
 
-def _negative(constant: Constant | None) -> Constant | None:
-    if constant is None or isinstance(constant.value, str):
-        return None
-    if constant.kind not in {"integer", "decimal", "double"}:
-        return None
-    return Constant(constant.kind, -constant.value)
+def _double(value: float) -> Constant:
+    return Constant("double", value) if math.isfinite(value) else _unknown()
 
 
-_INTEGER_TYPES: Final = frozenset(
-    [exp.DType.TINYINT, exp.DType.SMALLINT, exp.DType.INT, exp.DType.BIGINT]
-)
-DATE_TYPES: Final = frozenset([exp.DType.DATE])
-TIMESTAMP_TYPES: Final = frozenset([exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ])
-_ZONED_TYPE: Final = frozenset([exp.DType.TIMESTAMPTZ])
-_DOUBLE_TYPE: Final = frozenset([exp.DType.DOUBLE])
-_TEXT_TYPES: Final = frozenset([exp.DType.VARCHAR, exp.DType.TEXT])
-
-
-def is_plain_type(to: exp.DataType, kinds: frozenset[exp.DType]) -> bool:
-    """Return whether `to` is one of `kinds` and has no length, precision or nesting."""
-    return to.this in kinds and not to.expressions and not to.args.get("nested")
-
-
-def cast_constant(inner: Constant, to: exp.DataType) -> Constant | None:
-    """Evaluate `CAST(inner AS to)`, or return None if the cast is not recognized.
-
-    Raises:
-        ValueError, OverflowError: If the result is outside the years 1 to 9999.
-    """
-    if is_plain_type(to, DATE_TYPES):
-        return _cast_to_date(inner)
-    if is_plain_type(to, TIMESTAMP_TYPES):
-        return _cast_to_timestamp(inner, instant)
-    if is_plain_type(to, _ZONED_TYPE):  # In UTC, this type behaves like TIMESTAMP.
-        return _cast_to_timestamp(inner, _zoned_instant)
-    if is_plain_type(to, _TEXT_TYPES) and inner.kind in {"string", "text"}:
-        return Constant("text", inner.value)
-    if is_plain_type(to, _INTEGER_TYPES) and inner.kind == "integer":
-        return inner
-    is_number = inner.kind in {"integer", "decimal", "double"}
-    return _double(float(inner.value)) if is_number and is_plain_type(to, _DOUBLE_TYPE) else None
-
-
-def _cast_to_date(inner: Constant) -> Constant | None:
-    if isinstance(inner.value, str):
-        start = day_start(inner.value)
-        return None if start is None else Constant("date", start)
-    if inner.kind not in {"date", "timestamp"}:
-        return None
-    return Constant("date", microseconds_of(calendar_day(int(inner.value))))
-
-
-def _cast_to_timestamp(inner: Constant, parse: Callable[[str], int | None]) -> Constant | None:
-    if isinstance(inner.value, str):
-        at = parse(inner.value)
-        return None if at is None else Constant("timestamp", at)
-    if inner.kind not in {"date", "timestamp"}:
-        return None
-    return Constant("timestamp", inner.value)
-
-
-def _sum(node: exp.Add | exp.Sub, values: Values) -> Constant | None:
-    left = _constant_of(node.this, values)
-    is_interval = isinstance(node.expression, exp.Interval)
-    right = None if left is None or is_interval else _constant_of(node.expression, values)
-    return sum_constant(node, left, right)
-
-
-def sum_constant(
-    node: exp.Add | exp.Sub, left: Constant | None, right: Constant | None
-) -> Constant | None:
-    """Evaluate the addition or subtraction `node`, given the values of its two operands.
-
-    If the second operand is an INTERVAL, it is read from `node` and `right` is ignored. Return None
-    if the operation is not recognized.
-
-    Raises:
-        ValueError, OverflowError: If the result is outside the years 1 to 9999.
-    """
-    if left is None or isinstance(left.value, str):
-        return None
-    sign = 1 if isinstance(node, exp.Add) else -1
-    if isinstance(node.expression, exp.Interval):
-        if left.kind not in {"date", "timestamp"}:
-            return None
-        return _shifted(int(left.value), sign, node.expression)
-    if right is None or isinstance(right.value, str):
-        return None
-    if left.kind == "date" and right.kind == "integer":
-        return Constant("date", int(left.value) + sign * int(right.value) * DAY_MICROSECONDS)
-    if left.kind == right.kind == "integer":
-        return _integer(int(left.value) + sign * int(right.value))
-    if {left.kind, right.kind} <= {"integer", "decimal"}:
-        total = Decimal(left.value) + sign * Decimal(right.value)
-        return Constant("decimal", total) if _digits(total) <= _MAX_DECIMAL_DIGITS else None
-    return None
-
-
-def _digits(value: Decimal) -> int:
-    return max(len(value.as_tuple().digits), _scale(value))
+def _decimal(value: Decimal) -> Constant:
+    digits = max(len(value.as_tuple().digits), _scale(value))
+    return Constant("decimal", value) if digits <= _MAX_DECIMAL_DIGITS else _unknown()
 
 
 def _scale(value: Value) -> int:
@@ -314,51 +398,388 @@ def _scale(value: Value) -> int:
     return -exponent if isinstance(exponent, int) else 0
 
 
-_UNIT_MONTHS: Final = {"MONTH": 1, "QUARTER": 3, "YEAR": 12}
-_UNIT_MICROSECONDS: Final = {
-    "SECOND": 1_000_000,
-    "MINUTE": 60_000_000,
-    "HOUR": 3_600_000_000,
-    "DAY": DAY_MICROSECONDS,
-    "WEEK": 7 * DAY_MICROSECONDS,
-}
+def _time(kind: str, at: int | None) -> Constant:
+    is_valid = at is not None and _FIRST_INSTANT <= at < _END_OF_TIME
+    return Constant(kind, at) if at is not None and is_valid else _unknown()
 
 
-def _shifted(at: int, sign: int, interval: exp.Interval) -> Constant | None:
-    unit = interval.args.get("unit")
-    amount = interval.this
-    if not has_only(interval, "this", "unit") or not isinstance(unit, exp.Var):
-        return None
-    if not isinstance(amount, exp.Literal) or not _INTEGER.fullmatch(str(amount.this)):
-        return None
-    count = sign * int(str(amount.this))
-    name = str(unit.this).upper().removesuffix("S")
-    if name in _UNIT_MICROSECONDS:
-        return Constant("timestamp", at + count * _UNIT_MICROSECONDS[name])
-    if name in _UNIT_MONTHS:
-        return Constant("timestamp", _months_later(at, count * _UNIT_MONTHS[name]))
-    return None
+def _interval(months: int, length: int, days: int) -> Constant:
+    is_valid = (
+        abs(months) < _MAX_MONTHS
+        and max(abs(length), abs(days) * DAY_MICROSECONDS) < _END_OF_TIME - _FIRST_INSTANT
+    )
+    return Constant("interval", length, 0, months, days) if is_valid else _unknown()
 
 
-def least_length(interval: exp.Interval) -> int | None:
-    """Return the minimum length of `interval` in microseconds, or None if it is not recognized.
+def _of(kinds: Container[str], constant: Constant) -> Any:
+    """Return the value of `constant`, which must be of one of `kinds`."""
+    return constant.value if constant.kind in kinds else _unknown()
 
-    The length can vary, because months have different numbers of days.
-    """
-    amount, name = interval.this, interval.text("unit").upper().removesuffix("S")
-    if not isinstance(amount, exp.Literal) or not _INTEGER.fullmatch(amount.name):
-        return None
-    unit = _UNIT_MICROSECONDS.get(name) or _UNIT_MONTHS.get(name, 0) * 28 * DAY_MICROSECONDS
-    return unit * int(amount.name) if unit and len(amount.name) <= _MAX_DECIMAL_DIGITS else None
+
+def _whole(constant: Constant, factor: int = 1) -> int:
+    """Return `constant` times `factor`, if that is a whole number whose conversions are exact."""
+    value = _of(_NUMBERS, constant)
+    if isinstance(value, int):
+        return value * factor
+    product = Decimal(str(value)) * factor
+    is_exact = product == int(product) and abs(value) < (2**53 if value == int(value) else 2**31)
+    return int(product) if is_exact else _unknown()
+
+
+def _int32(constant: Constant) -> int:
+    return int(_of(_INTEGERS, constant)) if constant.bits <= 32 else _unknown()
+
+
+def is_plain_type(to: exp.DataType, kinds: Container[exp.DType]) -> bool:
+    """Return whether `to` is one of `kinds` and has no length, precision or nesting."""
+    return to.this in kinds and not to.expressions and not to.args.get("nested")
+
+
+def _cast(to: exp.DataType) -> Callable[[Constant], Constant] | None:
+    if to.this is exp.DType.DECIMAL:
+        return partial(_as_decimal, [part.name for part in to.expressions])
+    return _CASTS[to.this] if is_plain_type(to, _CASTS) else None
+
+
+def _as_time(kind: str, value: Constant) -> Constant:
+    text = value.value
+    if isinstance(text, str):
+        at = _zoned_instant(text) if kind == TIMESTAMPTZ else instant(text)
+    else:
+        at = _of(TIMES, value)
+    return _time(kind, at - at % DAY_MICROSECONDS if kind == DATE and at is not None else at)
+
+
+def _as_integer(bits: int, value: Constant) -> Constant:
+    return _integer(_whole(_parsed(value)), bits)
+
+
+def _as_double(value: Constant) -> Constant:
+    return _double(float(_of(_NUMBERS, _parsed(value))))
+
+
+def _as_decimal(sizes: Sequence[str], value: Constant) -> Constant:
+    """Cast a whole number to DECIMAL. `sizes` has the type's precision and scale."""
+    (precision, scale), number = map(int, sizes), _whole(_parsed(value))
+    fits = scale <= precision <= _MAX_DECIMAL_DIGITS and abs(number) < 10 ** (precision - scale)
+    return _decimal(Decimal(number * 10**scale).scaleb(-scale)) if fits else _unknown()
+
+
+def _as_text(value: Constant) -> Constant:
+    return Constant("text", str(_of({*_STRINGS, "integer"}, value)))
+
+
+def _parsed(value: Constant) -> Constant:
+    """Return the number that a string holds. Return any other constant unchanged."""
+    text = value.value
+    if not isinstance(text, str):
+        return value
+    return _negative(_numeral(text[1:])) if text[:1] == "-" else _numeral(text)
+
+
+def _interval_of(unit: str, amount: Constant) -> Constant:
+    """Return `INTERVAL amount unit`. Without a unit, `amount` is a string such as '3 days'."""
+    if unit:
+        months, length = UNITS.get(unit) or _unknown()
+        count = _whole(_parsed(amount))
+        return _times(_interval(months, length, length // DAY_MICROSECONDS), count)
+    if amount.kind == "interval":
+        return amount
+    months = length = days = 0
+    words = _of(_STRINGS, amount).lower().split(" ")
+    for number, word in zip(words[::2], words[1::2], strict=True):
+        units = UNITS.get(word.removesuffix("s")) if _COUNT.fullmatch(number) else None
+        each, count = units or _unknown(), int(number)
+        months, length = months + count * each[0], length + count * each[1]
+        days += count * (each[1] // DAY_MICROSECONDS)
+        interval = _interval(months, length, days)  # DuckDB checks each step for an overflow
+    return interval
+
+
+def _times(interval: Constant, count: int) -> Constant:
+    length = int(interval.value) * count  # DuckDB might compute this with doubles.
+    is_exact = abs(count) < 2**31 and abs(length) < 2**53
+    return (
+        _interval(interval.months * count, length, interval.days * count)
+        if is_exact
+        else _unknown()
+    )
+
+
+# Operators
+
+
+def _negative(value: Constant) -> Constant:
+    number = _of({*_NUMBERS, "interval"}, value)
+    return Constant(value.kind, -number, value.bits, -value.months, -value.days)
+
+
+def _arithmetic(function: Callable[[Any, Any], Any], left: Constant, right: Constant) -> Constant:
+    if left.kind == right.kind == "integer":
+        # A literal takes the type of a narrower operand, so the narrower type could overflow.
+        narrow, wide = sorted((left.bits, right.bits))
+        return _integer(function(left.value, right.value), narrow if narrow < 32 else wide)
+    if "double" in (left.kind, right.kind):
+        return _double(function(float(_whole(left)), float(_whole(right))))
+    return _decimal(function(Decimal(_of(_NUMBERS, left)), Decimal(_of(_NUMBERS, right))))
+
+
+def _add(left: Constant, right: Constant) -> Constant:
+    if right.kind in TIMES:
+        left, right = right, left
+    if left.kind in TIMES:
+        return _shifted(left, right, 1)
+    if left.kind == right.kind == "interval":
+        length = int(left.value) + int(right.value)
+        return _interval(left.months + right.months, length, left.days + right.days)
+    return _arithmetic(operator.add, left, right)
+
+
+def _subtract(left: Constant, right: Constant) -> Constant:
+    if left.kind == right.kind == DATE:
+        return _integer((int(left.value) - int(right.value)) // DAY_MICROSECONDS)
+    if left.kind in TIMES:
+        return _shifted(left, right, -1)
+    if left.kind == "interval":
+        return _add(left, _negative(right))
+    return _arithmetic(operator.sub, left, right)
+
+
+def _shifted(time: Constant, by: Constant, sign: int) -> Constant:
+    at = int(time.value)
+    if by.kind != "interval":
+        days = _int32(by) if time.kind == DATE else _unknown()
+        return _time(DATE, at + sign * days * DAY_MICROSECONDS)
+    months, length = sign * by.months, sign * int(by.value)
+    moved = _months_later(at, months) + length
+    if months and time.kind == TIMESTAMPTZ:
+        # With a time zone, the order in which DuckDB adds the parts depends on their signs.
+        days = sign * by.days * DAY_MICROSECONDS
+        for first in (days, length - days, length):
+            if moved != _months_later(at + first, months) + length - first:
+                _unknown()
+    return _time(TIMESTAMP if time.kind == DATE else time.kind, moved)
 
 
 def _months_later(at: int, months: int) -> int:
     """Add `months` to the instant `at`. If that day does not exist, use the month's last day."""
+    if not months:
+        return at
     day = calendar_day(at)
     year, month = divmod(day.year * 12 + day.month - 1 + months, 12)
-    last = calendar.monthrange(year, month + 1)[1]
-    moved = date(year, month + 1, min(day.day, last))
+    moved = date(year, month + 1, min(day.day, calendar.monthrange(year, month + 1)[1]))
     return microseconds_of(moved) + at % DAY_MICROSECONDS
+
+
+def _multiply(left: Constant, right: Constant) -> Constant:
+    if right.kind == "interval":
+        left, right = right, left
+    if left.kind != "interval":
+        return _arithmetic(operator.mul, left, right)
+    return _times(left, _whole(right))
+
+
+def _division(function: Callable[[int, int], int], left: Constant, right: Constant) -> Constant:
+    """Compute `//` or `%`, for the operands on which Python and DuckDB agree."""
+    is_natural = _of(_INTEGERS, left) >= 0 and _of(_INTEGERS, right) > 0
+    return _arithmetic(function, left, right) if is_natural else _unknown()
+
+
+def _concatenate(left: Constant, right: Constant) -> Constant:
+    return Constant("text", f"{_as_text(left).value}{_as_text(right).value}")
+
+
+def _compare(function: Callable[[int, int], bool], left: Constant, right: Constant) -> Constant:
+    if left.kind in TIMES:
+        return _boolean(function(int(left.value), _of(TIMES, right)))
+    pair = _whole(left), _whole(right)
+    return _boolean(function(*pair)) if max(map(abs, pair)) < 2**53 else _unknown()
+
+
+def _between(value: Constant, low: Constant, high: Constant) -> Constant:
+    return _logical(min, _compare(operator.ge, value, low), _compare(operator.le, value, high))
+
+
+def _logical(function: Callable[..., int], *operands: Constant) -> Constant:
+    return _boolean(bool(function(*[_of({"boolean"}, one) for one in operands])))
+
+
+def _unified(options: Sequence[Constant]) -> list[Constant]:
+    """Convert the possible results of CASE or COALESCE to their common type."""
+    known = [one for one in options if one is not NULL]
+    kinds, bits = {one.kind for one in known}, {one.bits for one in known}
+    if kinds and kinds <= TIMES:
+        kind = max(kinds, key=(DATE, TIMESTAMP, TIMESTAMPTZ).index)
+        return [one if one is NULL else Constant(kind, one.value) for one in options]
+    if kinds == _INTEGERS and min(bits) >= 32:
+        return [one if one is NULL else one._replace(bits=max(bits)) for one in options]
+    return _unknown()
+
+
+def _case(*operands: Constant) -> Constant:
+    """Compute a CASE. The operands are pairs of a condition and a result, and then the default."""
+    *results, default = _unified([*operands[1::2], operands[-1]])
+    truths = [one is not NULL and _of({"boolean"}, one) for one in operands[:-1:2]]
+    return next(compress(results, truths), default)
+
+
+def _choice(function: Callable[[list[Constant]], Constant], *operands: Constant) -> Constant:
+    return function([one for one in _unified(operands) if one is not NULL])
+
+
+# Functions
+
+
+def _date_trunc(unit: str, time: Constant) -> Constant:
+    unit = unit.lower().removesuffix("s")
+    at = truncated(_of(TIMES, time), unit) if unit in UNITS else _unknown()
+    return _time(TIMESTAMP if time.kind == DATE else time.kind, at)
+
+
+def _date_part(part: str, time: Constant) -> Constant:
+    at, part = _of(TIMES, time), part.lower()
+    if part == "epoch":
+        return _double(at / SECOND) if at % SECOND == 0 else _unknown()
+    return _integer(_PARTS.get(part, _unknown)(datetime_of(at)))
+
+
+def _in_zone(zone: str, time: Constant) -> Constant:
+    """Convert to or from UTC. Python and DuckDB have different rules for some other zones."""
+    at = _of(TIMES, time) if zone.upper() == "UTC" else _unknown()
+    return Constant(TIMESTAMP if time.kind == TIMESTAMPTZ else TIMESTAMPTZ, at)
+
+
+def _strptime(pattern: str, text: Constant) -> Constant:
+    """Parse a time in which every field has its full number of digits."""
+    value, at = _of(_STRINGS, text), 0
+    fields = dict.fromkeys("mdHMSf", 0) | {"m": 1, "d": 1}
+    for number, piece in enumerate(pattern.split("%")):
+        code, rest = (piece[:1], piece[1:]) if number else ("", piece)
+        if number:
+            width = _FIELD_WIDTHS.get(code) or _unknown()
+            digits, at = value[at : at + width], at + width
+            is_valid = len(digits) == width and digits.isdigit() and pattern.count(f"%{code}") == 1
+            fields[code] = int(digits) if is_valid and digits.isascii() else _unknown()
+        at += len(rest) if value.startswith(rest, at) else _unknown()
+    if at != len(value) or "Y" not in fields:
+        _unknown()
+    time = datetime(*[fields[code] for code in _FIELD_WIDTHS])  # type: ignore[arg-type] # noqa: DTZ001
+    return _time(TIMESTAMP, instant_of(time))
+
+
+def _make_date(*fields: Constant) -> Constant:
+    return Constant(DATE, microseconds_of(date(*[_of(_INTEGERS, one) for one in fields])))
+
+
+def _make_timestamp(kind: str, *fields: Constant) -> Constant:
+    year, month, day, hour, minute = (_of(_INTEGERS, one) for one in fields[:5])
+    start = instant_of(datetime(year, month, day, hour, minute))  # noqa: DTZ001
+    rest = _whole(fields[5], SECOND)
+    return (
+        _time(kind, start + rest) if 0 <= rest < 60 * SECOND and not rest % SECOND else _unknown()
+    )
+
+
+def _last_day(time: Constant) -> Constant:
+    day = calendar_day(_of(TIMES, time))
+    last = day.replace(day=calendar.monthrange(day.year, day.month)[1])
+    return Constant(DATE, microseconds_of(last))
+
+
+def _from_unix_time(kind: str, unit: int, kinds: Container[str], count: Constant) -> Constant:
+    return _time(kind, _whole(count, unit)) if count.kind in kinds else _unknown()
+
+
+def _to_interval(unit: str, count: Constant) -> Constant:
+    return _interval_of(unit, count) if count.kind == "integer" else _unknown()
+
+
+def _round(number: Constant) -> Constant:
+    whole = _whole(number)
+    return _decimal(Decimal(whole)) if number.kind == "decimal" else number
+
+
+def _is_finite(is_wanted: bool, time: Constant) -> Constant:
+    return _boolean(is_wanted) if time.kind in TIMES else _unknown()
+
+
+_FIELD_WIDTHS: Final = {"Y": 4, "m": 2, "d": 2, "H": 2, "M": 2, "S": 2, "f": 6}
+_PARTS: Final[dict[str, Callable[[datetime], int]]] = {
+    **{part: operator.attrgetter(part) for part in ("year", "month", "day", "hour", "minute")},
+    "quarter": lambda time: (time.month + 2) // 3,
+    "dow": lambda time: time.isoweekday() % 7,
+    "isodow": datetime.isoweekday,
+}
+_CASTS: Final[dict[exp.DType, Callable[[Constant], Constant]]] = {
+    exp.DType.DATE: partial(_as_time, DATE),
+    **dict.fromkeys(TIMESTAMP_TYPES, partial(_as_time, TIMESTAMP)),
+    exp.DType.TIMESTAMPTZ: partial(_as_time, TIMESTAMPTZ),
+    exp.DType.INTERVAL: partial(_interval_of, ""),
+    exp.DType.TINYINT: partial(_as_integer, 8),
+    exp.DType.SMALLINT: partial(_as_integer, 16),
+    exp.DType.INT: partial(_as_integer, 32),
+    exp.DType.BIGINT: partial(_as_integer, 64),
+    exp.DType.DOUBLE: _as_double,
+    **dict.fromkeys([exp.DType.VARCHAR, exp.DType.TEXT], _as_text),
+    exp.DType.UUID: _unknown,
+}
+_CHOICES: Final[dict[type[exp.Expr], Callable[[list[Constant]], Constant]]] = {
+    exp.Coalesce: operator.itemgetter(0),
+    exp.Greatest: max,
+    exp.Least: min,
+}
+_OPERATORS: Final[dict[tuple[type[exp.Expr], int], Callable[..., Constant]]] = {
+    (exp.Paren, 1): lambda value: value if value.kind in _NUMBERS else _unknown(),  # unary plus
+    (exp.Neg, 1): _negative,
+    (exp.Add, 2): _add,
+    (exp.Sub, 2): _subtract,
+    (exp.Mul, 2): _multiply,
+    (exp.IntDiv, 2): partial(_division, operator.floordiv),
+    (exp.Mod, 2): partial(_division, operator.mod),
+    (exp.DPipe, 2): _concatenate,
+    (exp.EQ, 2): partial(_compare, operator.eq),
+    (exp.NEQ, 2): partial(_compare, operator.ne),
+    (exp.LT, 2): partial(_compare, operator.lt),
+    (exp.LTE, 2): partial(_compare, operator.le),
+    (exp.GT, 2): partial(_compare, operator.gt),
+    (exp.GTE, 2): partial(_compare, operator.ge),
+    (exp.Between, 3): _between,
+    (exp.And, 2): partial(_logical, min),
+    (exp.Or, 2): partial(_logical, max),
+    (exp.Not, 1): partial(_logical, operator.not_),
+    (exp.If, 3): _case,
+    (exp.DayOfWeek, 1): partial(_date_part, "dow"),
+    (exp.DayOfWeekIso, 1): partial(_date_part, "isodow"),
+}
+"""The operations by node type and number of operands."""
+_FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
+    **{(part, 1): partial(_date_part, part) for part in (*_PARTS, "epoch")},
+    **{(f"to_{unit}s", 1): partial(_to_interval, unit) for unit in UNITS},
+    ("date", 1): partial(_as_time, DATE),
+    ("date_add", 2): lambda time, by: _shifted(time, by, 1) if time.kind in TIMES else _unknown(),
+    ("epoch_us", 1): lambda x: _unknown() if x.months else _integer(_of({*TIMES, "interval"}, x)),
+    ("round", 1): _round,
+    ("isfinite", 1): partial(_is_finite, True),
+    ("isinf", 1): partial(_is_finite, False),
+    ("last_day", 1): _last_day,
+    ("make_date", 3): _make_date,
+    ("make_timestamp", 6): partial(_make_timestamp, TIMESTAMP),
+    ("make_timestamptz", 6): partial(_make_timestamp, TIMESTAMPTZ),
+    ("to_timestamp", 1): partial(_from_unix_time, TIMESTAMPTZ, SECOND, _NUMBERS),
+    ("epoch_ms", 1): partial(_from_unix_time, TIMESTAMP, 1000, _INTEGERS),
+    ("make_timestamp", 1): partial(_from_unix_time, TIMESTAMP, 1, _INTEGERS),
+    **{("time_bucket", count): _unknown for count in (2, 3)},
+}
+"""The functions by name and number of arguments."""
+_WITH_WORD: Final[dict[str, Callable[[str, Constant], Constant]]] = {
+    **dict.fromkeys(["date_trunc", "datetrunc"], _date_trunc),
+    **dict.fromkeys(["date_part", "datepart", "extract"], _date_part),
+    **dict.fromkeys(["timezone", "attimezone"], _in_zone),
+    **dict.fromkeys(["strptime", "try_strptime"], _strptime),
+}
+
+
+# Comparing with columns
 
 
 def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
@@ -453,7 +874,7 @@ def _instants(kind: str, constants: Sequence[Constant]) -> list[Range] | None:
             text = str(constant.value)
             at = day_start(text) if kind in {"date", "truncated"} else instant(text)
             at = _zoned_instant(text) if kind == "timestamptz" else at
-        elif constant.kind in {"date", "timestamp"}:
+        elif constant.kind in TIMES:
             at = int(constant.value)
         if at is None:
             return None

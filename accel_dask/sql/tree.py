@@ -21,6 +21,16 @@ SPAN: Final = "span"
 """The `meta` key that stores the indexes of a syntax node's first and last token."""
 CALLED: Final = "called"
 """The `meta` key that stores the lowercase name of a call's function, as it was written."""
+IS_PLUS: Final = "is_plus"
+"""The key in a syntax node's `meta` dictionary that marks a unary plus.
+
+The parser represents `+x` with the same node type as `(x)`. This key tells the two apart.
+"""
+WRITTEN: Final = "written"
+"""The `meta` key that stores the value of an interval's literal as it was written.
+
+sqlglot turns `INTERVAL '3 days'` into `INTERVAL '3' DAYS`.
+"""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
 """The `meta` key that stores the index of a SELECT node's first token.
 

@@ -338,7 +338,8 @@ class AuthorizationStage:
         classes = literal_classes(fingerprint) if query.principal.is_restricted else ()
         inputs = schema.serial_number, classes, parameters, missing_claims
         rewritten = cache.get(Rewritten, inputs, fingerprint)
-        if rewritten is None:
+        values = fingerprint.literals
+        if rewritten is None or not all(one.holds(values) for one in rewritten.assumptions):
             with compile_lock:
                 rewritten = rewrite(
                     statement.parsed,

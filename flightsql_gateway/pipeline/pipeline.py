@@ -57,6 +57,7 @@ from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.result_cache.versions import result_version
 from flightsql_gateway.pipeline.running import RunningQuery
+from flightsql_gateway.pipeline.translation.clock import with_clock
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
 from flightsql_gateway.pipeline.upkeep.background import BackgroundQueries
 from flightsql_gateway.pipeline.upkeep.verification import Verifier
@@ -198,15 +199,13 @@ class Pipeline:
         self.step_rates.admit(principal, self.routing.current())
 
     def authorize(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
-        """Return `query` with its views expanded and its user's grants applied.
+        """Return `query` with its views expanded, its user's grants applied and the clock read.
 
         Raises:
             AccelError: See `AuthorizationStage.authorize`.
         """
         authorized = self.access.authorize(query, self.routing.current(), is_cancelled)
-        if authorized.sql is query.sql:
-            return authorized
-        return self.translation.with_clock(authorized, is_cancelled)
+        return with_clock(authorized, self.planner, self.translation.now, is_cancelled)
 
     @contextmanager
     def prepared(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> Iterator[Query]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import datetime as dt
+import itertools
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import duckdb
@@ -18,6 +20,7 @@ from executor_builders import TENANT
 
 from accel_dask.client import connect
 from accel_dask.errors import (
+    AccelError,
     DeadlineExceeded,
     EpochRetired,
     PermissionDenied,
@@ -528,6 +531,34 @@ def test_clock_in_a_definition_is_read_for_each_statement(
         assert [site.rows(user, sql, protocol) for _ in range(3)] == [[(count,)]] * 3
         assert site.receipt()["reuse"] == "hit"
     assert shards_read(site) <= 1
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_statement_and_policy_read_the_clock_once(
+    site: AccessSite, monkeypatch: pytest.MonkeyPatch, protocol: str
+) -> None:
+    readings = itertools.cycle(
+        map(dt.datetime.fromisoformat, ["2026-01-01", "2026-01-02", "2026-01-03"])
+    )
+    monkeypatch.setattr(site.app.pipeline.translation, "now", lambda: next(readings))
+    user = site.grantee(Grant(table="orders", where="day = current_date"))
+    assert site.rows(user, f"{COUNT} WHERE day = current_date", protocol) == [(75,)]
+
+
+def test_barrier_depends_on_the_value_of_a_computed_constant(
+    site: AccessSite, barriers: list[str]
+) -> None:
+    user = site.grantee(OF_CUSTOMER, customer="1")
+    for condition, values in {
+        "day > make_date(2026, 2, {})": ("28", "30", "27"),
+        "ts > now() - INTERVAL '{}'": ("7 days", "999999999 years", "8 weeks"),
+        "ts > to_timestamp({})": ("1700000000", "99999999999999999", "1700000001"),
+    }.items():
+        for value in values:
+            barriers.clear()
+            with suppress(AccelError):
+                site.rows(user, f"{COUNT} WHERE {condition.format(value)}", "flight")
+            assert bool(barriers) == (value == values[1]), (condition, value)
 
 
 @pytest.fixture(scope="module")

@@ -455,6 +455,12 @@ def test_tokens_alone_prevent_a_merge_that_exposes_a_masked_column(
     assert "policy_source" not in rewritten("SELECT o.id AS email FROM orders o", schema)
 
 
+def test_clock_keyword_cannot_name_a_hidden_column_below_the_barrier() -> None:
+    statement = "SELECT 1 FROM orders WHERE day < current_date - 1 AND code::INTEGER = 1"
+    below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]
+    assert "today() - 1" in below
+
+
 def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
     statement = "SELECT 1 FROM orders WHERE id < 9 AND code::INTEGER = 1"
     below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]

@@ -58,13 +58,3 @@ def name_of(token: Token) -> str:
 def text_of(token: Token) -> str:
     """Return a string literal's content in lower case, or an empty string for any other token."""
     return folded(token.text.strip("'")) if token.text.startswith("'") else ""
-
-
-def column_of(tokens: tuple[Token, ...]) -> str:
-    """Return the lower-case name of the column in `tokens`. Any table qualifier is dropped.
-
-    Return an empty string if the tokens are not a plain column reference.
-    """
-    names, dots = tokens[::2], tokens[1::2]
-    is_column = all(map(name_of, names)) and all(dot.text == "." for dot in dots)
-    return name_of(tokens[-1]) if is_column and len(tokens) % 2 else ""

@@ -15,13 +15,12 @@ from typing import Final, NamedTuple
 from accel_dask.model.duckdb_workarounds.calls import (
     FunctionCall,
     calls_of,
-    column_of,
     name_of,
     text_of,
 )
 
-_NAMES: Final = frozenset(["date_trunc", "datetrunc"])
-_DAY_OR_LONGER: Final = frozenset(
+NAMES: Final = frozenset(["date_trunc", "datetrunc"])
+DAY_OR_LONGER: Final = frozenset(
     f"{unit}{plural}"
     for unit in ("day", "week", "month", "quarter", "year", "decade")
     for plural in ("", "s")
@@ -38,13 +37,6 @@ class Truncation(NamedTuple):
     """
     close: int
     """The position of the closing parenthesis."""
-    column: str
-    """The name of the truncated column, in lower case and without a table qualifier.
-
-    The planner uses the name to skip the rewrite for column types that the bug does not affect. The
-    name is empty if the argument is not a plain column. It is also empty for the unit `era`, which
-    must be rewritten for every column type.
-    """
 
     @property
     def is_understood(self) -> bool:
@@ -66,7 +58,7 @@ def short_truncations(sql: str) -> list[Truncation]:
     """
     if "trunc" not in sql.lower():
         return []
-    truncations = (_truncation(call) for call in calls_of(sql, _NAMES))
+    truncations = (_truncation(call) for call in calls_of(sql, NAMES))
     return [truncation for truncation in truncations if truncation is not None]
 
 
@@ -76,11 +68,10 @@ def _truncation(call: FunctionCall) -> Truncation | None:
     No rewrite is needed if the unit is a day or longer, or if the argument is a constant.
     """
     if len(call.arguments) != 2:
-        return Truncation(-1, call.close.start, "")
+        return Truncation(-1, call.close.start)
     unit, argument = call.arguments
-    if len(unit) == 1 and text_of(unit[0]) in _DAY_OR_LONGER:
+    if len(unit) == 1 and text_of(unit[0]) in DAY_OR_LONGER:
         return None
     if not any(map(name_of, argument)):
         return None
-    column = "" if len(unit) == 1 and text_of(unit[0]) == "era" else column_of(argument)
-    return Truncation(call.commas[0].start, call.close.start, column)
+    return Truncation(call.commas[0].start, call.close.start)

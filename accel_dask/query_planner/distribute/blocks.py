@@ -37,12 +37,11 @@ from accel_dask.sql.bind.nodes import (
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in, distinct_argument, function_of, row_of
-from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import IS_PLUS, called
 
 _CLAUSE_LIST: Final = """
 distinct expressions from_ group having joins limit offset order qualify where

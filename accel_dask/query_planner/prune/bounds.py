@@ -15,7 +15,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bound, Bounds
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.sql.cache import BoundedCache, CacheBudget
-from accel_dask.sql.constants import Value, calendar_day, instant, microseconds_of
+from accel_dask.sql.constants import Value, calendar_day, instant, truncated
 from accel_dask.sql.types import Type
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
@@ -226,35 +226,6 @@ def _mapped(bound: Bound, function: Callable[[int], int]) -> Bound:
 
 def _year(at: int) -> int:
     return calendar_day(at).year
-
-
-_UNIT_MICROSECONDS: Final = {
-    "second": 1_000_000,
-    "minute": 60_000_000,
-    "hour": 3_600_000_000,
-    "day": 86_400_000_000,
-}
-
-
-def truncated(at: int, unit: str) -> int:
-    """Truncate the instant `at` to the start of a `unit`, such as "hour" or "month".
-
-    Raises:
-        ValueError, OverflowError: If the instant is outside the years 1 to 9999.
-    """
-    size = _UNIT_MICROSECONDS.get(unit)
-    if size is not None:
-        return at - at % size
-    day = calendar_day(at)
-    match unit:
-        case "week":
-            return microseconds_of(day) - day.weekday() * _UNIT_MICROSECONDS["day"]
-        case "month":
-            return microseconds_of(day.replace(day=1))
-        case "quarter":
-            return microseconds_of(day.replace(month=(day.month - 1) // 3 * 3 + 1, day=1))
-        case _:
-            return microseconds_of(day.replace(month=1, day=1))
 
 
 _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}

@@ -37,9 +37,9 @@ from accel_dask.sql.constants import (
     TIMESTAMP_TYPES,
     Constant,
     Range,
-    constants_of,
     evaluator,
     is_plain_type,
+    list_evaluator,
     ranges_for,
 )
 from accel_dask.sql.tree import Values, called
@@ -104,10 +104,10 @@ def _collated_match(node: exp.Expr, resolve: Resolve) -> Condition:
     if is_like if has_keys else operator != "=":
         return OPAQUE
     operators = [{"low": ">=", "high": "<="}.get(x.arg_key or "", operator) for x in others]
-    strings = [_unfolded(other) for other in others]
+    strings = list_evaluator([_unfolded(other) for other in others])
 
     def predicate(values: Values) -> Predicate:
-        constants = constants_of(strings, values)
+        constants = strings(values)
         texts = [str(c.value)[:_MAX_PREFIX] for c in constants if c and c.kind == "string"]
         if not len(constants) == len(texts) <= _MAX_PREFIXES:
             return UNKNOWN
@@ -245,9 +245,10 @@ def _in(node: exp.Expr, resolve: Resolve) -> Condition:
     operand = operand_of(node.this, resolve)
     if operand is None or not has_only(node, "this", "expressions"):
         return OPAQUE
+    evaluate = list_evaluator(node.expressions)
 
     def predicate(values: Values) -> Predicate:
-        items = constants_of(node.expressions, values)
+        items = evaluate(values)
         known = [item for item in items if item and item.kind != "null"]
         ranges = None if None in items else ranges_for(operand.kind, operand.scale, known)
         if ranges is None:

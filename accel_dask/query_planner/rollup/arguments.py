@@ -14,8 +14,7 @@ from accel_dask.model.names import quoted_text
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.calls import plain_arguments
-from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
-from accel_dask.sql.tree import called, parameter_of
+from accel_dask.sql.tree import IS_PLUS, called, parameter_of
 
 _ARITHMETIC: Final[dict[type, str]] = {
     exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.IntDiv: "//", exp.Mod: "%",

@@ -19,7 +19,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from decimal import Decimal, InvalidOperation
 from typing import Final, Literal
 
 from sqlglot import exp
@@ -27,19 +26,21 @@ from sqlglot import exp
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
 from accel_dask.query_planner.rollup.zones import is_zone_aligned
 from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE_TYPES,
     DAY_MICROSECONDS,
+    SECOND,
+    TIMES,
     TIMESTAMP_TYPES,
+    UNITS,
     constant_of,
     is_plain_type,
 )
-from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import called, parameter_of
+from accel_dask.sql.tree import called
+from accel_dask.sql.types import BIGINT, DOUBLE
 
 TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
-SECOND: Final = 1_000_000
-"""The length of a second in microseconds, the unit of all times in this module."""
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in GRAINS},
@@ -67,16 +68,6 @@ _FORMATS: Final = {
     "M": "minute",
 }
 """The grain that each strftime code needs. For example, `%m` needs only the month."""
-_MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
-_LENGTHS: Final = {
-    "second": SECOND,
-    **{unit: GRAIN_SECONDS[unit] * SECOND for unit in ("minute", "hour", "day", "week")},
-}
-_UNIT_ARGUMENT: Final = re.compile(
-    r"\w+\s*\(\s*(?:'(\w+)'\s*(?:,|from\b)|(\w+)\s+from\b)", re.IGNORECASE
-)
-_INTERVAL: Final = re.compile(r"\s*(-?\d{1,9})\s*([a-z]+?)s?\s*", re.IGNORECASE | re.ASCII)
-_INTEGER_TYPES: Final = frozenset([exp.DType.INT, exp.DType.BIGINT])
 _EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
 """The start of the year 2100, in microseconds since 1970.
 
@@ -126,7 +117,7 @@ class BucketProof:
     def __init__(
         self,
         grain: str,
-        text: SplicedText,
+        names: Names,
         is_column: Callable[[exp.Column], bool],
         times: TimeRange | None,
     ) -> None:
@@ -137,7 +128,7 @@ class BucketProof:
         """
         self._grain = grain
         self._length = GRAIN_SECONDS[grain] * SECOND
-        self._text = text
+        self._names = names
         self._is_column = is_column
         self._time = _Advancing("time", _widened(times, self._length))
         self._values: dict[int, _Value] = {}
@@ -204,20 +195,12 @@ class BucketProof:
 
     # Functions
 
-    def _name(self, node: exp.Expr) -> tuple[str, str]:
-        """Return (function name, unit argument) for the call `node`.
-
-        Both are read from the SQL text, because sqlglot uses one node type for some different
-        functions.
-        """
-        span = self._text.span(node) if called(node) else None
-        call = self._text.text[slice(*span)] if span else ""
-        unit = _UNIT_ARGUMENT.match(call)
-        return called(node), (unit[1] or unit[2]).lower() if unit else ""
-
     def _call(self, node: exp.Expr) -> _Value:
-        name, unit = self._name(node)
-        arguments = list(node.iter_expressions())
+        name, arguments = called(node), list(node.iter_expressions())
+        word = node.args.get("unit") or arguments[0]
+        unit = word.name.lower() if word.is_string or isinstance(word, exp.Var) else ""
+        if isinstance(node, exp.DayOfWeek):  # also the node of `extract(dow FROM ...)`
+            name = "dow"
         value, *others = (one for one in map(self._of, arguments) if isinstance(one, _Advancing))
         if others or len(arguments) > 2:
             return None
@@ -278,14 +261,16 @@ class BucketProof:
 
     def _time_bucket(self, node: exp.DateBin) -> _Value:
         time, width = self._of(node.expression), _interval(node.this)
+        if node.this.is_string:
+            width = _interval(exp.cast(node.this, "INTERVAL"))
         if not isinstance(time, _Advancing) or time.form != "time" or width is None:
             return None
-        if self._name(node)[0] != "time_bucket" or not has_only(node, "this", "expression", "unit"):
+        if called(node) != "time_bucket" or not has_only(node, "this", "expression", "unit"):
             return None
         months, length = width
         origin = node.args.get("unit")
         if months:
-            return self._rounded("month") if origin is None else None
+            return self._rounded("month") if origin is None and not length else None
         # The default origin is a midnight.
         start = 0 if origin is None else _instant(origin)
         is_aligned = start is not None and self._is_multiple(start) and self._is_multiple(length)
@@ -296,30 +281,21 @@ class BucketProof:
     def _folded(self, node: exp.Expr) -> _Constant:
         """Evaluate a node whose operands are all constant within a bucket.
 
-        The result is then constant too. Its exact value is computed only for the kinds of node that
-        occur in divisors and CASE conditions.
+        The result is then constant too. Its exact value matters in divisors and CASE conditions. It
+        is unknown if it depends on a parameter, because the proof must hold for all values.
         """
-        if isinstance(node, exp.Literal) and not node.is_string and parameter_of(node) is None:
-            return _Constant(_whole(node.name), node.name.isdigit())
-        operands = list(node.iter_expressions())
-        first, *others = [self._number(one) for one in operands] or [_CONSTANT]
-        if isinstance(node, exp.Cast) and parameter_of(node.this) is None:
-            number = _whole(node.this.name) if node.this.is_string else first.number
-            if node.to.this in {*_INTEGER_TYPES, exp.DType.DOUBLE, exp.DType.DECIMAL}:
-                return _Constant(number, node.to.this in _INTEGER_TYPES)
-        elif isinstance(node, exp.Round) and not others:
-            return first
-        elif isinstance(node, exp.Mul) and first.number and others[0].number:
-            product = _whole(str(first.number * others[0].number))
-            return _Constant(product, first.is_integer and others[0].is_integer)
-        elif isinstance(node, exp.And | exp.Or) and first.number == 0:
+        first, *others = [self._number(one) for one in node.iter_expressions()] or [_CONSTANT]
+        if isinstance(node, exp.And | exp.Or) and first.number == 0:
             return _Constant(0) if isinstance(node, exp.And) or others[0].number == 0 else _CONSTANT
-        elif isinstance(node, exp.IsInf) and _instant(node.this) is not None:
-            return _Constant(0)
-        elif len(operands) == 1 and self._name(node)[0] == "epoch_us":
-            months, length = _interval(operands[0]) or (1, 0)
-            return _Constant(_instant(operands[0]) if months else length, is_integer=True)
-        return _CONSTANT
+        is_cast = isinstance(node, exp.Cast) and node.to.this in {exp.DType.INT, exp.DType.BIGINT}
+        if is_cast and first.number in {0, 1}:  # such as the result of a comparison
+            return _Constant(first.number, is_integer=True)
+        known = constant_of(node)
+        if known is None or known.kind not in {"boolean", "integer", "decimal", "double"}:
+            return _CONSTANT
+        number = int(known.value)
+        is_exact = number == known.value and (known.kind == "integer" or abs(number) < 10**15)
+        return _Constant(number, known.kind == "integer") if is_exact else _CONSTANT
 
     def _number(self, node: exp.Expr) -> _Constant:
         value = self._of(node)
@@ -350,16 +326,13 @@ class BucketProof:
         if (known := _interval(interval)) is not None:
             months, length = known
         else:
-            name, amounts = self._name(interval)[0], list(interval.iter_expressions())
-            unit = name[3:-1] if name.startswith("to_") and len(amounts) == 1 else ""
+            unit = called(interval)[3:] if called(interval).startswith("to_") else ""
             if isinstance(interval, exp.Interval) and isinstance(interval.this, exp.Paren):
-                unit = interval.text("unit").lower().removesuffix("s")
-            if unit == "second" or unit not in {*_MONTHS, *_LENGTHS}:
-                return None  # only a number of seconds can have a fraction
-            count = self._number(amounts[0]).number if name else None
-            if count is None:
-                count, time = 1, replace(time, range=None)
-            months, length = count * _MONTHS.get(unit, 0), count * _LENGTHS.get(unit, 0)
+                unit = interval.text("unit").lower()
+            months, length = UNITS.get(unit.removesuffix("s"), (0, 0))
+            if not months and length <= SECOND:
+                return None  # only a number of seconds or less can have a fraction
+            time = replace(time, range=None)  # any whole number of these units
         if not self._is_multiple(length):
             return None
         reach = abs(length) + abs(months) * 31 * DAY_MICROSECONDS
@@ -400,7 +373,7 @@ class BucketProof:
             return _Advancing("integer", (0, step.number))
         return None
 
-    # Checks that are added when SQL is translated from other dialects
+    # Conditional expressions
 
     def _range_test(self, node: exp.Between | exp.LT) -> _Value:
         """Evaluate `x < 0` or `x BETWEEN a AND b`, where `x` is a number derived from the time.
@@ -439,53 +412,28 @@ class BucketProof:
         return values[0] if len(values) == 1 and getattr(values[0], "form", "") == "time" else None
 
     def _coalesce(self, node: exp.Coalesce) -> _Value:
-        """Evaluate `coalesce(epoch, CASE WHEN isinf(time) THEN CAST(...) END)`.
+        """Evaluate a COALESCE whose first operand is NULL only if the time is NULL or infinite.
 
-        `epoch` stands for the time converted to a number. The CASE applies only to infinite times,
-        so it affects only the result's type here.
+        Such times have buckets of their own, so the other operands affect only the result's type.
         """
-        value, (guard, *others) = self._of(node.this), node.expressions or [None]
-        if others or not isinstance(guard, exp.Case) or not has_only(guard, "ifs"):
+        value, kind = self._of(node.this), self._names.type_of(node)
+        if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
             return None
-        branch, *more = guard.args["ifs"]
-        result = branch.args["true"]
-        if more or self._number(branch.this).number != 0 or not isinstance(result, exp.Cast):
-            return None
-        if getattr(value, "form", "") == "double" and result.to.this is exp.DType.BIGINT:
-            return value
-        return self._cast(value, result.to) if getattr(value, "form", "") != "time" else None
+        if kind == DOUBLE:
+            return replace(value, form="double")
+        return value if kind == BIGINT and value.form == "integer" else None
 
 
 def _widened(times: TimeRange | None, by: int) -> TimeRange | None:
     return None if times is None else (times[0] - by, times[1] + by)
 
 
-def _whole(text: str) -> int | None:
-    """Parse `text` as a whole number. Return None unless a double can represent it exactly."""
-    if text.isascii() and text.isdigit() and len(text) <= 18:
-        return int(text)
-    try:
-        number = Decimal(text)
-    except InvalidOperation:
-        return None
-    is_whole = number.is_finite() and number.adjusted() < 15 and number == int(number)
-    return int(number) if is_whole else None
-
-
 def _instant(node: exp.Expr) -> int | None:
     known = constant_of(node)
-    return int(known.value) if known is not None and known.kind in {"date", "timestamp"} else None
+    return int(known.value) if known is not None and known.kind in TIMES else None
 
 
 def _interval(node: exp.Expr) -> tuple[int, int] | None:
-    """Return the months and microseconds of an interval literal that has a single unit."""
-    if isinstance(node, exp.Cast) and node.to.this is exp.DType.INTERVAL:
-        node = node.this
-    literal, unit = (node.this, node.text("unit")) if isinstance(node, exp.Interval) else (node, "")
-    if not isinstance(literal, exp.Literal) or parameter_of(literal) is not None:
-        return None
-    match = _INTERVAL.fullmatch(f"{literal.name} {unit}")
-    unit = match[2].lower() if match else ""
-    if match is None or unit not in {*_MONTHS, *_LENGTHS}:
-        return None
-    return int(match[1]) * _MONTHS.get(unit, 0), int(match[1]) * _LENGTHS.get(unit, 0)
+    """Return the months and microseconds of a constant interval."""
+    known = constant_of(node)
+    return (known.months, int(known.value)) if known and known.kind == "interval" else None

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import datetime as dt
 import math
-import re
 from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -19,18 +18,20 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
-from accel_dask.query_planner.prune.bounds import truncated
 from accel_dask.query_planner.prune.shards import BOUNDS, value_range
-from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
+from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
+    SECOND,
     Evaluator,
     evaluator,
+    is_constant,
     ranges_for,
+    truncated,
 )
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
@@ -46,20 +47,6 @@ _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
     exp.LT: (False, False),
     exp.LTE: (False, True),
 }
-_STRING: Final = re.compile(r"'(?:[^']|'')*'")
-_WORD: Final = re.compile(r"\b[^\W\d]\w*")
-_CONSTANT_WORD: Final = re.compile(
-    r"""(?:year|quarter|month|week|day|hour|minute|second|millisecond|microsecond)s?
-      | to_(?:years|quarters|months|weeks|days|hours|minutes|seconds|milliseconds|microseconds)
-      | cast|as|date|datetime|timestamp|timestamptz|interval|at|with|without|time|zone|timezone
-      | int|integer|bigint|double|case|when|then|else|end|null|date_trunc|datetrunc|time_bucket
-      | to_timestamp|epoch_ms|make_date|make_timestamp|make_timestamptz|strptime|last_day""",
-    re.VERBOSE | re.IGNORECASE,
-)
-"""Matches the words that are allowed in the SQL for the start or end of a time range.
-
-None of these words reads table data or the current time, so such an expression is constant.
-"""
 
 
 class _Operand(NamedTuple):
@@ -105,6 +92,7 @@ class TimeUses:
         self._select = select
         self._scan = scan
         self._text = text
+        self._names = names
         self._scope = SelectScope(select, names)
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
@@ -140,7 +128,7 @@ class TimeUses:
         if key not in self._proofs:
             times = era(self._scan, self._index(column.name))
             is_column = partial(self._is_column, column.name)
-            self._proofs[key] = BucketProof(grain, self._text, is_column, times)
+            self._proofs[key] = BucketProof(grain, self._names, is_column, times)
         return _is_aligned_with_today(column, grain) or self._proofs[key].covers(column)
 
     def _index(self, name: str) -> int:
@@ -282,7 +270,7 @@ def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | Non
             ends = [(not is_after, not is_lower, (comparison.this,))]
     else:
         return None
-    if not all(_is_constant(nodes[0], text) for _, _, nodes in ends):
+    if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):
         return None
     select = column.find_ancestor(exp.Select)
     where = select.args.get("where") if select is not None else None
@@ -328,19 +316,13 @@ def era(scan: Scan, column: int) -> TimeRange | None:
 
 
 def _is_days(node: exp.Expr) -> bool:
-    if isinstance(node, exp.Interval):
-        is_whole = node.text("unit").upper() in {"DAY", "DAYS", "WEEK", "WEEKS"}
-        return is_whole and isinstance(node.this, exp.Literal) and node.this.name.isdigit()
+    if isinstance(node, exp.Interval):  # DuckDB drops the fraction of a number before the unit.
+        return (
+            node.text("unit").upper() in {"DAY", "DAYS", "WEEK", "WEEKS"}
+            and not node.args.get("fraction_in_string")
+            and isinstance(node.this, exp.Literal)
+        )
     return isinstance(node, exp.Literal) and not node.is_string  # DuckDB adds only whole days.
-
-
-def _is_constant(node: exp.Expr, text: SplicedText) -> bool:
-    """Return whether `node` has the same value wherever and whenever it is evaluated."""
-    span = text.span(node)
-    if span is None or node.find(exp.Identifier, exp.Query):
-        return False
-    words = _WORD.findall(_STRING.sub("", text.text[slice(*span)]))
-    return all(map(_CONSTANT_WORD.fullmatch, words))
 
 
 def _bucket(at: int, grain: str) -> tuple[int, int]:

@@ -17,10 +17,9 @@ from accel_dask.model.names import folded
 from accel_dask.sql import types
 from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, OutputColumn
-from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.functions import results
 from accel_dask.sql.functions.table import AGGREGATES, CLOCK_WORDS, FUNCTIONS, SESSION_WORDS
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import IS_PLUS, called
 from accel_dask.sql.types import UNKNOWN, Kind, Type
 
 _WRAPPERS: Final = frozenset([

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from sqlglot import exp
 
-from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
+from accel_dask.sql.tree import IS_PLUS
 
 
 def has_only(node: exp.Expr, *names: str) -> bool:

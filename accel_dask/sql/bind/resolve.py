@@ -48,10 +48,9 @@ def bound(
         for reference, route in zip(parsed.tables, routes, strict=True)
     )
     names = Names(parsed, scans, has_definitions=has_definitions)
-    text = parsed.text.lower()
-    if _ROW_ID in text:
+    if _ROW_ID in parsed.words:
         _check_row_ids(names.bindings)
-    if _LAMBDA in text:
+    if _LAMBDA in parsed.words:
         _check_lambdas(parsed.tree, names.bindings)
     return names
 

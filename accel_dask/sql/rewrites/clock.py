@@ -12,369 +12,190 @@ has different rules for some zones.
 
 from __future__ import annotations
 
-import calendar
 import datetime as dt
-import re
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections import Counter
+from collections.abc import Iterable, Set
 from functools import partial
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.constants import (
+    CLOCK_KINDS,
+    DATE,
+    SECOND,
+    TIMES,
+    TIMESTAMPTZ,
+    UNITS,
+    Constant,
+    Evaluator,
+    datetime_of,
+    evaluator,
+    instant_of,
+    operands_of,
+)
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
-from accel_dask.sql.frontends.duckdb.parameters import is_value
+from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint
-from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
-from accel_dask.sql.tree import Edit, ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
 
-_DATE, _TIMESTAMP, _TIMESTAMPTZ = "DATE", "TIMESTAMP", "TIMESTAMPTZ"
-_TYPES_OF_CALLS: Final = {
-    **dict.fromkeys(["current_date", "current_date()", "today()"], _DATE),
-    **dict.fromkeys(["localtimestamp", "current_localtimestamp()"], _TIMESTAMP),
-    **dict.fromkeys(
-        ["current_timestamp", "get_current_timestamp()", "now()", "transaction_timestamp()"],
-        _TIMESTAMPTZ,
-    ),
-}
-_TYPES_OF_CASTS: Final = {
-    exp.DType.DATE: _DATE,
-    exp.DType.TIMESTAMP: _TIMESTAMP,
-    exp.DType.TIMESTAMPNTZ: _TIMESTAMP,
-    exp.DType.TIMESTAMPTZ: _TIMESTAMPTZ,
-}
-_HINTS: Final = re.compile("now|today|current_|localtimestamp|_timestamp\\s*\\(")
-_USES: Final = re.compile(
-    rf"""\b(?:(?:{"|".join(CLOCK_WORDS)})\b|(?:{"|".join(CLOCK_FUNCTIONS)})"?\s*\()""",
-    re.IGNORECASE,
-)
-"""Matches every reference to the current time, and also some unrelated names and strings."""
-
-_SHORT_CAST: Final = re.compile(r"\s*::\s*\w+(?!\w|\s*with)", re.IGNORECASE)
-_SHIFT: Final = re.compile(
-    r"""\s*[-+]\s*(?:
-        INTERVAL\s+(?:'-?[0-9]+\ [a-z]+'|(?:'-?[0-9]+'|[0-9]+)\s+[a-z]+)
-      | CAST\([0-9]+\ AS\ INTEGER\) | [0-9]+
-    )(?!\w|\s*(?:[*/%^.:\[']|AT\b))""",
-    re.IGNORECASE | re.VERBOSE,
-)
-_SECONDS: Final = {"second": 1, "minute": 60, "hour": 3600, "day": 86_400, "week": 7 * 86_400}
-_MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
-
+_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
+"""Every name in `CLOCK_KINDS` contains one of these."""
 _CONSTANT_LENGTH: Final = 60
-"""The maximum length of a call such as `now()`, and of the constant that replaces the call."""
-
-_Step = Callable[[dt.datetime], dt.datetime]
-
-
-@dataclass(frozen=True, slots=True)
-class _Shift:
-    """A step that adds or subtracts a number of units, such as `- INTERVAL '7 days'`."""
-
-    digits: tuple[int, int]
-    """The start and end of the number's digits in the statement."""
-    sign: int
-    amount: int
-    unit: str
-
-    def __call__(self, at: dt.datetime) -> dt.datetime:
-        return _later(self.sign * self.amount, self.unit, at)
-
-
-@dataclass(frozen=True, slots=True)
-class _Moment:
-    """An expression whose value depends only on the current time."""
-
-    start: int
-    end: int
-    type: str
-    steps: tuple[_Step, ...] = ()
-    """The functions that compute the value from the current time. All times are in UTC."""
-    is_coarse: bool = False
-    """Whether the value changes at most once a minute."""
-
-    def then(self, step: _Step, *, coarsens: bool = False) -> _Moment:
-        return replace(self, steps=(*self.steps, step), is_coarse=self.is_coarse or coarsens)
-
-    def sql(self, now: dt.datetime) -> str:
-        for step in self.steps:
-            now = step(now)
-        text = now.date().isoformat() if self.type == _DATE else now.isoformat(" ")
-        return f"CAST('{text}{'+00' if self.type == _TIMESTAMPTZ else ''}' AS {self.type})"
+"""The maximum length of the constant that replaces a call."""
+_QUARTER_HOUR: Final = 900 * SECOND
+_REGULAR_ZONES: Final = instant_of(dt.datetime(2012, 1, 1))  # noqa: DTZ001 - UTC
+"""Since then, all zones have had offsets of whole quarter hours, and have changed their offsets
+only at the start of a quarter hour."""
+_SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
+"""A time at which an expression is evaluated to find out whether it can be evaluated."""
 
 
 class ClockTemplate(NamedTuple):
-    """A statement with placeholders in place of calls such as `now()`."""
+    """A statement whose uses of the clock are compiled. It serves all values of its parameters."""
 
-    sql: SqlTemplate
-    moments: tuple[_Moment, ...]
-    words: frozenset[str]
-    """The keywords that were replaced, such as `current_date`.
-
-    A column can have the same name as a keyword. The template must not be used if any of `tables`
-    has such a column.
-    """
-    tables: frozenset[str]
+    sql: SqlTemplate | None = None
+    """The statement, or None if it must stay unchanged. The literals come before the `times`."""
+    times: tuple[Evaluator, ...] = ()
+    is_reusable: bool = False
+    """Whether the filled statement needs no new compilation every time that the clock advances."""
+    words: frozenset[str] = frozenset()
+    """The keywords that were replaced, such as `current_date`; see `may_be_column`."""
+    tables: frozenset[str] = frozenset()
     """The names of the statement's datasets, in lowercase."""
 
-    def fill(self, now: dt.datetime) -> str:
-        """Return the statement with the time `now` filled in. `now` is a naive datetime in UTC.
+    def fill(self, values: Values, now: dt.datetime) -> str | None:
+        """Return the statement for the time `now`, a naive datetime in UTC.
 
-        Raises:
-            ValueError, OverflowError: If a value is outside the years 1 to 9999.
+        Return None if it must stay unchanged, for example because a date is after the year 9999.
         """
-        return self.sql.fill([moment.sql(now) for moment in self.moments])
-
-
-class ClockForm(NamedTuple):
-    """Builds a `ClockTemplate` without parsing, by adapting the template of a similar statement.
-
-    The new statement and the similar one can have different values in their conditions. They can
-    also have different time offsets, such as the 7 in `INTERVAL '7 days'`.
-    """
-
-    first: ClockTemplate
-    sql: SqlTemplate
-    """The SQL template. The first slots take the literals, and the rest take computed times."""
-    fixed: tuple[tuple[int, str], ...]
-    """The literals that must be the same in both statements, as (index, SQL) pairs."""
-    amounts: tuple[tuple[_Shift, int, re.Pattern[str]], ...]
-    """The intervals that are added to or subtracted from the time, as in `- INTERVAL '7 days'`.
-
-    Each element is (the shift, the index of its literal, a pattern that finds the number in that
-    literal).
-    """
-
-    def template(self, form: Fingerprint) -> ClockTemplate | None:
-        """Return the template for another statement of this form, or None if that fails."""
-        literals, first = form.literals, self.first
-        if any(literals[number] != literal for number, literal in self.fixed):
-            return None
-        steps: dict[_Step, _Step] = {}
-        for shift, number, pattern in self.amounts:
-            if (found := pattern.fullmatch(literals[number])) is None:
+        given, filled = [*values, str(instant_of(now))], list(values)
+        for evaluate in self.times:
+            time = evaluate(given)
+            if time is None or time.kind not in TIMES:
                 return None
-            steps[shift] = replace(shift, amount=int(found[1]))
-        moments = (replace(m, steps=tuple(steps.get(s, s) for s in m.steps)) for m in first.moments)
-        sql = self.sql.fill([*literals, *map(marker, range(len(first.moments)))])
-        return first._replace(sql=SqlTemplate.parse(sql), moments=tuple(moments))
-
-
-def clock_form(form: Fingerprint, parsed: ParsedQuery, template: ClockTemplate) -> ClockForm | None:
-    """Generalize `template` to all statements that have the same form as `parsed`.
-
-    `template` must have been made from `parsed`. Return None if the parser has changed the
-    statement's spacing. The offsets in `parsed` then differ from those in `form`.
-    """
-    if parsed.text != form.text:
-        return None
-    moments, places = template.moments, {literal.number for literal in parsed.literals}
-    shifts = [step for moment in moments for step in moment.steps if isinstance(step, _Shift)]
-    numbered = enumerate(moments, len(form.literals))
-    edits = [Edit(start=m.start, end=m.end, replacement=marker(n)) for n, m in numbered]
-    fixed, amounts = [], []
-    for number, (start, literal) in enumerate(zip(form.offsets, form.literals, strict=True)):
-        end = start + len(literal)
-        if shift := next((one for one in shifts if start <= one.digits[0] < end), None):
-            before, after = form.text[start : shift.digits[0]], form.text[shift.digits[1] : end]
-            pattern = re.compile(f"{re.escape(before)}([0-9]{{1,8}}){re.escape(after)}")
-            amounts.append((shift, number, pattern))
-        elif number in places and not any(m.start <= start < m.end for m in moments):
-            edits.append(Edit(start=start, end=end, replacement=marker(number)))
-        else:
-            fixed.append((number, literal))
-    sql = SqlTemplate.parse(apply_edits(form.text, edits))
-    return ClockForm(template, sql, tuple(fixed), tuple(amounts))
+            filled.append(_sql_of(time))
+        return self.sql and self.sql.fill(filled)
 
 
 def may_read_clock(sql: str) -> bool:
-    """Check quickly whether `sql` might read the clock. False means that it certainly does not."""
-    return _HINTS.search(sql.lower()) is not None and _USES.search(sql) is not None
+    """Return False if `sql` certainly has no call to replace, so that it need not be parsed."""
+    return any(map(sql.lower().__contains__, _STEMS))
 
 
-def clock_template(parsed: ParsedQuery) -> ClockTemplate | None:
-    """Return the statement as a template with placeholders for calls such as `now()`.
+def reads_clock(node: exp.Expr) -> bool:
+    """Return whether `node` is a call that reads the clock. `age(a, b)` does not."""
+    name = called(node)
+    is_difference = name == "age" and len(node.expressions) == 2
+    return (name in CLOCK_FUNCTIONS or name in CLOCK_WORDS) and not is_difference
 
-    Return None if the statement must stay unchanged. The main cases are:
 
-    - The statement reads no dataset.
-    - A replacement would rename a result column.
-    - A constant would change on every run, in a position where the plan cache cannot substitute a
-      new value. The statement would then be parsed again each time.
+def is_clock_call(node: exp.Expr, names: Names) -> bool:
+    """Return whether `node` certainly returns the current date or time, and is not a column."""
+    name = called(node)
+    if name not in CLOCK_WORDS:
+        return name in CLOCK_KINDS
+    columns = (column for scan in names.scans.values() for column in scan.route.columns)
+    return name in CLOCK_KINDS and not (
+        _has_clock_name(names.parsed) or may_be_column({name}, columns)
+    )
+
+
+def _has_clock_name(parsed: ParsedQuery) -> bool:
+    """Return whether a keyword such as `current_date` occurs as anything other than a call."""
+    calls = Counter(map(called, parsed.nodes))
+    return any(parsed.words[word] != calls[word] for word in CLOCK_WORDS)
+
+
+def may_be_column(words: Set[str], columns: Iterable[Column]) -> bool:
+    """Return whether one of `words`, such as `current_date`, might name a column or a field."""
+    names = folded(" ".join([f"{column.name} {column.type}" for column in columns]))
+    return any(word in names for word in words)
+
+
+def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
+    """Compile the uses of the clock in `parsed`, a result of `parse_fingerprint`.
+
+    `values` has the statement's literals. The statement stays unchanged if it reads no dataset, or
+    if a replacement would rename a result column.
     """
-    text = SplicedText(parsed, ())
-    unexplained = {use.start() for use in _USES.finditer(parsed.text)}
-    has_form = len(parsed.text) + _CONSTANT_LENGTH * len(unexplained) <= MAX_LENGTH
-    moments, words = [], set()
-    for call, moment in _calls(text):
-        unexplained.discard(moment.start)
-        words.add(folded(parsed.text[moment.start : moment.end]))
-        node, whole = _widened(call, moment, text)
-        is_substitutable = has_form and is_value(node) and not isinstance(node.parent, exp.Cast)
-        if not (whole.is_coarse or is_substitutable) or is_part_of_name(node):
-            return None
-        moments.append(whole)
-    for node in parsed.tree.find_all(exp.Anonymous):
-        if folded(node.name) == "age" and len(node.expressions) == 2 and (span := text.span(node)):
-            unexplained.discard(span[0])
-    if unexplained or not moments or not parsed.tables:
-        return None
-    edits = [Edit(start=m.start, end=m.end, replacement=marker(n)) for n, m in enumerate(moments)]
+    calls = [node for node in parsed.nodes if reads_clock(node)]
+    names = set(map(called, calls))
+    if not calls or not parsed.tables or names - CLOCK_KINDS.keys() or _has_clock_name(parsed):
+        return ClockTemplate()
+    text = SplicedText(parameterized(parsed), ())
+    now, later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
+    is_short = len(parsed.text) + _CONSTANT_LENGTH * len(calls) <= MAX_LENGTH
+    found: dict[tuple[int, int], Evaluator] = {}
+    is_reusable = True
+    for call in calls:
+        node, evaluate = _largest_time(call, now)
+        is_key = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"
+        span = text.span(node)
+        if span is None or is_key or isinstance(node.parent, exp.Dot) or is_part_of_name(node):
+            return ClockTemplate()
+        found[span] = evaluate
+        is_reusable &= evaluate(now) == evaluate(later) or (is_short and is_value(node))
+    for number, (start, end) in enumerate(found, len(values)):
+        text.edits.append(Edit(start=start, end=end, replacement=marker(number)))
     return ClockTemplate(
-        SqlTemplate.parse(apply_edits(parsed.text, edits)),
-        tuple(moments),
-        CLOCK_WORDS & words,
+        SqlTemplate.parse(text.all()),
+        tuple(found.values()),
+        is_reusable,
+        CLOCK_WORDS.intersection(names),
         frozenset(folded(table.table) for table in parsed.tables),
     )
 
 
-def _calls(text: SplicedText) -> Iterator[tuple[exp.Expr, _Moment]]:
-    for node in text.parsed.tree.find_all(exp.Func, exp.Column):
-        span = text.span(node)
-        if span is None or span[1] - span[0] > _CONSTANT_LENGTH:
-            continue
-        kind = _TYPES_OF_CALLS.get(folded(text.text[slice(*span)]).replace(" ", ""))
-        is_name = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"
-        is_dotted = "." in (text.text[: span[0]].rstrip()[-1:], text.text[span[1] :].lstrip()[:1])
-        if kind is not None and not is_name and not is_dotted:
-            moment = _Moment(*span, kind)
-            yield node, _truncated_to("day", moment) if kind == _DATE else moment
+def _largest_time(call: exp.Expr, values: Values) -> tuple[exp.Expr, Evaluator]:
+    """Return the largest expression around `call` that evaluates to a time, and its evaluator."""
+    node: exp.Expr | None = call
+    largest, evaluate = call, evaluator(call, with_clock=True)
+    while (node := node and node.parent) and (node.arg_key == "ifs" or operands_of(node)):
+        wider = evaluator(node, with_clock=True)
+        # The surrounding syntax may need the parentheses.
+        if not isinstance(node, exp.Paren) and (value := wider(values)) and value.kind in TIMES:
+            largest, evaluate = node, wider
+    return largest, partial(_rounded, evaluate) if _gives_local_hour(largest) else evaluate
 
 
-def _widened(node: exp.Expr, moment: _Moment, text: SplicedText) -> tuple[exp.Expr, _Moment]:
-    """Find the largest expression around `node` that this module can evaluate.
-
-    Return that expression and its value.
-    """
-    last = node, moment
-    while node.parent is not None and (wider := _with_parent(node, moment, text)):
-        node, moment = node.parent, wider
-        if not isinstance(node, exp.Paren):  # The surrounding syntax may need the parentheses.
-            last = node, moment
-    if moment.type == _TIMESTAMPTZ and _gives_local_hour_or_day(node):
-        return last[0], last[1].then(_quarter_hour, coarsens=True)
-    return last
-
-
-def _with_parent(node: exp.Expr, moment: _Moment, text: SplicedText) -> _Moment | None:
-    """Evaluate the parent of `node`. Return None if the parent is not a supported expression."""
-    parent, sql = node.parent, text.text
-    if parent is None or node.arg_key != "this":
-        return None
-    if isinstance(parent, exp.Add | exp.Sub):
-        shift = _SHIFT.match(sql, moment.end)
-        return shift and _shifted(parent, replace(moment, end=shift.end()), shift[0])
-    before, after = sql[: moment.start].rstrip(), sql[moment.end :].lstrip()
-    if isinstance(parent, exp.Paren):
-        is_enclosed = before.endswith("(") and after.startswith(")")
-        start, end = len(before) - 1, len(sql) - len(after) + 1
-        return replace(moment, start=start, end=end) if is_enclosed else None
-    if isinstance(parent, exp.Cast) and (cast := _SHORT_CAST.match(sql, moment.end)):
-        span: tuple[int, int] | None = moment.start, cast.end()
-    else:
-        span = text.span(parent)
-    return _called(parent, replace(moment, start=span[0], end=span[1])) if span else None
-
-
-def _called(call: exp.Expr, argument: _Moment) -> _Moment | None:
-    """Return the value of a cast or of `date_trunc`."""
-    if (kind := _cast_type(call)) is not None:
-        return replace(_truncated_to("day", argument) if kind == _DATE else argument, type=kind)
-    if (unit := _truncation_unit(call)) is not None:
-        kind = _TIMESTAMP if argument.type == _DATE else argument.type
-        return replace(_truncated_to(unit, argument), type=kind)
-    return None
-
-
-def _cast_type(node: exp.Expr | None) -> str | None:
-    if isinstance(node, exp.Cast) and has_only(node, "this", "to") and not node.to.expressions:
-        return _TYPES_OF_CASTS.get(node.to.this)
-    return None
-
-
-def _truncation_unit(node: exp.Expr | None) -> str | None:
-    if not isinstance(node, exp.TimestampTrunc | exp.DateTrunc):
-        return None
-    unit = node.args.get("unit")
-    name = folded(unit.name) if isinstance(unit, exp.Var | exp.Literal) else ""
-    is_known = name in _MONTHS or name in _SECONDS
-    return name if is_known and has_only(node, "this", "unit", "input_type_preserved") else None
-
-
-def _shifted(node: exp.Add | exp.Sub, moment: _Moment, written: str) -> _Moment | None:
-    """Evaluate the addition or subtraction `node`.
-
-    `written` is the SQL text of its operator and second operand.
-    """
-    amount, unit, kind = node.expression, "day", moment.type
-    if isinstance(amount, exp.Interval) and isinstance(amount.args.get("unit"), exp.Var):
-        amount, unit = amount.this, folded(amount.text("unit")).removesuffix("s")
-        kind = _TIMESTAMP if kind == _DATE else kind
-    elif kind != _DATE or "'" in written:
-        return None
-    elif isinstance(amount, exp.Cast):
-        amount = amount.this
-    # The parser and the regular expression must have read the same operand.
-    count = re.search(r"(?<=[\s('+-])(?:(?<=')-)?[0-9]+", written)
-    if not isinstance(amount, exp.Literal) or count is None or amount.name != count[0]:
-        return None
-    if isinstance(node.expression, exp.Interval) and unit not in folded(written):
-        return None
-    if len(count[0]) > 9 or (unit not in _MONTHS and unit not in _SECONDS):
-        return None
-    digits, end = count[0].lstrip("-"), moment.end - len(written) + count.end()
-    sign = 1 if isinstance(node, exp.Add) == (digits == count[0]) else -1
-    return replace(
-        moment.then(_Shift((end - len(digits), end), sign, int(digits), unit)), type=kind
-    )
-
-
-def _gives_local_hour_or_day(node: exp.Expr) -> bool:
+def _gives_local_hour(node: exp.Expr) -> bool:
     """Return whether the query uses only the local hour or date of `node`.
 
     This is the case if the query converts `node` to a time zone, and then either casts the result
     to DATE or truncates it to an hour or a larger unit.
     """
-    zoned = node.parent
-    is_call = isinstance(zoned, exp.Anonymous) and folded(zoned.name) == "timezone"
-    is_operator = isinstance(zoned, exp.AtTimeZone) and node.arg_key == "this"
-    if zoned is None or not (is_operator or (is_call and node.index == 1)):
+    zoned = _user(node)
+    if not (isinstance(zoned, exp.AtTimeZone) or called(zoned) == "timezone"):
         return False
-    user = zoned.parent
-    while isinstance(user, exp.Paren):
-        user = user.parent
-    return _cast_type(user) == _DATE or _truncation_unit(user) not in {None, "second", "minute"}
+    user = _user(zoned)
+    if isinstance(user, exp.DateTrunc | exp.TimestampTrunc):
+        months, length = UNITS.get(user.text("unit").lower(), (0, 0))
+        return bool(months) or length > _QUARTER_HOUR
+    return called(user) == "date" or (isinstance(user, exp.Cast) and user.to.this is exp.DType.DATE)
 
 
-def _quarter_hour(at: dt.datetime) -> dt.datetime:
-    """Round `at` down to a quarter hour. This does not change the local hour in any time zone.
-
-    Since 2012, all zones have had offsets of whole quarter hours, and have changed their offsets
-    only at the start of a quarter hour. Earlier times are returned unchanged.
-    """
-    if at.year < 2012:
-        return at
-    return at.replace(minute=at.minute - at.minute % 15, second=0, microsecond=0)
+def _user(node: exp.Expr | None) -> exp.Expr | None:
+    while node is not None and isinstance(node := node.parent, exp.Paren):
+        pass
+    return node
 
 
-def _truncated_to(unit: str, moment: _Moment) -> _Moment:
-    return moment.then(partial(_start_of, unit), coarsens=unit != "second")
+def _rounded(evaluate: Evaluator, values: Values) -> Constant | None:
+    """Round an instant down to a quarter hour, which changes the local hour in no time zone."""
+    time = evaluate(values)
+    if time is None or time.kind != TIMESTAMPTZ or (at := int(time.value)) < _REGULAR_ZONES:
+        return time
+    return Constant(TIMESTAMPTZ, at - at % _QUARTER_HOUR)
 
 
-def _start_of(unit: str, at: dt.datetime) -> dt.datetime:
-    if unit in _MONTHS:
-        first = at.replace(month=at.month - (at.month - 1) % _MONTHS[unit], day=1)
-        return _start_of("day", first)
-    # January 1 of the year 1 was a Monday, so this also finds the start of a week.
-    return at - (at - dt.datetime.min) % dt.timedelta(seconds=_SECONDS[unit])  # noqa: DTZ901 - UTC
-
-
-def _later(count: int, unit: str, at: dt.datetime) -> dt.datetime:
-    if unit in _SECONDS:
-        return at + dt.timedelta(seconds=count * _SECONDS[unit])
-    year, month = divmod(at.year * 12 + at.month - 1 + count * _MONTHS[unit], 12)
-    return at.replace(year, month + 1, min(at.day, calendar.monthrange(year, month + 1)[1]))
+def _sql_of(time: Constant) -> str:
+    at = datetime_of(int(time.value))
+    text = at.date().isoformat() if time.kind == DATE else at.isoformat(" ")
+    return f"CAST('{text}{'+00' * (time.kind == TIMESTAMPTZ)}' AS {time.kind.upper()})"

@@ -1,27 +1,37 @@
 """Rewrites expressions for which DuckDB is known to return wrong results.
 
-The bugs are described in `accel_dask.model.duckdb_workarounds`.
+The bugs of `date_trunc` and `date_part` are described in `accel_dask.model.duckdb_workarounds`,
+which rewrites row filters.
+
+DuckDB 2.0 also averages dates as TIMESTAMP_NS, which covers only the years 1677 to 2262, so a
+single date such as 9999-12-31 causes an error. The dates are therefore cast to TIMESTAMP. The
+average then also has the same type as the median.
 """
 
 from __future__ import annotations
 
-import re
+from collections.abc import Iterator, Set
 from typing import Final
 
+from sqlglot import exp
+
 from accel_dask.errors import UnsupportedQuery
-from accel_dask.model import duckdb_workarounds
-from accel_dask.model.duckdb_workarounds.date_average import Average, averages_of_columns
-from accel_dask.model.duckdb_workarounds.date_part import TYPES, PartOfTime, parts_of_times
-from accel_dask.model.duckdb_workarounds.date_trunc import Truncation, short_truncations
+from accel_dask.model.duckdb_workarounds import date_part, date_trunc
+from accel_dask.model.names import folded
 from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
-from accel_dask.sql.tree import Edit, ParsedQuery
+from accel_dask.sql.constants import is_constant
+from accel_dask.sql.frontends.duckdb.implicit_names import (
+    check_field_names,
+    last_name,
+    name_preserving_edits,
+)
+from accel_dask.sql.tree import Edit, ParsedQuery, called, tokens_of
 
-_TIMES: Final = TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
-_DATES: Final = frozenset(["DATE"])
-_NEEDS_PART: Final = re.compile(r"timestamp\s*[_(]", re.IGNORECASE)
-"""Matches a cast or function call that can return TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
+_TIMES: Final = date_part.TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
+_AVERAGES: Final = frozenset(["avg", "mean"])
+_OTHER_UNITS: Final = frozenset([*map(folded, date_part.TYPES), "make_timestamp_ns"])
+"""The types and functions that give a TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
 
 _DATE_TRUNC_REASON: Final = (
     "date_trunc is hidden from DuckDB's optimizer, which mishandles it for dates"
@@ -39,44 +49,95 @@ def workaround_edits(names: Names) -> tuple[list[Edit], list[str]]:
         UnsupportedQuery: If such a call has a form that cannot be rewritten.
     """
     parsed = names.parsed
-    truncated, parts = _truncations(names, parsed), _parts(names, parsed)
-    calls: list[Truncation | PartOfTime | Average] = [
-        *truncated,
-        *parts,
-        *_averages(names, parsed),
-    ]
-    if not calls:
+    truncations, parts = list(_truncations(names)), list(_parts(names))
+    edits = [*truncations, *parts, *_averages(names)]
+    if not edits:
         return [], []
-    if not all(call.is_understood for call in calls):
-        raise UnsupportedQuery(f"The query {duckdb_workarounds.refusal(parsed.text)}.")
-    edits = [Edit(start=a, end=b, replacement=new) for call in calls for a, b, new in call.edits]
     check_field_names(parsed, edits)
-    edits = [*edits, *name_preserving_edits(parsed, edits)]
-    reasons = [_DATE_TRUNC_REASON] * bool(truncated) + [_DATE_PART_REASON] * bool(parts)
-    return edits, reasons
+    reasons = [_DATE_TRUNC_REASON] * bool(truncations) + [_DATE_PART_REASON] * bool(parts)
+    return [*edits, *name_preserving_edits(parsed, edits)], reasons
 
 
-def _truncations(names: Names, parsed: ParsedQuery) -> list[Truncation]:
-    truncations = short_truncations(parsed.text)
-    if not truncations or not all(truncation.is_understood for truncation in truncations):
-        return truncations
-    # For timestamp columns, DuckDB optimizes date_trunc correctly and uses it to skip row groups,
-    # so leave those calls alone.
-    times = names.bindings.names_of(_TIMES)
-    return [truncation for truncation in truncations if truncation.column not in times]
+def _truncations(names: Names) -> Iterator[Edit]:
+    parsed, example = names.parsed, "date_trunc('hour', x)"
+    for call in _calls(parsed, date_trunc.NAMES):
+        unit, time, comma, close = _two_arguments(call, parsed, example)
+        word = folded(unit.name) if unit.is_string or isinstance(unit, exp.Var) else ""
+        if word in date_trunc.DAY_OR_LONGER or is_constant(time):
+            continue
+        # For timestamp columns, DuckDB optimizes date_trunc correctly and uses it to skip row
+        # groups, so leave those calls alone.
+        if word == "era" or _column_name(time) not in names.bindings.names_of(_TIMES):
+            yield Edit(start=comma[0], end=comma[1], replacement=", coalesce(")
+            yield Edit(start=close[0], end=close[1], replacement=", NULL))")
 
 
-def _averages(names: Names, parsed: ParsedQuery) -> list[Average]:
-    averages = averages_of_columns(parsed.text)
-    if not averages or not may_read(names, lambda kind: "DATE" in kind):
+def _parts(names: Names) -> Iterator[Edit]:
+    parsed, example = names.parsed, "date_part('year', x)"
+    if date_part.NAMES.isdisjoint(parsed.words) or not (
+        _OTHER_UNITS & parsed.words.keys()
+        or any(x.is_type(*exp.DataType.TEMPORAL_TYPES) for x in _with_precision(parsed))
+        or may_read(names, lambda kind: any(name in kind for name in date_part.TYPES))
+    ):
+        return
+    for call in _calls(parsed, date_part.NAMES):
+        if not isinstance(call, exp.Extract | exp.Anonymous):
+            continue  # sqlglot has its own node for the day of the week
+        part, _, comma, _ = _two_arguments(call, parsed, example)
+        if not (part.is_string or isinstance(part, exp.Var | exp.Array)):
+            raise _unsupported(example)
+        if function := date_part.GROWING_PARTS.get(folded(part.name)):
+            start = parsed.token_spans[(tokens_of(call) or (0,))[0]][0]
+            yield Edit(start=start, end=comma[1], replacement=f"{function}(")
+
+
+def _with_precision(parsed: ParsedQuery) -> Iterator[exp.DataType]:
+    return (kind for kind in parsed.find_all(exp.DataType) if kind.expressions)
+
+
+def _averages(names: Names) -> Iterator[Edit]:
+    parsed = names.parsed
+    if _AVERAGES.isdisjoint(parsed.words) or not may_read(names, lambda kind: "DATE" in kind):
+        return
+    dates = names.bindings.names_of(frozenset(["DATE"]))
+    for call in _calls(parsed, _AVERAGES):
+        arguments = _arguments(call)
+        if len(arguments) == 1 and isinstance(arguments[0], exp.Distinct):
+            arguments = arguments[0].expressions
+        tokens = tokens_of(arguments[0]) if len(arguments) == 1 else None
+        if tokens is not None and _column_name(arguments[0]) in dates:
+            end = parsed.token_spans[tokens[1]][1]
+            yield Edit(start=end, end=end, replacement="::TIMESTAMP")
+
+
+def _calls(parsed: ParsedQuery, functions: Set[str]) -> list[exp.Expr]:
+    if functions.isdisjoint(parsed.words):
         return []
-    dates = names.bindings.names_of(_DATES)
-    return [average for average in averages if average.column in dates]
+    return [node for node in parsed.nodes if called(node) in functions]
 
 
-def _parts(names: Names, parsed: ParsedQuery) -> list[PartOfTime]:
-    parts = parts_of_times(parsed.text)
-    if not parts or _NEEDS_PART.search(parsed.text):
-        return parts
-    is_affected = may_read(names, lambda kind: any(name in kind for name in TYPES))
-    return parts if is_affected else []
+def _arguments(call: exp.Expr) -> list[exp.Expr]:
+    if isinstance(call, exp.DateTrunc | exp.TimestampTrunc):
+        return [call.args["unit"], call.this]
+    return call.expressions if isinstance(call, exp.Anonymous) else list(call.iter_expressions())
+
+
+def _two_arguments(
+    call: exp.Expr, parsed: ParsedQuery, example: str
+) -> tuple[exp.Expr, exp.Expr, tuple[int, int], tuple[int, int]]:
+    """Return the arguments of `call`, and the spans of the tokens around the second one."""
+    arguments, whole = _arguments(call), tokens_of(call)
+    last = tokens_of(arguments[1]) if len(arguments) == 2 else None
+    if whole is None or last is None or last[1] + 1 != whole[1]:
+        raise _unsupported(example)
+    return arguments[0], arguments[1], parsed.token_spans[last[0] - 1], parsed.token_spans[whole[1]]
+
+
+def _column_name(node: exp.Expr) -> str:
+    name = last_name(node)
+    return "" if name is None else folded(name.name)
+
+
+def _unsupported(example: str) -> UnsupportedQuery:
+    name = example.partition("(")[0]
+    return UnsupportedQuery(f"The query calls {name} in an unsupported form; use {example}.")

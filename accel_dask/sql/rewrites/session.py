@@ -6,9 +6,7 @@ column has that name.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
-from typing import Final
 
 from sqlglot import exp
 
@@ -22,13 +20,11 @@ from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 
-_ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(SESSION_WORDS)})\b", re.IGNORECASE)
-
 
 def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
     """Return edits that replace words such as `current_user` with the session's values."""
     parsed = names.parsed
-    if _ANY_WORD.search(parsed.text) is None:
+    if SESSION_WORDS.isdisjoint(parsed.words):
         return []
     text = SplicedText(parsed, ())
     edits = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -83,6 +84,8 @@ class Query(Struct, frozen=True, kw_only=True):
     It is False only if the translation depends on nothing but the principal, the text, the
     parameters, the session's settings and the routing table.
     """
+    now: dt.datetime | None = None
+    """The time that the translator used, if it might have replaced a call such as `NOW()`."""
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"

@@ -16,7 +16,7 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
-from flightsql_gateway.pipeline.translation.clock import ClockConstants, utc_now
+from flightsql_gateway.pipeline.translation.clock import utc_now
 from flightsql_gateway.pipeline.translation.zones import with_zone
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
@@ -39,7 +39,6 @@ class TranslationStage:
         budget: CacheBudget,
     ) -> None:
         self._translators = TenantLocal(tenants, lambda _: Translators(budget))
-        self._clock = ClockConstants(planner, tenants, budget.split(8))
         self.now = utc_now
         """The clock that statements read."""
         self._routing = routing
@@ -69,7 +68,8 @@ class TranslationStage:
         context = self.context(
             principal, options.pins, request.transaction, is_cancelled, len(text)
         )
-        translation = request.dialect.translate(text, context)
+        now = self.now()
+        translation = request.dialect.translate(text, context._replace(now=lambda: now))
         query = Query(
             sql=translation.sql,
             principal=principal,
@@ -81,21 +81,14 @@ class TranslationStage:
             constants=translation.constants,
             verify=translation.verify,
             reads_clock=translation.reads_clock,
+            now=now if translation.reads_clock else None,
             text=request.text,
             dialect=request.dialect.name,
             translate_ms=(time.monotonic() - started) * 1000,
         )
         if request.time_zone != "UTC":
             query = with_zone(query, request.time_zone, self._planner, context, is_cancelled)
-        return self._clock.replace(query, context, is_cancelled), translation.description
-
-    def with_clock(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
-        """Replace calls such as `now()` with constants after views and policies are expanded."""
-        principal, length = query.principal, len(query.sql)
-        context = self.context(principal, (), None, is_cancelled, length)
-        # The statement now names datasets and columns that the user must not see.
-        context = context._replace(routing=self._routing.current)
-        return self._clock.replace(query, context, is_cancelled)
+        return query, translation.description
 
     def context(
         self,

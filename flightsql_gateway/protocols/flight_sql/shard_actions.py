@@ -35,7 +35,9 @@ def shards(body: bytes, call: FlightCall) -> bytes:
                 f"Shards cannot be listed in the time zone {call.time_zone}. Use a session in UTC."
             )
         query = Query(sql=sql, principal=call.principal, options=call.options)
-        query = call.pipeline.authorize(query, call.is_cancelled)
+        # The clock is not replaced, because the shards are read at a later time.
+        table = call.pipeline.routing.current()
+        query = call.pipeline.access.authorize(query, table, call.is_cancelled)
         if query.authorization is not None and query.authorization.is_rewritten:
             raise shards_denied(query.authorization.tables)
         scans = call.pipeline.planner.shards(query, call.is_cancelled)

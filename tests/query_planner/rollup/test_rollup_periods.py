@@ -27,13 +27,14 @@ from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.sql.cache import StatementCache
-from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
 from accel_dask.sql.frontends.postgres.settings import initial_settings
 from accel_dask.sql.frontends.postgres.translate import context as postgres_context
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_template
 
 pytestmark = pytest.mark.property
@@ -276,9 +277,13 @@ def test_moving_period_of_a_session_outside_utc(worlds: list[SpreadWorld]) -> No
     world = worlds[0]
     sql = "SELECT sum(x) FROM events WHERE tz >= now() - INTERVAL '5 days' AND tz < now()"
     translated = _translated(world, "Europe/Berlin", sql)
-    template = clock_template(parse(translated, world.context.tenant, world.context.quota))
-    assert template is not None
-    plan = world.plan(template.fill(FIRST + dt.timedelta(days=6, seconds=1234.5)))
+    fingerprint, context = DUCKDB.fingerprint(translated), world.context
+    parsed = parse_fingerprint(translated, fingerprint, context.tenant, context.quota)
+    template = clock_template(parsed, fingerprint.literals)
+    assert template.is_reusable
+    filled = template.fill(fingerprint.literals, FIRST + dt.timedelta(days=6, seconds=1234.5))
+    assert filled is not None
+    plan = world.plan(filled)
     assert plan.datasets[0].rollup
     _check(world, plan)
 

@@ -15,9 +15,8 @@ from cut_site import Site, cut_site
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
-from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB
-from accel_dask.sql.rewrites.clock import clock_form, clock_template, may_read_clock
+from accel_dask.sql.rewrites.clock import ClockTemplate, clock_template, may_read_clock
 
 EVENTS = """
 SELECT i AS k, DATE '2026-01-01' + i::INT AS d, TIMESTAMP '2026-01-01' + to_days(i::INT) AS ts,
@@ -59,8 +58,14 @@ def site() -> Iterator[Site]:
 
 def as_of(site: Site, sql: str, now: dt.datetime = NOW) -> str | None:
     assert may_read_clock(sql)
-    template = clock_template(parse(sql, site.context.tenant, site.context.quota))
-    return template and template.fill(now)
+    template = compiled(site, sql)
+    return template.fill(DUCKDB.fingerprint(sql).literals, now) if template.is_reusable else None
+
+
+def compiled(site: Site, sql: str) -> ClockTemplate:
+    fingerprint = DUCKDB.fingerprint(sql)
+    parsed = parse_fingerprint(sql, fingerprint, site.context.tenant, site.context.quota)
+    return clock_template(parsed, fingerprint.literals)
 
 
 def value_of(site: Site, expression: str) -> object:
@@ -90,12 +95,14 @@ def test_other_literals_give_the_constants_of_a_parsed_statement(site: Site) -> 
             expression = wrapper.replace("{x}", inner)
             first = DUCKDB.fingerprint(start.format(0) + expression.format(n=3, unit="day"))
             parsed = parse_fingerprint(first.text, first, site.context.tenant, site.context.quota)
-            template = clock_template(parsed)
-            known = template and clock_form(first, parsed, template)
-            for form in (DUCKDB.fingerprint(statement(expression)) for _ in range(3)):
-                if known and form.key == first.key and (found := known.template(form)):
+            known = compiled(site, first.text)
+            for other in (DUCKDB.fingerprint(statement(expression)) for _ in range(3)):
+                fits = other.key == first.key and all(
+                    other.literals[n] == first.literals[n] for n in parsed.fixed
+                )
+                if fits and (found := known.fill(other.literals, NOW)):
                     derived += 1
-                    assert found.fill(NOW) == as_of(site, form.text), form.text
+                    assert found == as_of(site, other.text), other.text
     assert derived > len(WRAPPERS) * 2
 
 

@@ -13,7 +13,6 @@ from cut_site import CUTS, Site, cut_site
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.duckdb_workarounds import refusal, rewritten
 from accel_dask.model.duckdb_workarounds.date_part import GROWING_PARTS, TYPES
-from accel_dask.model.duckdb_workarounds.date_trunc import short_truncations
 from accel_dask.query_planner.pipeline import plan_query
 
 EVENTS = """
@@ -162,8 +161,6 @@ def test_calls_are_found_among_strings_and_comments() -> None:
         "/* date_trunc('hour', d) */ d", "$$date_trunc('hour', d)$$", "date_trunc", "date_trunc(",
     ):  # fmt: skip
         assert rewritten(text) == text
-    (found,) = short_truncations('f(date_trunc(\'hour\', "a ""b"."D"))')
-    assert found.column == "d"
 
 
 ENDS = """

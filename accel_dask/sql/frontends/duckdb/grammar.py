@@ -19,13 +19,8 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
 from accel_dask.sql.frontends.duckdb.spans import SpanParser
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import FIRST_TOKEN
+from accel_dask.sql.tree import FIRST_TOKEN, IS_PLUS, WRITTEN
 
-IS_PLUS: Final = "is_plus"
-"""The key in a syntax node's `meta` dictionary that marks a unary plus.
-
-The parser represents `+x` with the same node type as `(x)`. This key tells the two apart.
-"""
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks the table `t` in `SUMMARIZE t`.
 
@@ -87,6 +82,12 @@ class Parser(SpanParser):
         """
         node: exp.Expr = self.expression(exp.Paren(this=self._parse_unary()))
         node.meta[IS_PLUS] = True
+        return node
+
+    def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
+        node = super()._parse_interval_span(this, *args, **kwargs)
+        if isinstance(this, exp.Literal):  # sqlglot replaces the literal and drops its position
+            node.this.meta.update(this.meta, **{WRITTEN: this.this})
         return node
 
     def _parse_from(self, *args: Any, **kwargs: Any) -> exp.From | None:

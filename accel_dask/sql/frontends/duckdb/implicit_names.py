@@ -18,10 +18,9 @@ from sqlglot import exp
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded, quoted
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
-from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS
 from accel_dask.sql.frontends.duckdb.names import derived_name, has_columns_call
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.tree import Edit, ParsedQuery
+from accel_dask.sql.tree import IS_PLUS, Edit, ParsedQuery
 
 UNNAMED_FIELD: Final = "struct_pack has an unnamed argument (use struct_pack(name := ...))"
 """The reason to report when an unnamed `struct_pack` argument prevents a rewrite."""

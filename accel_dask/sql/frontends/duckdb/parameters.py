@@ -1,6 +1,6 @@
 """Turns the literals of a statement's conditions into parameters.
 
-The value of a literal in a WHERE or ON condition affects neither parsing nor validation, so one
+The value of a literal in a condition affects neither parsing nor validation, so one
 compiled statement serves all values. The other literals are *fixed*: two statements share a
 compilation only if their fixed literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is
 a parameter and 10 is fixed.
@@ -19,27 +19,25 @@ from sqlglot import exp
 from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
+from accel_dask.sql.constants import is_constant, is_whole_string, operands_of
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
-from accel_dask.sql.tree import Edit, LiteralParameter, ParsedQuery, parameter_of
+from accel_dask.sql.tree import WRITTEN, Edit, LiteralParameter, ParsedQuery, parameter_of
 
-_CONDITIONS: Final = (
-    exp.And, exp.Or, exp.Not, exp.Paren, exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE,
-    exp.Between, exp.In, exp.Like, exp.ILike, exp.Add, exp.Sub, exp.Neg, exp.Where,
+_COMPARISONS: Final = (
+    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Like, exp.ILike,
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With, exp.SetOperation)
+_CONNECTIVES: Final = (exp.And, exp.Or, exp.Not, exp.Paren)
+_CONDITIONS: Final = (*_COMPARISONS, *_CONNECTIVES, exp.Add, exp.Sub, exp.Neg, exp.Where)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 """The SELECT clauses in which literals can be replaced without parsing again.
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
-_TIME_TYPES: Final = frozenset(
-    [exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ, exp.DType.TIMESTAMPTZ]
-)
-_CAST_TYPES: Final = _TIME_TYPES | {exp.DType.BIGINT, exp.DType.DOUBLE, exp.DType.UUID}
-_TIME_FUNCTIONS: Final = (exp.AtTimeZone, exp.Case, exp.DateTrunc, exp.If, exp.TimestampTrunc)
+_AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
 
 
 def parse_fingerprint(
@@ -85,6 +83,10 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
             removed.update(map(id, others))
             node.set("expressions", [first])
             node = first
+        elif isinstance(interval := node.parent, exp.Interval):
+            del node.meta[WRITTEN]
+            if is_whole_string(interval):  # the units are part of the value
+                interval.args = {"this": node}
         node.set("this", DUCKDB.value(sql))
         edits.append(Edit(start=literal.start, end=literal.end, replacement=sql))
     ends = [edit.end for edit in edits]
@@ -142,7 +144,8 @@ def _located(
         if not isinstance(first.parent, exp.In) or first.arg_key != "expressions":
             return None
         node, nodes = first.parent, first.parent.expressions
-    if tuple(item.name for item in nodes) != (values if node is first else DUCKDB.items(written)):
+    found = tuple(item.meta_get(WRITTEN, item.this) for item in nodes)
+    if found != (values if node is first else DUCKDB.items(written)):
         return None
     offset = fingerprint.offsets[number]
     start, end = (bisect_left(parsed.token_starts, at) for at in (offset, offset + len(written)))
@@ -152,35 +155,62 @@ def _located(
     return LiteralParameter(number=number, start=spans[start][0], end=spans[end - 1][1], node=node)
 
 
-def is_value(literal: exp.Expr) -> bool:
-    """Return whether the value of `literal` can be changed without parsing the statement again.
+def is_value(node: exp.Expr) -> bool:
+    """Return whether the value of the constant `node` can change without a new compilation.
 
-    A literal can be changed if it is an operand of a condition, as in `x > 5`. A date or timestamp
-    in a condition can also be the argument of a time function such as `date_trunc`. The arguments
-    of other functions cannot be changed, because their values could affect parsing or validation.
+    It can if it is an operand of a condition, as in `x > 5`, or part of a constant operand, as in
+    `d > DATE '2024-01-01' + INTERVAL '3 days'`. Other function arguments cannot change, because
+    their values could affect parsing or validation.
     """
-    node: exp.Expr = literal
-    cast = literal.parent
-    is_time = isinstance(cast, exp.Cast) and cast.to.this in _TIME_TYPES
-    is_time = is_time or not isinstance(literal, exp.Literal)  # such as a call of now()
-    has_condition = False
+    operand = _largest_constant(node)
+    if isinstance(comparison := operand.parent, _COMPARISONS):
+        node = comparison
+        while isinstance(node.parent, _CONNECTIVES):
+            node = node.parent
+        if isinstance(node.parent, _AFTER_GROUPING):
+            select = node.parent.parent
+            is_select = isinstance(select, exp.Select) and not _may_be_key(comparison, select)
+            return is_select and _is_in_condition(node.parent.parent, has_condition=True)
+        return _is_in_condition(comparison, has_condition=True)
+    is_typed = isinstance(node.parent, exp.Cast) and operands_of(node.parent) is not None
+    return _is_in_condition(node.parent if is_typed else node, has_condition=False)
+
+
+def _largest_constant(node: exp.Expr) -> exp.Expr:
+    """Return the largest constant expression that has `node` as a direct or indirect operand."""
     while (parent := node.parent) is not None:
+        if parent.arg_key == "ifs":  # the branch of a CASE is not an expression
+            parent = parent.parent or parent
+        operands = operands_of(parent) or ()
+        others = [operand for operand in operands if operand is not node]
+        if len(others) == len(operands) or not all(is_constant(x, with_clock=True) for x in others):
+            break
+        node = parent
+    return node
+
+
+def _may_be_key(comparison: exp.Expr, select: exp.Select) -> bool:
+    """Return whether a comparison in HAVING or QUALIFY might repeat a grouping key.
+
+    The two would no longer look the same if the comparison had a parameter.
+    """
+    parts = [*select.expressions, *filter(None, [select.args.get("group")])]
+    return not comparison.find(exp.AggFunc, exp.Window) and any(
+        type(node) is type(comparison)
+        for part in parts
+        for node in part.walk(prune=lambda node: isinstance(node, exp.AggFunc | exp.Filter))
+    )
+
+
+def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
+    """Return whether only conditions and subqueries are around `node`, in one of `_CLAUSES`."""
+    while node is not None and (parent := node.parent) is not None:
         if isinstance(parent, exp.Select):
             if node.arg_key not in _CLAUSES:
                 return False
-        elif isinstance(parent, exp.Cast):
-            if node is not literal or parent.to.this not in _CAST_TYPES:
-                return False
         elif isinstance(parent, _CONDITIONS):
             has_condition = True
-        elif is_time and _is_time_function(parent):
-            pass
         elif not isinstance(parent, _AROUND_SELECTS) or not has_condition:
             return False
         node = parent
     return has_condition
-
-
-def _is_time_function(node: exp.Expr) -> bool:
-    is_zone = isinstance(node, exp.Anonymous) and node.name.lower() == "timezone"
-    return is_zone or isinstance(node, _TIME_FUNCTIONS)

@@ -15,12 +15,13 @@ from sqlglot.tokenizer_core import Token
 from accel_dask.errors import InvalidQuery, ReadOnly, TextLimit, UnsupportedQuery
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.clauses import check_collation, check_pivot, check_sample
-from accel_dask.sql.frontends.duckdb.grammar import IS_PLUS, Parser
+from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import position
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
 from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
 from accel_dask.sql.frontends.duckdb.sized_calls import check_lambda, check_sized_call, is_generated
+from accel_dask.sql.tree import IS_PLUS
 
 MAX_IN_LIST: Final = 10_000
 MAX_TREE_DEPTH: Final = 600

@@ -96,6 +96,23 @@ def test_only_values_of_conditions_may_differ() -> None:
         assert fits(sql, other) == is_same, other
 
 
+@pytest.mark.parametrize(
+    ("clauses", "fixed"),
+    [
+        ("GROUP BY a HAVING sum(b) > 5 AND (n < 6 OR a IN (7, 8))", []),
+        ("QUALIFY rank() OVER (ORDER BY a + 1) <= 3", ["1"]),
+        ("GROUP BY a > 5 HAVING a > 5 AND sum(b + 6) > 7", ["5", "5", "6"]),
+        ("GROUP BY a + 1 HAVING a + 1 > 3", ["1", "1"]),
+        ("WHERE a + INTERVAL 1 DAY > now() - INTERVAL 2 DAY AND lpad('x', 3, 'y') = b", [
+            "1", "'x'", "3", "'y'",
+        ]),
+    ],
+)  # fmt: skip
+def test_constant_operands_are_parameters(clauses: str, fixed: list[str]) -> None:
+    sql = f"SELECT count(*) AS n FROM t {clauses}"
+    assert [DUCKDB.fingerprint(sql).literals[number] for number in parsed(sql).fixed] == fixed
+
+
 def test_client_cannot_write_a_marker() -> None:
     with pytest.raises(InvalidQuery, match="NUL"):
         parsed(f"SELECT a FROM t WHERE a = {marker(0)}")
