@@ -93,6 +93,13 @@ def test_average_without_a_state_is_one_operand(world: SpreadWorld) -> None:
     assert "count(tiny)" in partial.parts[0].sql
 
 
+def test_average_of_any_number_is_split(world: SpreadWorld) -> None:
+    arguments = ["coalesce(n, 0)", "length(n::VARCHAR)", "n::FLOAT", "abs(n) * 0.5", "n::HUGEINT"]
+    items = ", ".join(f"avg({argument}) AS c{n}" for n, argument in enumerate(arguments))
+    plan = checked_plan(without_rollups(world), f"SELECT {items} FROM t")
+    assert "partial results" in plan.fragments[0].inputs[0].because
+
+
 @pytest.mark.parametrize("rest", ["GROUP BY k ORDER BY k", "WHERE k + 1 < 0"])
 def test_rollup_formulas_give_the_whole(world: SpreadWorld, rest: str) -> None:
     plan = checked_plan(world, f"SELECT {items_of(STORED)} FROM t {rest}")
