@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -21,13 +20,11 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import bare, count_of, has_only
 from accel_dask.sql.calls import plain_arguments, row_of
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
-from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import ParsedQuery, called
 
 _OVER_ROWS: Final = names_where(lambda row: row.is_aggregate or row.is_window)
 """The functions that combine several rows."""
-_OPEN_WORDS: Final = frozenset(["asof", "collate", "positional", "rowid", "summarize"])
 _EXACT_OPERATIONS: Final = (
     exp.Add, exp.Sub, exp.Mul, exp.Neg, exp.Paren, exp.Case, exp.If, exp.Coalesce, exp.Distinct,
     exp.Null,
@@ -80,7 +77,7 @@ def expectation_of(
     calls = [
         node for node in tree.walk() if isinstance(node, exp.Func) and called(node) in _OVER_ROWS
     ]
-    if _has_open_construct(parsed, len(calls)):
+    if _has_open_construct(parsed):
         return None
     statement = _Statement(tree, _items(tree, len(names)))
     exact = _exact_columns(tree, columns)
@@ -106,15 +103,13 @@ def expectation_of(
     )
 
 
-def _has_open_construct(parsed: ParsedQuery, call_count: int) -> bool:
+def _has_open_construct(parsed: ParsedQuery) -> bool:
     """Return whether the statement uses a construct that makes its rows unpredictable."""
-    words = [folded(text.strip('"')) for kind, text in tokens(parsed.text) if kind != "space"]
-    written = sum(word in _OVER_ROWS and following == "(" for word, following in pairwise(words))
-    # Compare the counts, because sqlglot's tree omits some of the calls in the text.
-    if written != call_count or not _OPEN_WORDS.isdisjoint(words):
-        return True
     return any(
-        (_omits_rows(node) and node.parent is not parsed.tree)
+        isinstance(node, exp.Collate | exp.Summarize)
+        or (isinstance(node, exp.Join) and node.method in {"ASOF", "POSITIONAL"})
+        or (isinstance(node, exp.Identifier) and folded(node.name) == "rowid")
+        or (_omits_rows(node) and node.parent is not parsed.tree)
         or (isinstance(node, exp.Distinct) and node.args.get("on"))
         or (isinstance(node, exp.Array) and node.find(exp.Query))
         or (isinstance(node, exp.WindowSpec) and folded(node.text("kind")) == "rows")

@@ -80,6 +80,9 @@ OPEN = (
     "SELECT ARRAY(SELECT i FROM t)[1]",
     "SELECT k FROM t GROUP BY k HAVING i.first() < 300",
     "SUMMARIZE t",
+    "SELECT a.i, b.k FROM t a POSITIONAL JOIN t b",
+    "SELECT a.i, b.i FROM t a ASOF JOIN t b ON a.k >= b.k",
+    "SELECT i, rowid FROM t",
 )
 
 
