@@ -181,9 +181,9 @@ def test_spellings_of_a_count_read_the_stored_count(worlds: list[SpreadWorld], r
 
 def test_spellings_of_a_count_need_the_same_measure(worlds: list[SpreadWorld]) -> None:
     for call in COUNTING.strip().format(x="status").replace("\n", "; ").split("; ")[:12]:
-        (found,) = needs_of(f"select {call} as c from sales", worlds[0].context)
-        assert found.need.measures == {"count(*)", "count(status)"}, call
-        assert not found.need.dimensions, call
+        (found,) = requirements_of(f"select {call} as c from sales", worlds[0].context)
+        assert found.requirement.measures == {"count(*)", "count(status)"}, call
+        assert not found.requirement.dimensions, call
 
 
 def test_rollup_files_of_other_decimal_scales_are_not_shared() -> None:
