@@ -146,14 +146,14 @@ def _type(node: exp.Expr, names: Names) -> str:
     if isinstance(node, exp.Select) and len(node.expressions) == 1:
         return _type(node.expressions[0], names)
     if isinstance(node, exp.Column):
-        return names.bindings.type_of(node)
+        return names.bindings.type_of(node).name
     if node.find(exp.Query) is not None:
         return ""
     # DuckDB infers the type from a copy in which a NULL of the same type replaces each input.
     copy = exp.Paren(this=node.copy())
     inputs = (exp.Column, exp.Placeholder, exp.Parameter)
     for original, copied in list(zip(node.find_all(*inputs), copy.find_all(*inputs), strict=True)):
-        kind = names.bindings.type_of(original) if isinstance(original, exp.Column) else _TEXT
+        kind = names.bindings.type_of(original).name if isinstance(original, exp.Column) else _TEXT
         copied.replace(exp.var(f"CAST(NULL AS {kind})"))
     try:
         described = result_types(f"SELECT {copy.sql('duckdb')}", "main", ())

@@ -406,7 +406,7 @@ class Conditions:
 
     def _plain_type(self, column: OutputColumn) -> Type:
         is_safe = column.copy_of and all(map(self._is_safe, column.copy_of))
-        return Type.of(column.type) if is_safe else UNKNOWN
+        return column.type if is_safe else UNKNOWN
 
     def _is_on_groups(self, node: exp.Expr) -> bool:
         """Return whether `node` is computed from the results of aggregates or window functions.

@@ -116,8 +116,8 @@ class NullRow(NamedTuple):
 def _column_bounds(route: DatasetRoute, column: int, path: Sequence[str]) -> Bounds:
     """Return the bounds of a column, or of the struct field at the given path."""
     name = field_name(route.columns[column].name, path)
-    column_type = Type.of(route.columns[column].type).at(path).name
-    parse = _INSTANTS.get(kind_of(column_type)[0]) or partial(_plain, column_type)
+    column_type = Type.of(route.columns[column].type).at(path)
+    parse = _INSTANTS.get(kind_of(column_type)) or partial(_plain, column_type.name)
     lowers: list[Bound] = []
     uppers: list[Bound] = []
     nulls: list[int] = []

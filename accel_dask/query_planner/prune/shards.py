@@ -25,7 +25,7 @@ from accel_dask.query_planner.prune.predicates import (
     Predicate,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
-from accel_dask.sql.bind.sources import Link, Operand, kind_of
+from accel_dask.sql.bind.sources import Link, Operand
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.tree import Values
 
@@ -177,7 +177,7 @@ def _joinable(
     For example, take the condition `a.x = b.y`. The `matching` shards of `b` give a range of `y`
     values. A shard of `a` is dropped if all of its `x` values are outside that range.
     """
-    if kind_of(route.columns[link.column].type)[0] == "float":
+    if route.columns[link.column].type == "FLOAT":
         return shards  # FLOAT bounds may be stored with fewer digits than the values
     lowest: Bound = HIGHEST
     highest: Bound = LOWEST

@@ -36,6 +36,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
+from accel_dask.sql.types import Type
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
@@ -149,7 +150,7 @@ class Period:
         self._scan, self._values = scan, values
         self._name, self._type = scan.route.columns[column].name, scan.route.columns[column].type
         self._bounds = BOUNDS.bounds(scan.route, column)
-        kind, _ = kind_of(self._type)
+        kind = kind_of(Type.of(self._type))
         self._ends = [(limit, _first_beyond(kind, limit, values)) for limit in limits]
         self._cuts: dict[str, Cut] = {}
         self.share: Final = self._share()

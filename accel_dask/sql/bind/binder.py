@@ -61,6 +61,7 @@ from accel_dask.sql.bind.sources import (
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.types import BIGINT, UNKNOWN, Type
 
 logger = logging.getLogger(__name__)
 
@@ -130,10 +131,10 @@ class Bindings(NamedTuple):
         known = self.columns.get(id(column))
         return known[1].find(known[0]) if known is not None else None
 
-    def type_of(self, column: exp.Expr) -> str:
-        """Return the DuckDB type of a column or struct field, or '' if it is unknown."""
+    def type_of(self, column: exp.Expr) -> Type:
+        """Return the type of the table's column or field that `column` is a copy of."""
         known = self.columns.get(id(column))
-        return known[1].type_of(known[0]) if known is not None else ""
+        return known[1].type_of(known[0]) if known is not None else UNKNOWN
 
     def names_of(self, types: Set[str]) -> frozenset[str]:
         """Return the lowercase names of the columns and struct fields that have one of `types`.
@@ -144,7 +145,7 @@ class Bindings(NamedTuple):
         found: dict[str, bool] = {}
         for column, joined in self.columns.values() if self.is_complete else ():
             name = folded(column.name)
-            found[name] = joined.type_of(column) in types and found.get(name, True)
+            found[name] = joined.type_of(column).name in types and found.get(name, True)
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
@@ -311,10 +312,10 @@ class _Binder:
         self.outputs[id(query)] = output
         return output
 
-    def _types_of(self, name: str) -> list[str]:
+    def _types_of(self, name: str) -> list[Type]:
         """Look up the column `name` in each of the query's datasets, and return the types found."""
         columns = (column for route in self._routes.values() for column in route.columns)
-        return [column.type for column in columns if folded(column.name) == name]
+        return [Type.of(column.type) for column in columns if folded(column.name) == name]
 
     def _nested(self, node: exp.Expr, names: Iterable[str], joined: Joined) -> None:
         """Resolve the column references and subqueries in some clauses of the query `node`.
@@ -398,9 +399,8 @@ class _Binder:
         if len(names) != 1 or not isinstance(place, exp.Identifier | None):
             return Output((OutputColumn(),), is_complete=False, are_all=place is None)
         lists, outer = unnest.expressions[0], self._outer or Joined()
-        of_lists = outer.type_of(lists) if isinstance(lists, exp.Column) else ""
-        element = of_lists[: of_lists.rindex("[")] if of_lists.endswith("]") else ""
-        more = [OutputColumn.named(place.name, "BIGINT")] if place is not None else []
+        element = outer.type_of(lists).element if isinstance(lists, exp.Column) else UNKNOWN
+        more = [OutputColumn.named(place.name, BIGINT)] if place is not None else []
         return output_of([OutputColumn.named(names[0], element), *more])
 
     def _table(self, node: exp.Table) -> Source:
@@ -426,7 +426,13 @@ class _Binder:
         self.links.append([])
         places = (Place(number, index) for index in range(len(route.columns)))
         return output_of(
-            OutputColumn.named(column.name, column.type, (Origin(at),))._replace(copy_of=(at,))
+            OutputColumn(
+                folded(column.name),
+                Type.of(column.type),
+                (Origin(at),),
+                copy_of=(at,),
+                spelling=column.name,
+            )
             for at, column in zip(places, route.columns, strict=True)
         )
 

@@ -105,7 +105,7 @@ def may_read(names: Names, test: Callable[[str], bool]) -> bool:
         scans = names.scans.values()
         return any(test(column.type) for scan in scans for column in scan.route.columns)
     bindings = names.bindings
-    types = {joined.type_of(column) for column, joined in bindings.columns.values()}
+    types = {joined.type_of(column).name for column, joined in bindings.columns.values()}
     unresolved = {folded(c.name) for c, joined in bindings.columns.values() if not joined.find(c)}
     for node, scan in names.scans.items():
         if node in bindings.whole or folded(scan.reference.node.alias_or_name) in unresolved:

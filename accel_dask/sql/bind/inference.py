@@ -88,7 +88,7 @@ class Inference:
 
     def of_columns(self, columns: Sequence[OutputColumn]) -> Type:
         """Return the type of a column that has the values of all `columns`."""
-        known = [Type.of(one.type) for one in columns if one.type or not one.expressions]
+        known = [one.type for one in columns if one.type or not one.expressions]
         nodes = [node for one in columns if not one.type for node in one.expressions]
         found = self._union(known, nodes)
         return UNKNOWN if found == types.NULL else found
@@ -184,7 +184,7 @@ class Inference:
         key, name = scope.find(column), "" if column.table else folded(column.name)
         if key is None:
             field = scope.field_of(column)
-            return Type.of(field.type) if field is not None else self._shared(name, scope, clause)
+            return field.type if field is not None else self._shared(name, scope, clause)
         found = self.of_columns([key[0].columns.get(key[1], OutputColumn())])
         if scope.key_of(column) is None:
             return UNKNOWN if any(name in outer.aliases for outer in scope.enclosing()) else found

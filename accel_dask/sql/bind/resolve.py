@@ -16,6 +16,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.printers.duckdb import placeholders
 from accel_dask.sql.tree import CATALOG, ParsedQuery, TableReference
+from accel_dask.sql.types import UNKNOWN
 
 _ROW_ID: Final = "rowid"
 _LAMBDA: Final = "lambda"
@@ -65,7 +66,9 @@ def parameter_types(names: Names) -> tuple[str, ...]:
         parent = placeholder.parent
         sides = [parent.this] if isinstance(parent, exp.Predicate) else []
         sides += [parent.expression] if isinstance(parent, exp.Binary) else []
-        types[number] = types[number] or next(filter(None, map(names.bindings.type_of, sides)), "")
+        types[number] = (
+            types[number] or next(filter(None, map(names.bindings.type_of, sides)), UNKNOWN).name
+        )
     return tuple(types)
 
 

@@ -23,9 +23,9 @@ from accel_dask.sql.frontends.duckdb.names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.tree import IS_PLUS, called
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import UNKNOWN, Type
 
-Types = Callable[[str], list[str]]
+Types = Callable[[str], list[Type]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
 """The kinds of expression for which DuckDB uses the SQL text as the column name.
@@ -157,7 +157,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
         if key is not None or not inner.table:
             return Output((column,))
         field = joined.field_of(inner)
-        kind = field.type if field is not None else ""
+        kind = field.type if field is not None else UNKNOWN
         return Output((column._replace(type=kind, is_field=not name),))
     if isinstance(item, exp.Aliases) or has_columns_call(item):
         return UNKNOWN_OUTPUT
@@ -180,7 +180,9 @@ def _may_be_several(unnested: exp.Expr, types: Types) -> bool:
         return unnested.find(exp.Struct) is not None
     name = folded(unnested.this.name) if isinstance(unnested.this, exp.Column) else ""
     found = types(name)
-    return not found or any("STRUCT" in kind or not kind.endswith("]") for kind in found)
+    return not found or any(
+        not kind.element or any(part.fields for part in kind.walk()) for kind in found
+    )
 
 
 def _qualified_star(item: exp.Column, joined: Joined) -> Output:
@@ -191,7 +193,7 @@ def _qualified_star(item: exp.Column, joined: Joined) -> Output:
         is_own = item.args.get("db") is None or joined.is_own(item, sources[0])
         return _of_source(sources[0], joined) if is_own and len(sources) == 1 else UNKNOWN_OUTPUT
     key = joined.unqualified(name)
-    fields = Type.of(type_of(key)).fields if key is not None else ()
+    fields = type_of(key).fields if key is not None else ()
     return output_of(OutputColumn.named(field) for field, _ in fields) if fields else UNKNOWN_OUTPUT
 
 

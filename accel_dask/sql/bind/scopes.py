@@ -211,14 +211,6 @@ class SelectScope:
         known = self._names.bindings.columns.get(id(column))
         return (known[1] if known is not None else self._all).spelling_of(column)
 
-    def type_of(self, column: exp.Expr) -> str:
-        """Return the DuckDB type of a dataset column or struct field, or '' if it is unknown."""
-        known = self.column(column)
-        if known is not None:
-            return known.type
-        field = self._all.field_of(column) if isinstance(column, exp.Column) else None
-        return field.type if field is not None else ""
-
     def resolve(self, column: exp.Expr) -> Key | None:
         """Return the source column that `column` refers to, or None if that is uncertain."""
         if not isinstance(column, exp.Column):

@@ -12,20 +12,16 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.tree import CATALOG
-from accel_dask.sql.types import INTEGERS, Kind, Type
+from accel_dask.sql.types import INTEGERS, UNKNOWN, Kind, Type
 
 _PLAIN_NAME: Final = re.compile(r"[a-z_][a-z0-9_]*", re.ASCII)
 
 
 _KINDS: Final = {
-    "HUGEINT": "wide",
-    "UHUGEINT": "wide",
-    "FLOAT": "float",
-    "DOUBLE": "double",
-    "BOOLEAN": "boolean",
+    **dict.fromkeys(INTEGERS, "integer"),
+    **dict.fromkeys(["HUGEINT", "UHUGEINT"], "wide"),
+    **{name: name.lower() for name in ("BOOLEAN", "DATE", "DOUBLE", "FLOAT", "TIMESTAMP")},
     "VARCHAR": "text",
-    "DATE": "date",
-    "TIMESTAMP": "timestamp",
     "TIMESTAMP_NS": "timestamp_ns",
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
@@ -36,17 +32,9 @@ For a column of such a type, pruning uses only the null counts.
 """
 
 
-def kind_of(column_type: str) -> tuple[str, int]:
-    """Return the category and the scale of `column_type`.
-
-    A category, such as "integer" or "text", groups the types that shard pruning treats alike. The
-    scale is 0 unless the type is a decimal.
-    """
-    if column_type in INTEGERS:
-        return "integer", 0
-    if Type.of(column_type).kind is Kind.DECIMAL:
-        return "decimal", Type.of(column_type).scale
-    return _KINDS.get(column_type, OPAQUE), 0
+def kind_of(kind: Type) -> str:
+    """Return the category of a type, such as "integer". Pruning treats a category's types alike."""
+    return "decimal" if kind.kind is Kind.DECIMAL else _KINDS.get(kind.name, OPAQUE)
 
 
 class Place(NamedTuple):
@@ -114,8 +102,8 @@ class OutputColumn(NamedTuple):
 
     name: str = ""
     """The case-folded name, or '' if only DuckDB can determine it."""
-    type: str = ""
-    """The DuckDB type, or '' if only DuckDB can determine it."""
+    type: Type = UNKNOWN
+    """The type, if the column is a copy of a table's column or field. See also `Inference`."""
     origins: Origins = ()
     is_field: bool = False
     """Whether the column is a struct field that is selected without an alias.
@@ -136,7 +124,7 @@ class OutputColumn(NamedTuple):
     """The name with its original letter case, as DuckDB shows it, or '' if that is unknown."""
 
     @classmethod
-    def named(cls, spelling: str, kind: str = "", origins: Origins = ()) -> OutputColumn:
+    def named(cls, spelling: str, kind: Type = UNKNOWN, origins: Origins = ()) -> OutputColumn:
         """Create a column called `spelling`, of the DuckDB type `kind`."""
         return cls(folded(spelling), kind, origins, spelling=spelling)
 
@@ -246,7 +234,7 @@ class Field(NamedTuple):
     column: Key
     path: tuple[str, ...]
     """The path of field names from the column to this field."""
-    type: str
+    type: Type
 
 
 class Member(NamedTuple):
@@ -369,7 +357,7 @@ class Joined:
         if owners and path[0] in owners[0].columns:
             key, path = (owners[0], path[0]), path[1:]
         # A name that is not a field may be a column of a table in an enclosing query.
-        kind = Type.of(type_of(key)).at(path).name if key is not None and path else ""
+        kind = type_of(key).at(path) if key is not None and path else UNKNOWN
         return Field(key, tuple(path), kind) if key is not None and kind else None
 
     @staticmethod
@@ -385,11 +373,11 @@ class Joined:
         is_own = self.may_have(folded(column.table or column.name))
         return None if is_own else outer.find(column)
 
-    def type_of(self, column: exp.Column) -> str:
-        """Return the type of a column or struct field, or an empty string if it is unknown."""
+    def type_of(self, column: exp.Column) -> Type:
+        """Return the type of the table's column or struct field that `column` is a copy of."""
         key = self.find(column)
         field = self.field_of(column) if key is None else None
-        return type_of(key) if key is not None else field.type if field is not None else ""
+        return type_of(key) if key is not None else field.type if field is not None else UNKNOWN
 
     def may_have(self, name: str) -> bool:
         """Return whether the unqualified `name` might be an alias, column or table in this SELECT.
@@ -522,10 +510,10 @@ def equal_columns(names: Iterable[str], left: Joined, right: Joined) -> tuple[tu
     )
 
 
-def type_of(key: Key) -> str:
-    """Return the type of a source column, or an empty string if it is unknown."""
+def type_of(key: Key) -> Type:
+    """Return the type of a source column; see `OutputColumn.type`."""
     column = key[0].columns.get(key[1])
-    return column.type if column is not None else ""
+    return column.type if column is not None else UNKNOWN
 
 
 def _spelling_of(key: Key) -> str:
@@ -537,7 +525,7 @@ def _spelling_of(key: Key) -> str:
 
 
 def _have_same_type(one: Key, other: Key) -> bool:
-    return type_of(one) != "" and type_of(one) == type_of(other)
+    return bool(type_of(one)) and type_of(one) == type_of(other)
 
 
 class EqualColumns:
@@ -636,6 +624,6 @@ class Resolver:
                     self.nullable.add(origin.place.table)
         if not places:
             return None
-        kind, scale = kind_of(type_of(key) if field is None else field.type)
+        kind = type_of(key) if field is None else field.type
         steps = ((FIELD, *field.path),) if field is not None else ()
-        return Operand(tuple(dict.fromkeys(places)), kind, scale, steps)
+        return Operand(tuple(dict.fromkeys(places)), kind_of(kind), kind.scale, steps)

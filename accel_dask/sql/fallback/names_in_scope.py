@@ -29,7 +29,7 @@ class Scope:
 
         Pass `tenant` for a dataset without an alias, so that `tenant.table.column` also resolves.
         """
-        output = Output(tuple(OutputColumn(folded(own), str(node.type)) for own, node in columns))
+        output = Output(tuple(OutputColumn(folded(own), node.type) for own, node in columns))
         source = Source(folded(name), output.with_alias(None), folded(tenant))
         return cls(
             Joined.of(source),
