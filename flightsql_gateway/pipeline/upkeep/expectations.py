@@ -8,16 +8,15 @@ not reject a correct one.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import bare, count_of, has_only
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import plain_arguments, row_of
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -25,12 +24,6 @@ from accel_dask.sql.tree import ParsedQuery, called
 
 _OVER_ROWS: Final = names_where(lambda row: row.is_aggregate or row.is_window)
 """The functions that combine several rows."""
-_EXACT_OPERATIONS: Final = (
-    exp.Add, exp.Sub, exp.Mul, exp.Neg, exp.Paren, exp.Case, exp.If, exp.Coalesce, exp.Distinct,
-    exp.Null,
-)  # fmt: skip
-_EXACT_TYPE: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?|BOOLEAN|DECIMAL(\(.*\))?")
-_EXACT_NUMBER: Final = re.compile(r"[\d.]{1,30}")
 _MAX_DIGITS: Final = 30
 
 
@@ -65,23 +58,20 @@ class _Statement(NamedTuple):
     """The expression of each result column. The list is empty if the expressions are unknown."""
 
 
-def expectation_of(
-    parsed: ParsedQuery, columns: Iterable[Column], names: list[str]
-) -> Expectation | None:
+def expectation_of(bound: Names, names: list[str]) -> Expectation | None:
     """Return which parts of a statement's result can be verified.
 
-    Return None if two correct runs of the statement could return different rows. `columns` are the
-    columns of the statement's datasets, and `names` are the column names of its result.
+    Return None if two correct runs of the statement could return different rows. `names` are the
+    column names of its result.
     """
-    tree = parsed.tree
+    parsed, tree = bound.parsed, bound.parsed.tree
     calls = [
         node for node in tree.walk() if isinstance(node, exp.Func) and called(node) in _OVER_ROWS
     ]
     if _has_open_construct(parsed):
         return None
     statement = _Statement(tree, _items(tree, len(names)))
-    exact = _exact_columns(tree, columns)
-    open_items = _open_items(statement, [call for call in calls if not _is_exact(call, exact)])
+    open_items = _open_items(statement, [call for call in calls if not _is_exact(call, bound)])
     if open_items is None:
         return None
     text = SplicedText(parsed, ())
@@ -134,36 +124,12 @@ def _items(tree: exp.Expr, column_count: int) -> list[exp.Expr]:
     return [] if expands else list(tree.expressions)
 
 
-def _exact_columns(tree: exp.Expr, columns: Iterable[Column]) -> set[str]:
-    """Return the column names that are certain to refer to integer or decimal columns."""
-    exact, others = set[str](), set[str]()
-    for column in columns:
-        (exact if _EXACT_TYPE.fullmatch(column.type) else others).add(folded(column.name))
-    others.update(folded(a.alias) for a in tree.find_all(exp.Alias) if a.parent is not tree)
-    others.update(folded(c.name) for alias in tree.find_all(exp.TableAlias) for c in alias.columns)
-    return exact - others
-
-
-def _is_exact(call: exp.Expr, columns: set[str]) -> bool:
+def _is_exact(call: exp.Expr, bound: Names) -> bool:
     """Return whether the aggregate `call` has the same value for any order of its input rows."""
     row = FUNCTIONS[called(call)]
     if row.name == "sum":
-        return _is_exact_number(call.this, columns)
+        return bound.type_of(call).is_exact
     return row.ignores_order and not row.rounding_error
-
-
-def _is_exact_number(node: exp.Expr, columns: set[str]) -> bool:
-    if isinstance(node, exp.Column):
-        return folded(node.name) in columns
-    if isinstance(node, exp.Literal):
-        return _EXACT_NUMBER.fullmatch(node.name) is not None
-    if isinstance(node, exp.Cast):
-        return _EXACT_TYPE.fullmatch(node.to.sql("duckdb")) is not None
-    if isinstance(node, exp.Predicate | exp.Connector | exp.Not | exp.Count):
-        return True
-    return isinstance(node, _EXACT_OPERATIONS) and all(
-        _is_exact_number(child, columns) for child in node.iter_expressions()
-    )
 
 
 def _open_items(statement: _Statement, open_calls: list[exp.Expr]) -> set[int] | None:

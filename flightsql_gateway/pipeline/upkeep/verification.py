@@ -20,8 +20,10 @@ from msgspec import structs
 from accel_dask.errors import VIOLATIONS, AccelError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Mismatch
+from accel_dask.model.names import folded
 from accel_dask.model.routing import DisabledRollups, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan, UsedDataset
+from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.lexer.redaction import without_literals
 from accel_dask.sql.log_privacy import without_text
 from flightsql_gateway.pipeline.requests.options import Options
@@ -221,8 +223,9 @@ class Verifier:
         if plan.not_repeatable or not is_small:
             return None
         parsed = self._queries.planner.statement(query, self._closing.is_set)
-        columns = (column for route in plan.routes for column in route.columns)
-        expected = expectation_of(parsed, columns, found.column_names)
+        routes = {folded(route.dataset_id.name): route for route in plan.routes}
+        names = bound(parsed, [routes[folded(one.table)] for one in parsed.tables])
+        expected = expectation_of(names, found.column_names)
         if expected is None:
             return None
         query = structs.replace(query, sql=expected.sql, options=_FROM_ROWS)

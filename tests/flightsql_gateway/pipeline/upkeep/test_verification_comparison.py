@@ -10,12 +10,9 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from accel_dask.model.cluster import ClusterView
+from accel_dask.access.relations import dataset_relation, names_of, parse_definition
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import TenantId
-from accel_dask.model.routing import build_routing
-from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.model.ids import DatasetId, TenantId
 from flightsql_gateway.pipeline.upkeep.comparison import difference
 from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
 
@@ -98,11 +95,10 @@ def engines() -> Iterator[Engines]:
 
 
 def compare(sql: str, found: pa.Table, engine: duckdb.DuckDBPyConnection) -> str | None:
-    context = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
-    parsed = parse(sql, context.tenant, context.quota)
-    assert parsed is not None
+    parsed = parse_definition(sql, TenantId("acme"))
     columns = [Column(name=row[0], type=row[1]) for row in engine.sql("DESCRIBE t").fetchall()]
-    expected = expectation_of(parsed, columns, found.column_names)
+    table = dataset_relation(DatasetId(TenantId("acme"), "t"), tuple(columns))
+    expected = expectation_of(names_of(parsed, [table] * len(parsed.tables)), found.column_names)
     return expected and difference(found, engine.sql(expected.sql).to_arrow_table(), expected)
 
 
