@@ -240,6 +240,8 @@ select carrier, count(*) from flights right join airlines using (carrier) group 
 select airlines.carrier, count(*) from airlines right join flights using (carrier) group by carrier
 select carrier, kind, sum(x) from flights natural join airlines group by carrier, kind
 select avg(price * (1 - fee)), avg(x + 0.5), avg(-gap), avg(delay / 2), avg(small * big) from flights
+select avg(coalesce(x, 0)), avg(length(name)), avg(abs(price) * 2), avg(case when flag then small else 0 end), avg(year("at")), approx_count_distinct(lower(name)) from flights
+select carrier, avg(nullif(delay, 0)), avg(round(price, 1)), avg(greatest(x, small)), avg(flag::int), avg(floor(fee)), avg(day - date '2013-01-01'), avg(coalesce(price, 0)) from flights group by carrier
 select avg(price * 2) filter (where x > 1000), sum(x) filter (where false) from flights
 select max(day) - min(day), count(*) * 100.0 / sum(x) from flights
 select (select label from airlines a where a.carrier = f.carrier) as l, f.x from flights f where f.x < 8
@@ -519,6 +521,8 @@ def test_most_aggregates_gather_no_base_rows(worlds: list[SpreadWorld]) -> None:
 SHAPES = """
 partial results|select carrier, arg_max(name, x), arg_min(x, "at") filter (where flag), product(small) from flights group by carrier
 partial results|select approx_count_distinct(name), count_if(flag), regr_count(x, delay), sem(x), favg(delay) from flights
+partial results|select avg(coalesce(x, 0)), avg(length(name)), avg(abs(price) * 2), avg(case when flag then small else 0 end), avg(year("at")), approx_count_distinct(lower(name)) from flights
+partial results|select carrier, avg(nullif(delay, 0)), avg(round(price, 1)), avg(greatest(x, small)), avg(flag::int), avg(floor(fee)), avg(day - date '2013-01-01'), avg(coalesce(price, 0)) from flights group by carrier
 partial results|select carrier, flag, sum(x), grouping(carrier) from flights group by rollup (carrier, flag)
 partial results|select name, sum(sum(price)) over (order by name) as t from flights group by name
 partial results|select name, count(*) as n from flights group by name qualify rank() over (order by count(*) desc, name) < 4
