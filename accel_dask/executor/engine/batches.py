@@ -131,7 +131,7 @@ def read_some(
                 )
         batches.append(batch)
         rows += batch.num_rows
-        size += batch.get_total_buffer_size()  # `nbytes` is slower, and differs only for slices.
+        size += batch.nbytes
     return *_joined(batches, size), False
 
 
