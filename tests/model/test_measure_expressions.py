@@ -107,6 +107,8 @@ def test_types_are_duckdb_s_and_equal_keys_have_equal_values(
         ("sum(x) FILTER (WHERE s IN ('a', 'b'))", "sum(CASE WHEN s IN ('b', 'a') THEN x END)"),
         ("count(*) FILTER (s = 'a')", "count(CASE s WHEN 'a' THEN 1 ELSE CAST(NULL AS INT) END)"),
         ("sum(if(day < '2024-01-02', 1, 0))", "sum(if(day < DATE '2024-01-02', 1.0, 0))"),
+        ("count_if(x > 1)", "count_if(NOT (1 >= x))"),
+        ("count_if(qty BETWEEN 1 AND 2)", "count_if(2 >= qty AND qty >= 1)"),
         ("stddev(qty)", "var_samp(qty::DOUBLE)"),
     ],
 )
@@ -126,6 +128,7 @@ def test_spellings_of_one_measure_are_equal(one: str, other: str) -> None:
         ("sum(x + single + 1)", "sum(x + (single + 1))"),
         ("count_if(s = 'a')", "count_if(s = 'A')"),
         ("count_if(qty < 1)", "count_if(1 < qty)"),
+        ("count_if(qty < 1)", "count_if(NOT (qty > 1))"),
     ],
 )
 def test_measures_with_other_values_differ(one: str, other: str) -> None:

@@ -112,6 +112,23 @@ def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: st
 @pytest.mark.parametrize(
     "text",
     [
+        "sum(x) / Sum(sum(x)) over ()",
+        "count(*) filter (where x > 1) over (partition by x, day + 1 order by t desc nulls first)",
+        "rank() over (order by x, day asc)",
+        "Last(x) over (partition by day)",
+        "mode(x) over ()",
+    ],
+)
+def test_derived_name_of_a_window_call_matches_duckdb(
+    engine: duckdb.DuckDBPyConnection, text: str
+) -> None:
+    assert [derived_name(text)] == engine.sql(f"SELECT {text} FROM f GROUP BY x, day, t").columns
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "sum(x) over (order by x rows 1 preceding)",
         "x // 2",
         "x::timestamp with time zone",
         "x::struct(a int)",

@@ -8,6 +8,7 @@ have the same key if they differ only in ways that cannot change a value:
   The query planner casts the result to the type that the query expects.
 - Every other conversion is part of the key, whether it is written or implicit.
 - The two operands of a commutative operator, and the elements of an IN list, are sorted.
+- Every inequality, including a negated one and BETWEEN, is expressed with `<` and `<=`.
 
 Operations are not regrouped, as in `(a + b) + c` to `a + (b + c)`, and constant expressions are not
 evaluated, because that can change floating-point results. An expression is rejected if DuckDB would
@@ -38,6 +39,8 @@ round a longer literal differently.
 """
 _EXACT_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
 _COMMUTATIVE: Final = frozenset(["+", "*", "=", "<>", "AND", "OR"])
+_NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
+"""The opposite of each comparison. It also holds for NaN, which DuckDB orders after all numbers."""
 _SIGNATURES: Final = {
     **dict.fromkeys(["AND", "OR"], (BOOLEAN, BOOLEAN)),
     **dict.fromkeys(["LIKE", "ILIKE"], (VARCHAR, VARCHAR)),
@@ -67,10 +70,20 @@ def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expr
         raise UnsupportedExpression(
             f"{node.operator} is not supported when all of its arguments are constants"
         )
-    kind, keys = _RULES.get(node.operator, _by_signature)(node)
-    if node.operator in _COMMUTATIVE:
-        keys = sorted(keys)
-    return replace(node, type=kind.plain, key=f"{node.operator}({','.join(keys)})")
+    same = node
+    if node.operator == "NOT" and (opposite := _NEGATED.get(node.operands[0].operator)):
+        same = replace(node.operands[0], operator=opposite)
+    kind, keys = _RULES.get(same.operator, _by_signature)(same)
+    return replace(node, type=kind.plain, key=_key(same.operator, *keys))
+
+
+def _key(operator: str, *operands: str) -> str:
+    if operator == "BETWEEN":
+        value, low, high = operands
+        return _key("AND", _key("<=", low, value), _key("<=", value, high))
+    if operator in {">", ">="}:
+        return _key(operator.replace(">", "<"), *reversed(operands))
+    return f"{operator}({','.join(sorted(operands) if operator in _COMMUTATIVE else operands)})"
 
 
 def column(name: str, kind: str, table: str = "") -> Expression:

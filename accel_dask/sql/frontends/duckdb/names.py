@@ -399,15 +399,28 @@ class _Reader:
             query = self._query()
             self._expect(")")
             return f"EXISTS({query})"
-        called = self._called(name.strip('"').lower())
-        if self._next().lower() != "filter":
+        name = name.strip('"').lower()
+        called = self._called(name)
+        if self._skip("filter"):
+            self._expect("(")
+            self._expect("where")
+            called += f" FILTER (WHERE {self.expression()})"
+            self._expect(")")
+        if not self._skip("over"):
             return called
-        self._at += 1
+        name += "_value" * (name in {"first", "last"})
+        return f"{name}({called.partition('(')[2]} OVER ({self._window()})"
+
+    def _window(self) -> str:
+        """Parse a window that has neither a name nor a frame."""
         self._expect("(")
-        self._expect("where")
-        condition = self.expression()
+        clauses = []
+        for word, read in (("partition", self.expression), ("order", self._ordered)):
+            if self._skip(word):
+                self._expect("by")
+                clauses.append(f"{word.upper()} BY {self._listed(read)}")
         self._expect(")")
-        return f"{called} FILTER (WHERE {condition})"
+        return " ".join(clauses)
 
     def _called(self, name: str) -> str:
         if name not in FUNCTIONS or name in _CALLED_OTHERWISE:
