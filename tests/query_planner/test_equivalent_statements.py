@@ -1,0 +1,117 @@
+"""Equivalent spellings of a statement get the same rollup, shards and distribution.
+
+`ACCEL_SPELLING_STATEMENTS` sets the number of statements on each table.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import pytest
+from equivalent_statements import (
+    DIALECTS,
+    SUBJECTS,
+    VARIATIONS,
+    Statement,
+    Subject,
+    random_statement,
+    random_variations,
+)
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.query_planner.plan import QueryPlan
+
+pytestmark = pytest.mark.property
+
+COUNT = int(os.environ.get("ACCEL_SPELLING_STATEMENTS", "50"))
+
+
+class Decisions(NamedTuple):
+    rollups: list[str]
+    shards: list[str]
+    scanned_rows: int | None
+    """This differs if only one of two plans reads the ends of its period from the base rows."""
+    inputs: list[str]
+    """What the other executors send to the coordinator, such as partial results or rows."""
+
+    @classmethod
+    def of(cls, plan: QueryPlan) -> Decisions:
+        inputs = (one.because for one in plan.fragments[0].inputs)
+        return cls(
+            rollups=[used.rollup for used in plan.datasets if used.rollup],
+            shards=[shard for used in plan.datasets for shard in used.content],
+            scanned_rows=plan.verdict.scan_rows,
+            inputs=sorted(re.sub(r"^\w+: | from \d+ executors?$", "", text) for text in inputs),
+        )
+
+
+@pytest.fixture(scope="module")
+def gateway() -> Iterator[PlanningGateway]:
+    with planning_gateway(2, {subject.table: subject.rollups for subject in SUBJECTS}) as found:
+        yield found
+
+
+def cases(subject: Subject) -> Iterator[tuple[Statement, dict[str, set[str]]]]:
+    """Yield statements, each with its variations for every dialect."""
+    rng = random.Random(subject.table)
+    for _ in range(COUNT):
+        yield random_statement(rng, subject), {one: random_variations(rng) for one in DIALECTS}
+
+
+@pytest.mark.parametrize("subject", SUBJECTS, ids=lambda subject: subject.table)
+def test_spelling_does_not_change_the_plan(gateway: PlanningGateway, subject: Subject) -> None:
+    plain, differences = [], {}
+    for statement, spellings in cases(subject):
+        expected = Decisions.of(gateway.plan(statement.text("duckdb")))
+        plain.append(expected)
+        for dialect, variations in spellings.items():
+            plan = gateway.plan(statement.text(dialect, variations), dialect)
+            if Decisions.of(plan) != expected:
+                cause, report = reduced(gateway, statement, dialect, variations, expected)
+                differences[cause] = report
+            if dialect == "duckdb":  # The other dialects have their own types and rounding.
+                rows = gateway.world.relation(plan).fetchall()
+                oracle = gateway.world.plain.sql(statement.text(dialect)).fetchall()
+                assert sorted(rows) == [pytest.approx(row) for row in sorted(oracle)], plan.sql
+    if differences:
+        pytest.fail("\n\n".join(differences.values()), pytrace=False)
+    for decision in zip(*plain, strict=True):
+        assert len(set(map(str, decision))) > 1, "The statements do not exercise a decision."
+
+
+def reduced(
+    gateway: PlanningGateway,
+    statement: Statement,
+    dialect: str,
+    variations: set[str],
+    expected: Decisions,
+) -> tuple[str, str]:
+    """Return the dialect and the fewest variations that change the plan, and a full report."""
+
+    def decisions(chosen: set[str]) -> Decisions:
+        return Decisions.of(gateway.plan(statement.text(dialect, chosen), dialect))
+
+    for variation in sorted(variations):
+        if decisions(variations - {variation}) != expected:
+            variations = variations - {variation}
+    cause = f"{dialect} with {sorted(variations)}"
+    return cause, (
+        f"{cause}:\n{statement.text(dialect, variations)}\n  {decisions(variations)}\n"
+        f"{statement.text('duckdb')}\n  {expected}"
+    )
+
+
+def test_every_variation_is_exercised() -> None:
+    exercised = {
+        variation
+        for subject in SUBJECTS
+        for statement, spellings in cases(subject)
+        for dialect, variations in spellings.items()
+        for variation in variations
+        if statement.text(dialect, variations) != statement.text(dialect, variations - {variation})
+    }
+    assert exercised == set(VARIATIONS)
