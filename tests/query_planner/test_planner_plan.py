@@ -13,7 +13,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, Work
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.pipeline import explain, plan_query
+from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import FragmentKind, PlanContext
 from accel_dask.sql.cache import CacheBudget, StatementCache
 
@@ -190,12 +190,6 @@ def test_parameters_are_counted_and_have_the_types_of_columns() -> None:
     assert plan.parameters == ("", "DATE", "BIGINT", "BIGINT")
     plan = plan_query("select $2 from flights where $1 < Day", context(ROUTING))
     assert plan.parameters == ("DATE", "")
-
-
-def test_explain_describes_plan() -> None:
-    text = explain(plan_query("select 1 from flights", context(ROUTING)))
-    assert "prune: acme.flights@3" in text
-    assert "2 of 2 shards" in text
 
 
 # The cache

@@ -276,7 +276,8 @@ SUBJECTS: Final = (
             (
                 "hourly: date_trunc('hour', started), service; count(*), count(bytes), sum(bytes), "
                 "avg(latency), min(latency), sum(coalesce(bytes, 0)), "
-                "count(CASE WHEN status = 500 THEN 1 END), count(CASE WHEN latency > 8 THEN 1 END), "
+                "count(CASE WHEN status = 500 THEN 1 END), "
+                "count(CASE WHEN latency > 8 THEN 1 END), "
                 "count(CASE WHEN bytes BETWEEN 10 AND 500 THEN 1 END)"
             ),
         ),
@@ -321,8 +322,6 @@ class Statement:
     def text(self, dialect: str, variations: Set[str] = frozenset()) -> str:
         if not self.keys:  # Over no rows, a sum is NULL and a count is 0.
             variations = variations - {"sum for count"}
-        if _total in self.measures:  # DuckDB does not infer the keys next to a window function.
-            variations = variations - {"group by all"}
         w = Writer(self.subject.table, dialect, variations)
         items = [item(w) for item in (*self.keys, *self.measures)]
         has_aliases = not w.has("no result aliases")

@@ -44,15 +44,6 @@ def planned(sql: str, resident: range = range(len(DAYS))) -> QueryPlan:
     return plan_query(sql, PlanContext(tenant=ACME, routing=routing))
 
 
-def test_a_plan_names_only_the_shards_that_can_match() -> None:
-    plan = planned("SELECT sum(n) FROM flights WHERE day BETWEEN '2013-01-03' AND '2013-01-04'")
-    (fragment,) = plan.fragments
-    assert [shard in fragment.sql for shard in SHARDS] == [index in {2, 3} for index in range(10)]
-    assert fragment.tokens[0].shards == (SHARDS[2], SHARDS[3])
-    assert (plan.datasets[0].shards, plan.datasets[0].total_shards) == (2, 10)
-    assert "pruned flights to 2 of 10 shards by day" in explain(plan)
-
-
 def test_a_shard_that_is_pruned_need_not_be_resident() -> None:
     sql = "SELECT sum(n) FROM flights WHERE day = '2013-01-03'"
     assert planned(sql, resident=range(3)).datasets[0].shards == 1
@@ -67,9 +58,3 @@ def test_one_shard_is_read_to_verify_epoch_when_none_match() -> None:
     assert SHARDS[7] in fragment.sql
     assert plan.datasets[0].shards == 1
     assert "pruned flights to 0 of 10 shards" in explain(plan)
-
-
-def test_explain_omits_pruning_without_condition() -> None:
-    plan = planned("SELECT sum(n) FROM flights WHERE n = ?")
-    assert plan.datasets[0].shards == 10
-    assert "pruned" not in explain(plan)

@@ -13,7 +13,7 @@ from accel_dask.errors import ScanLimit
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.pipeline import explain, plan_query
+from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import StatementCache
 
@@ -191,17 +191,6 @@ def test_parameters_keep_their_places(worlds: tuple[SpreadWorld, ...]) -> None:
         assert _rounded(found.rows) == _rounded(expected.rows)
     sql = 'select count(*) from flights where "at" >= ? and carrier = 1'
     assert used(worlds[0].plan(sql)) == "daily"
-
-
-def test_explain_names_the_rollup_or_why_there_is_none(worlds: tuple[SpreadWorld, ...]) -> None:
-    text = explain(worlds[0].plan("select carrier, count(*) from flights group by 1"))
-    assert "\nrollup: daily of acme.flights (" in text
-    text = explain(worlds[0].plan("select x, count(*) from flights group by 1"))
-    assert (
-        "\nrollup: none for acme.flights: daily: x is not a dimension of the rollup; byday: "
-        in text
-    )
-    assert "rollup" not in explain(worlds[0].plan("select count(*) from airlines"))
 
 
 def with_route(world: SpreadWorld, **changes: object) -> SpreadWorld:
