@@ -512,8 +512,6 @@ class ScanLimit(LimitExceeded):
 
     This is set only if the query was rejected for reading too many shards that are not in memory.
     """
-    is_gather: bool = False
-    """Whether the limit is on the data that is transferred between executors."""
 
 
 class MemoryLimit(LimitExceeded):

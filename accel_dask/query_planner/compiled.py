@@ -113,9 +113,6 @@ class CompiledQuery:
     ) -> tuple[list[Scan], list[str]]:
         """Return the shards that the statement must read, and notes for EXPLAIN; see `prune`."""
         tables = self.names.parsed.tables
-        if not context.reads_rows:
-            pairs = zip(tables, routes, strict=True)
-            return [Scan(reference=table, route=one, shards=()) for table, one in pairs], []
         filters = [(found.pruning, values) for _, found, values in arguments.filters]
         return prune([(self._pruning, arguments.values), *filters], tables, routes, context.only)
 

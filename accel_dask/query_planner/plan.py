@@ -30,8 +30,6 @@ class PlanContext:
     """The limits that the client set for this query. `quota` already includes them."""
     use_rollups: bool = True
     """Whether the plan can read rollups instead of the datasets' rows."""
-    reads_rows: bool = True
-    """If False, every table is taken to be empty, so that the plan only validates the statement."""
     seed: str = ""
     """A string that is hashed to decide the order in which executors are tried.
 

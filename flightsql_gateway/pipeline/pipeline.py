@@ -10,20 +10,16 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 import pyarrow as pa
-from msgspec import structs
 
 from accel_dask.errors import (
     AccelError,
     AdmissionError,
     DeadlineExceeded,
     InvalidQuery,
-    MemoryLimit,
     QueryCancelled,
     QueryError,
     ResourceExhausted,
     RoutingError,
-    RowLimit,
-    ScanLimit,
     StaleEpoch,
     UnsupportedQuery,
 )
@@ -50,7 +46,6 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, NamedQueries
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
-from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.result import QueryResult
@@ -68,9 +63,6 @@ from flightsql_gateway.routing.transactions import Transactions
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 D = TypeVar("D")
-_WITHOUT_ROWS: Final = Options(
-    reads_rows=False, use_rollups=False, may_fall_back=False, is_rate_limited=False
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,8 +155,7 @@ class Pipeline:
             try:
                 return self._run_authorized(running)
             except QueryError as error:
-                is_redacted = query.is_protected and not isinstance(error, DeadlineExceeded)
-                if is_redacted or _may_be_gather_limit(error, running.record.plan):
+                if query.is_protected and not isinstance(error, DeadlineExceeded):
                     running.release_slot()
                     self._check_without_data(query, running.has_ended)
                 raise
@@ -340,18 +331,14 @@ class Pipeline:
         return running.result(self._fall_back(running, fallback))
 
     def _check_without_data(self, query: Query, is_cancelled: Callable[[], bool]) -> None:
-        """Raise an error if a failed statement is also invalid on empty tables.
+        """Raise an error if a restricted user's failed statement is also invalid on empty tables.
 
-        That error does not depend on how the real tables are stored. It can also be shown in full
-        to a restricted user, whereas the original error is about SQL that we generated from hidden
-        columns and statistics.
+        The original error is redacted, because it is about SQL that we generated from hidden
+        columns and statistics. The error on empty tables can be shown in full. It also does not
+        depend on how the real tables are stored.
         """
         try:
-            if query.is_protected:
-                empty = self.access.without_data(query, self.routing.current(), is_cancelled)
-            else:
-                options = replace(_WITHOUT_ROWS, pins=query.options.pins)
-                empty = structs.replace(query, options=options, describe_only=True)
+            empty = self.access.without_data(query, self.routing.current(), is_cancelled)
             self.run(empty, is_cancelled).close()
         except (InvalidQuery, UnsupportedQuery) as error:
             raise error.public() from None
@@ -464,14 +451,3 @@ class Pipeline:
         running.release_slot()
         plan = local_plan(query.sql, tenant, running.quota, "catalog", rows.num_rows)
         return LocalStream(replace(plan, parameters=("",) * parameter_count), rows)
-
-
-def _may_be_gather_limit(error: QueryError, plan: QueryPlan | None) -> bool:
-    """Return whether a query might have failed because it gathered too much data.
-
-    The coordinator binds a statement only after it has gathered the rows. An invalid statement,
-    which usually cannot be aggregated in parts, can therefore exceed a limit first.
-    """
-    if isinstance(error, RowLimit | MemoryLimit):
-        return plan is not None and bool(plan.fragments[0].inputs)
-    return isinstance(error, ScanLimit) and error.is_gather

@@ -223,7 +223,6 @@ class Planner:
             quota=lowered(table.quota_of(tenant), limits),
             requested_limits=limits,
             use_rollups=query.options.use_rollups,
-            reads_rows=query.options.reads_rows,
             avoid=avoid,
             only=query.options.shard,
             has_definitions=query.is_rewritten,

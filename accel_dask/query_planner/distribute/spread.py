@@ -221,7 +221,7 @@ def _check_gather_limits(
         rows, size = map(sum, zip(*gathered.values(), strict=True))
         if rows > limits.max_gather_rows or size > limits.max_gather_bytes:
             reason = exchange.reason or "the table cannot be aggregated on its executors"
-            error = ScanLimit(
+            raise ScanLimit(
                 f"The query must gather {rows:,} rows (at least {size:,} bytes) from several "
                 f"executors onto one, which exceeds a limit. The limits of tenant {context.tenant} "
                 f"are {limits.max_gather_rows:,} rows (max_gather_rows) and "
@@ -229,5 +229,3 @@ def _check_gather_limits(
                 f"{scan.reference.table} are gathered because {reason}. Filter that table, or "
                 "aggregate it in a subquery."
             )
-            error.is_gather = True
-            raise error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cached_property
@@ -19,8 +18,6 @@ from accel_dask.sql.types import Kind, Type
 _TEXT_WIDTH: Final = 4
 _UNRESOLVED, _IGNORED = 0, 1
 """Values that stand in for the ID of a table's node."""
-_MAX_MISSPELLED: Final = 3
-"""The number of unknown names for which similar columns are kept. Comparing names is slow."""
 
 
 class UsedColumns:
@@ -53,16 +50,6 @@ class UsedColumns:
                 seen.add(span)
         return references
 
-    @cached_property
-    def _unknown(self) -> list[str]:
-        """The first few unqualified names that are not a column, an alias or a table."""
-        names = (
-            folded(column.name)[:64]
-            for column, joined in self._bindings.columns.values()
-            if not (column.table or joined.may_have(folded(column.name)) or joined.find(column))
-        )
-        return [*dict.fromkeys(names)][:_MAX_MISSPELLED]
-
     def of(self, scan: Scan) -> tuple[Column, ...]:
         """Return the columns that the query uses from the table of `scan`, in table order.
 
@@ -76,16 +63,7 @@ class UsedColumns:
         is_row = _UNRESOLVED in self._references.get(folded(node.alias_or_name), ())
         if is_row or id(node) in self._bindings.whole or not self._bindings.is_complete:
             return columns
-        # DuckDB's error for an unknown name can suggest only the columns that are selected here.
-        own = [folded(column.name) for column in columns]
-        similar = {
-            name for unknown in self._unknown for name in difflib.get_close_matches(unknown, own)
-        }
-        used = tuple(
-            column
-            for column, name in zip(columns, own, strict=True)
-            if name in similar or self._is_used(name, id(node))
-        )
+        used = tuple(column for column in columns if self._is_used(folded(column.name), id(node)))
         return used or (min(columns, key=lambda column: least_width(column.type)),)
 
     def _is_used(self, name: str, table: int) -> bool:

@@ -86,8 +86,6 @@ class Options:
     """The W3C trace context of the client's span, or empty."""
     is_rate_limited: bool = True
     """Whether the query counts against its user's rate limit. A client cannot set this option."""
-    reads_rows: bool = True
-    """See `PlanContext.reads_rows`. A client cannot set this option."""
     known_versions: frozenset[str] = frozenset()
     """The versions of the result that the client already has; see `result_version`.
 
