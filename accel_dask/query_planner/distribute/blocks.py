@@ -21,34 +21,33 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.aggregates import (
-    Aggregate,
-    aggregate_of,
     aggregates_in_subquery,
 )
 from accel_dask.sql.bind.identity import identity
 from accel_dask.sql.bind.nodes import (
     bare,
+    clauses_of,
     count_of,
     has_only,
     is_joined_list,
+    limit_of,
     own_nodes,
     unparenthesized,
 )
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import calls_in, distinct_argument, function_of, row_of
+from accel_dask.sql.calls import calls_in, row_of
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import IS_PLUS, called
+from accel_dask.sql.tree import called
 
 _CLAUSE_LIST: Final = """
 distinct expressions from_ group having joins limit offset order qualify where
 """
 _CLAUSES: Final = frozenset(_CLAUSE_LIST.split())
 _SOURCE_CLAUSES: Final = _CLAUSES | {"windows"}
-_MAX_DISTINCT: Final = 2
 _NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
     exp.Explode,
@@ -78,21 +77,6 @@ class BlockKind(Enum):
     """Each executor evaluates only FROM and WHERE, and the coordinator evaluates the rest."""
 
 
-@dataclass(frozen=True, slots=True)
-class AggregateCall:
-    """An aggregate call in a SELECT that is split across executors."""
-
-    node: exp.Expr
-    phases: Aggregate | None
-    """The SQL for the partial and the final aggregation.
-
-    It is None for a DISTINCT aggregate such as `count(DISTINCT x)`. The executors then group by `x`
-    instead.
-    """
-    argument: int = -1
-    """For a DISTINCT aggregate, the index of its argument in `Block.keys`."""
-
-
 @dataclass(slots=True)
 class Block:
     """A SELECT that is split across executors. Each executor reads its own shards of one table."""
@@ -105,12 +89,6 @@ class Block:
     kind: BlockKind = BlockKind.ROWS
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
-    hidden: int = 0
-    """The number of extra grouping keys, at the end of `keys`, that DISTINCT aggregates need.
-
-    For example, `count(DISTINCT x)` adds the key `x`, which is not in the query's GROUP BY.
-    """
-    calls: list[AggregateCall] = field(default_factory=list)
     limit: int | None = None
     """The maximum number of rows needed from each executor: the sum of LIMIT and OFFSET."""
 
@@ -154,11 +132,12 @@ class BlockReader:
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
         """
-        block = self._rows_of(select, _CLAUSES, _row_parts(select))
-        self._check_deterministic(_clauses(select))
+        parts = [*source_parts(select), *select.expressions]
+        block = self._rows_of(select, _CLAUSES, parts)
+        self._check_deterministic([*select.iter_expressions()])
         self._check_functions(select)
-        self._check_subqueries(_row_parts(select))
-        self._check_columns(block, _row_parts(select))
+        self._check_subqueries(parts)
+        self._check_columns(block, parts)
         if aggregates_in_subquery(select, self._names):
             raise NotMergeable("a subquery aggregates rows of the outer query")
         self._read_groups(block)
@@ -173,7 +152,7 @@ class BlockReader:
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
         """
-        parts = _clauses(select)
+        parts: list[exp.Expr] = [*select.iter_expressions()]
         block = self._rows_of(select, _CLAUSES, parts)
         table = block.spread.reference.node
         partitions = partitioning_columns(table, block.scope)
@@ -297,7 +276,7 @@ class BlockReader:
     def _read_groups(self, block: Block) -> None:
         select = block.select
         values = value_parts(select)
-        calls = [node for part in values for node in calls_in(part)]
+        calls = any(any(calls_in(part)) for part in values)
         windows = any(isinstance(node, exp.Window) for part in values for node in own_nodes(part))
         group = select.args.get("group")
         if group is None and not calls and not select.args.get("having"):
@@ -313,40 +292,12 @@ class BlockReader:
             raise NotMergeable("a grouping key contains * or a window function")
         if any(key.find(exp.Placeholder) for key in block.keys):
             raise NotMergeable("the query groups by a parameter")
-        for node in calls:
-            self._read_call(block, node)
-
-    def _read_call(self, block: Block, node: exp.Expr) -> None:
-        argument = distinct_argument(node)
-        if argument is not None:
-            first = len(block.keys) - block.hidden
-            hidden = [identity(key, block.scope) for key in block.keys[first:]]
-            if (wanted := identity(argument, block.scope)) not in hidden:
-                hidden.append(wanted)
-                block.keys.append(argument)
-                block.hidden += 1
-            if block.hidden > _MAX_DISTINCT:
-                raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
-            position = first + hidden.index(wanted)
-            block.calls.append(AggregateCall(node, None, position))
-            return
-        phases = aggregate_of(node, self._names.type_of)
-        if phases is None:
-            raise NotMergeable(f"{called(function_of(node))} needs all rows at once")
-        block.calls.append(AggregateCall(node, phases))
 
     def _read_limit(self, block: Block) -> None:
-        total = 0
-        for clause in ("limit", "offset"):
-            node = block.select.args.get(clause)
-            if node is None:
-                continue
-            count = count_of(node)
-            if count is None:
-                raise NotMergeable(f"the value of {clause.upper()} is not an integer literal")
-            total += count
-        if block.select.args.get("limit") is not None:
-            block.limit = total
+        for clause in clauses_of(block.select, "limit", "offset"):
+            if count_of(clause) is None:
+                raise NotMergeable(f"the value of {clause.key.upper()} is not an integer literal")
+        block.limit = limit_of(block.select)
 
 
 def span_of(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
@@ -438,34 +389,17 @@ def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
 
 def from_clauses(select: exp.Select) -> list[exp.Expr]:
     """Return the FROM and JOIN clauses of `select`."""
-    return [*filter(None, (select.args.get("from_"), *(select.args.get("joins") or ())))]
+    return clauses_of(select, "from_", "joins")
 
 
 def source_parts(select: exp.Select) -> list[exp.Expr]:
     """Return the FROM, JOIN and WHERE clauses of `select`."""
-    where = select.args.get("where")
-    return from_clauses(select) if where is None else [*from_clauses(select), where]
-
-
-def _row_parts(select: exp.Select) -> list[exp.Expr]:
-    """Return the select-list items and the FROM, JOIN and WHERE clauses of `select`."""
-    return [*source_parts(select), *select.expressions]
-
-
-def _clauses(select: exp.Select) -> list[exp.Expr]:
-    """Return the select list and all clauses of `select`."""
-    clauses = [value for value in select.args.values() if isinstance(value, exp.Expr)]
-    return [*select.expressions, *(select.args.get("joins") or ()), *clauses]
+    return clauses_of(select, "from_", "joins", "where")
 
 
 def value_parts(select: exp.Select) -> list[exp.Expr]:
-    """Return the select-list items and the HAVING, QUALIFY and ORDER BY clauses of `select`.
-
-    These are the clauses where aggregates can occur.
-    """
-    names = ("having", "qualify", "order")
-    clauses = [select.args[name] for name in names if select.args.get(name)]
-    return [*select.expressions, *clauses]
+    """Return the select-list items and the clauses of `select` in which aggregates can occur."""
+    return clauses_of(select, "expressions", "having", "qualify", "order")
 
 
 def _is_set(element: exp.Expr) -> bool:
@@ -477,10 +411,8 @@ def group_elements(group: exp.Expr) -> Iterator[exp.Expr]:
     """Yield the elements of GROUP BY, including those inside grouping sets."""
     pending = list(group.expressions)
     while pending:
-        element = pending.pop(0)
+        element = unparenthesized(pending.pop(0))
         if _is_set(element):
             pending = [*element.expressions, *pending]
-        elif isinstance(element, exp.Paren) and IS_PLUS not in element.meta:
-            pending.insert(0, element.this)
         else:
             yield element

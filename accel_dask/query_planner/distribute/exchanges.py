@@ -40,7 +40,7 @@ from accel_dask.query_planner.distribute.gathering import (
     may_be_distinct,
 )
 from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
-from accel_dask.query_planner.distribute.merge import Merge, merge_edits, part_sql, prepare
+from accel_dask.query_planner.distribute.merge import Merge
 from accel_dask.query_planner.distribute.samples import sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.distribute.templates import Placeholders, Template
@@ -48,7 +48,7 @@ from accel_dask.query_planner.distribute.ties import tie_edits
 from accel_dask.query_planner.plan import Series
 from accel_dask.query_planner.series import guard_edits
 from accel_dask.sql.bind.columns import UsedColumns, least_width
-from accel_dask.sql.bind.nodes import conjuncts_of, opaque_part, own_select
+from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of, opaque_part, own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
@@ -137,16 +137,17 @@ class _Splitter:
 
     def split(self) -> Distribution:
         merges = self._find_merges()
-        merged = {id(scan) for one in merges for scan in (one.block.spread, *one.block.others)}
+        blocks = [merge.block for merge, _ in merges]
+        merged = {id(scan) for block in blocks for scan in (block.spread, *block.others)}
         self._add_tables([scan for scan in self._names.scans.values() if id(scan) not in merged])
         # Inner blocks are found after their enclosing blocks but must be rewritten first.
-        for merge in reversed(merges):
-            self._add_merge(merge)
-        replaced = frozenset(id(merge.block.select) for merge in merges)
+        for merge, reason in reversed(merges):
+            self._add_merge(merge, reason)
+        replaced = frozenset(id(block.select) for block in blocks)
         self._text.edits.extend(order_edits(self._text, self._names, replaced))
         return Distribution(self._placeholders.template(self._text.all()), tuple(self._exchanges))
 
-    def _find_merges(self) -> list[Merge]:
+    def _find_merges(self) -> list[tuple[Merge, str]]:
         reader = BlockReader(
             self._text, self._names, self._spread, self._everywhere, self._disjoint
         )
@@ -170,13 +171,13 @@ class _Splitter:
                         for table in clause.find_all(exp.Table):
                             self._gather_reasons.setdefault(id(table), str(reason))
                 else:
-                    pending += _coordinator_clauses(merges[-1].block)
+                    pending += _coordinator_clauses(merges[-1][0].block)
                     continue
             pending += node.iter_expressions()
         return merges
 
-    def _merge(self, reader: BlockReader, select: exp.Select) -> Merge:
-        """Return the cheapest way to split `select` across several executors.
+    def _merge(self, reader: BlockReader, select: exp.Select) -> tuple[Merge, str]:
+        """Return the cheapest way to split `select`, and the `Exchange.reason` for it.
 
         Raises:
             NotMergeable: If it cannot be split. The message gives the reason.
@@ -186,30 +187,14 @@ class _Splitter:
         reasons: list[NotMergeable] = []
         for read in (reader.read_complete, reader.read, reader.read_source):
             try:
-                merge = prepare(read(select), self._text, self._names)
+                merge = Merge(
+                    read(select), self._text, self._names, self._columns, self._placeholders
+                )
             except NotMergeable as reason:
                 reasons.append(reason)
             else:
-                merge.why = str(reasons[1]) if len(reasons) > 1 else ""
-                is_of_rows = merge.block.kind is BlockKind.ROWS and not merge.order
-                merge.is_distinct = is_of_rows and is_for_existence(merge.block.spread, self._names)
-                merge.enough_rows = None if merge.is_distinct else self._enough_of(merge.block)
-                return merge
+                return merge, str(reasons[1]) if len(reasons) > 1 else ""
         raise reasons[1]
-
-    def _enough_of(self, block: Block) -> int | None:
-        """Return the number of rows needed to satisfy the LIMIT of `block`.
-
-        Return None if the coordinator needs all rows from the executors.
-        """
-        select = block.select
-        are_result_rows = {
-            BlockKind.ROWS: True,
-            BlockKind.COMPLETE: not select.args.get("distinct"),
-            BlockKind.SOURCE: is_projection(select),
-            BlockKind.GROUPS: False,
-        }
-        return enough_rows(select) if are_result_rows[block.kind] else None
 
     def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
         """Return how many rows the LIMIT needs from `scan`, or None if it needs all rows.
@@ -228,24 +213,23 @@ class _Splitter:
             return None
         return enough_rows(select)
 
-    def _add_merge(self, merge: Merge) -> None:
+    def _add_merge(self, merge: Merge, reason: str) -> None:
         """Rewrite a SELECT so that it merges the partial results of the executors."""
-        block, template = merge.block, self._placeholders.template
-        sql = part_sql(merge, self._text, self._placeholders, self._columns)
+        block, sql, template = merge.block, merge.part_sql, self._placeholders.template
         is_whole = block.kind is BlockKind.SOURCE and len(source_parts(block.select)) == 1
         rows = self._add_exchange(
             Exchange(
                 table=self._placeholders.index(block.spread),
                 part=template(sql),
                 local=template(sql if merge.part_limit is None else f"({sql})"),
-                columns=", ".join(column.received for column in merge.columns),
+                columns=merge.received,
                 kind=block.kind.value,
-                reason=merge.why,
+                reason=reason,
                 enough_rows=merge.enough_rows,
                 row_bytes=merge.width if is_whole and merge.enough_rows is None else None,
             )
         )
-        self._text.edits.extend(merge_edits(merge, self._text, rows))
+        self._text.edits.extend(merge.edits(rows))
 
     def _add_tables(self, scans: list[Scan]) -> None:
         """Replace each table in `scans` with its local shards and any rows from other executors."""
@@ -316,8 +300,7 @@ def _coordinator_clauses(block: Block) -> list[exp.Expr]:
     """
     select = block.select
     if block.kind is BlockKind.GROUPS:
-        names = ("having", "qualify", "order")
-        return [select.args[name] for name in names if select.args.get(name) is not None]
+        return clauses_of(select, "having", "qualify", "order")
     if block.kind is BlockKind.SOURCE:
         done = {id(part) for part in source_parts(select)}
         return [part for part in select.iter_expressions() if id(part) not in done]

@@ -11,7 +11,6 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.blocks import (
     Block,
     NotMergeable,
-    source_parts,
     span_of,
 )
 from accel_dask.sql.bind.columns import least_width
@@ -110,26 +109,25 @@ class SourceWriter:
         self._text = text
         self._names = names
         self._known: dict[Key, str] = {}
-        self.columns: list[tuple[str, tuple[int, int]]] = []
-        """The columns that each executor returns.
-
-        Each element is (column name, position of the column's expression in the SQL text).
-        """
+        self.columns: dict[str, exp.Expr] = {}
+        """The columns that each executor returns, by their names in its result."""
         self.edits: list[Edit] = []
 
-    def write(self) -> None:
-        """Fill in `columns` and `edits`.
+    def write(self) -> list[str]:
+        """Fill in `columns` and `edits`, and return the quoted names of the result columns.
 
         Raises:
             NotMergeable: If a column or its name cannot be preserved.
         """
-        items = self._block.select.expressions
-        check_order(self._block, [self._write_item(item) for item in items])
-        for clause in self._clauses():
-            self._replace(clause, is_item=isinstance(clause, exp.Group | exp.Distinct))
+        select = self._block.select
+        names = [self._write_item(item) for item in select.expressions]
+        for clause in select.iter_expressions():
+            if clause.arg_key not in {"expressions", "from_", "joins", "where"}:
+                self._replace(clause, is_item=isinstance(clause, exp.Group | exp.Distinct))
         fields = [key for key in self._known if "\0" in key[1]]
         if any((source, name.partition("\0")[0]) in self._known for source, name in fields):
             raise NotMergeable("the query uses both a struct and one of its fields")
+        return names
 
     @property
     def width(self) -> int:
@@ -142,16 +140,6 @@ class SourceWriter:
         names = {column for source, column in self._known if source == name}
         used = [column for column in spread.route.columns if folded(column.name) in names]
         return sum(least_width(column.type) for column in used)
-
-    def _clauses(self) -> Iterator[exp.Expr]:
-        """Yield the DISTINCT ON clause, and every clause that comes after WHERE."""
-        select, before = self._block.select, source_parts(self._block.select)
-        for name, value in select.args.items():
-            if name in {"expressions", "joins"}:
-                continue
-            for clause in value if isinstance(value, list) else [value]:
-                if isinstance(clause, exp.Expr) and not any(clause is one for one in before):
-                    yield clause
 
     def _write_item(self, item: exp.Expr) -> str:
         """Rewrite a select-list item and return its quoted name."""
@@ -201,7 +189,7 @@ class SourceWriter:
         if key not in self._known:
             # The executor strips this prefix from error messages, so users see the column's name.
             self._known[key] = quoted(f"{_COLUMN}{len(self.columns)}:{node.name}")
-            self.columns.append((self._known[key], span))
+            self.columns[self._known[key]] = node
         self.edits.append(Edit(start=span[0], end=span[1], replacement=self._known[key]))
 
 

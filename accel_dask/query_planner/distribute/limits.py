@@ -9,7 +9,7 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import count_of, has_only, own_select
+from accel_dask.sql.bind.nodes import clauses_of, has_only, limit_of, own_select
 from accel_dask.sql.calls import row_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.tree import ParsedQuery
@@ -26,10 +26,8 @@ def enough_rows(query: exp.Expr) -> int | None:
     """
     node: exp.Expr | None = query
     while node is not None and not node.args.get("order"):
-        clauses = [node.args[name] for name in ("limit", "offset") if node.args.get(name)]
-        if clauses:
-            counts = [count for count in map(count_of, clauses) if count is not None]
-            return sum(counts) if node.args.get("limit") and len(counts) == len(clauses) else None
+        if clauses_of(node, "limit", "offset"):
+            return limit_of(node)
         node = _reader_of(node)
     return None
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.sql.bind.nodes import unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.types import VARCHAR, Kind
@@ -71,7 +72,8 @@ class _Reader:
 
     def __init__(self, names: Names, is_own: Callable[[exp.Expr], bool]) -> None:
         """Create a reader for one table. `is_own` recognizes the columns of that table."""
-        self._type_of, self._is_own = names.type_of, is_own
+        self._type_of = names.type_of
+        self._is_own: Callable[[exp.Expr], bool] = lambda node: is_own(unparenthesized(node))
 
     def can_push_down(self, node: exp.Expr) -> bool:
         """Return whether the condition `node` can be pushed down to the table.
@@ -97,7 +99,7 @@ class _Reader:
             )
         if isinstance(node, exp.Like | exp.ILike):
             is_text = self._is_own(node.this) and self._type_of(node.this) == VARCHAR
-            return is_text and isinstance(node.expression, exp.Literal)
+            return is_text and isinstance(unparenthesized(node.expression), exp.Literal)
         return False
 
     def _compares(self, column: exp.Expr, values: list[exp.Expr]) -> bool:

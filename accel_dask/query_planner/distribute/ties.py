@@ -19,7 +19,7 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery
 from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.sql.bind.nodes import count_of, unparenthesized
+from accel_dask.sql.bind.nodes import limit_of, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -167,7 +167,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     Return None for any other query.
     """
     args = select.args
-    order, rows = args.get("order"), _rows(select)
+    order, rows = args.get("order"), limit_of(select)
     source = args["from_"].this if args.get("from_") is not None else None
     scan = names.scans.get(id(source))
     if (
@@ -202,14 +202,6 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     key = folded(column.name)
     name = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(key)}"
     return FirstRows(scan, name, key, ordered, rows, where)
-
-
-def _rows(select: exp.Select) -> int | None:
-    """Return the sum of LIMIT and OFFSET, or None if they are not integer literals."""
-    clauses = [select.args[name] for name in ("limit", "offset") if select.args.get(name)]
-    counts = [count for count in map(count_of, clauses) if count is not None]
-    is_plain = select.args.get("limit") is not None and len(counts) == len(clauses)
-    return sum(counts) if is_plain else None
 
 
 def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:

@@ -46,6 +46,18 @@ def count_of(clause: exp.Expr) -> int | None:
     return int(value.name) if value.name.isdigit() else None
 
 
+def limit_of(query: exp.Expr) -> int | None:
+    """Return the sum of LIMIT and OFFSET, or None without a LIMIT or if a count is no literal."""
+    counts = [count_of(clause) for clause in clauses_of(query, "limit", "offset")]
+    return sum(filter(None, counts)) if query.args.get("limit") and None not in counts else None
+
+
+def clauses_of(query: exp.Expr, *names: str) -> list[exp.Expr]:
+    """Return the clauses or list elements that `query` has under sqlglot's argument `names`."""
+    values = (query.args.get(name) or [] for name in names)
+    return [part for value in values for part in (value if isinstance(value, list) else [value])]
+
+
 def bare(item: exp.Expr) -> exp.Expr:
     """Return a select-list item without its alias."""
     return item.this if isinstance(item, exp.Alias) else item
