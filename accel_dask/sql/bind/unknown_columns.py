@@ -22,7 +22,7 @@ from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 _BUILT_IN: Final = CLOCK_WORDS | SESSION_WORDS | {"alias", "rowid"}
 _GENERATED: Final = ("unnamed_", "unnest", "values")
 """The prefixes of the names that DuckDB gives to tables without an alias."""
-_OWN_RULES: Final = (exp.Columns, exp.Comprehension, exp.Lambda, exp.Pivot, exp.Star)
+_OWN_RULES: Final = (exp.Collate, exp.Columns, exp.Comprehension, exp.Lambda, exp.Pivot, exp.Star)
 """The nodes inside which a name need not refer to a column."""
 _ON_INPUT: Final = frozenset(["expressions", "from_", "joins", "where"])
 _ON_OUTPUT: Final = frozenset(["distinct", "group", "having", "order", "qualify"])
