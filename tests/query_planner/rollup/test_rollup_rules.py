@@ -134,8 +134,7 @@ sum(a.kind + x) is not a measure | select sum(a.kind + x) from flights f join ai
 correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier)
 carrier is a column of several tables | select carrier, count(*) from flights f, airlines a where f.carrier = a.carrier group by f.carrier, 1
 random function | select count(*) from flights where random() < 2
-name nope | select nope, count(*) from flights group by 1
-name nope | select f.nope, count(*) from flights f group by 1
+name f | select f, count(*) from flights f group by 1
 y is not a dimension | select s.y, count(*) from flights group by 1
 dot syntax | select (s).y, count(*) from flights group by 1
 count has additional arguments | select count(distinct carrier order by carrier) from flights
