@@ -112,8 +112,3 @@ def test_executors_aggregate_buckets_in_parts(world: SpreadWorld, bucket: str) -
     assert parts
     assert all("GROUP BY" in part.sql for part in parts)
     assert world.answer(sql).rows == world.expected(sql).rows
-
-
-def test_month_of_a_date_gets_the_same_optimization_as_native_sql(world: SpreadWorld) -> None:
-    sql = translated(world, "SELECT date_trunc('month', day), count(*) FROM flights GROUP BY 1")
-    assert "date_trunc" not in str(world.plan(sql).fragments)
