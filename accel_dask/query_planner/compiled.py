@@ -171,6 +171,7 @@ class CompiledQuery:
             rollups=tuple(dict.fromkeys([*rollups, *why_not])),
             not_repeatable=self._not_repeatable,
             statement=self._bound,
+            filtered=frozenset([(n, name) for n, names in filtered.items() for name in names]),
         )
 
     def _printer(self, chosen: Mapping[int, Choice], compile_lock: Turn) -> Printer:

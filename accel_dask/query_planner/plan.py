@@ -208,6 +208,8 @@ class QueryPlan:
     """The reason why two runs on the same data could give different results, or '' if none."""
     statement: Names | None = field(default=None, repr=False, compare=False)
     """The bound statement. All plans from one compilation share this object."""
+    filtered: frozenset[tuple[int, str]] = field(default=frozenset(), repr=False, compare=False)
+    """The columns of the filters that were compiled apart from `statement`; see `Filter`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -30,6 +30,7 @@ from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import TableRequirement, bound_requirements
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.cache import Memo
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.log_privacy import without_text
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -63,10 +64,16 @@ The limit keeps the records that list these rollups small enough for one etcd tr
 """
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
+_MAX_COMBINATIONS: Final = 32
+"""The number of combinations of filters for which a statement's requirements are kept."""
+
+_Filtered = frozenset[tuple[int, str]]
+_Requirements = tuple[TableRequirement, ...]
 
 
 class _Run(NamedTuple):
     statement: ref[Names]
+    filtered: _Filtered
     cpu_ms: float
     rollups: tuple[tuple[DatasetId, str], ...]
     """The rollups that the query read, as pairs of a dataset and its rollup names."""
@@ -95,7 +102,7 @@ class _TenantQueries:
     cannot push them out of the sample.
     """
     others: _Queue = field(default_factory=_Queue)
-    analyzed: WeakKeyDictionary[Names, tuple[TableRequirement, ...]] = field(
+    analyzed: WeakKeyDictionary[Names, Memo[_Filtered, _Requirements]] = field(
         default_factory=WeakKeyDictionary
     )
     """The requirements of each statement, for as long as its compilation is cached."""
@@ -115,7 +122,7 @@ class _Sample:
     weight: float
     """Each query in the sample represents this many executed queries."""
     waiting: list[tuple[Names, list[_Run]]] = field(default_factory=list)
-    analyzed: list[tuple[tuple[TableRequirement, ...], list[_Run]]] = field(default_factory=list)
+    analyzed: list[tuple[_Requirements, list[_Run]]] = field(default_factory=list)
 
 
 class WorkloadSampler:
@@ -141,7 +148,7 @@ class WorkloadSampler:
         if is_large and plan.statement is not None and len(plan.sql) <= MAX_LENGTH:
             queries = self._tenants[plan.tenant]
             queue = queries.others if rollups else queries.scans
-            queue.runs.append(_Run(ref(plan.statement), cpu_ms, rollups))
+            queue.runs.append(_Run(ref(plan.statement), plan.filtered, cpu_ms, rollups))
             queue.count += 1
             queue.unpaid_ms += cpu_ms
 
@@ -212,24 +219,27 @@ class WorkloadSampler:
         while unfinished := [sample for sample in own if sample.waiting]:
             for sample in unfinished:
                 statement, group = sample.waiting.pop()
-                if (found := _reportable(statement, tenant, routing)) is not None:
-                    queries.analyzed[statement] = found
+                filtered = group[0].filtered
+                if (found := _reportable(statement, filtered, tenant, routing)) is not None:
+                    known = queries.analyzed.setdefault(statement, Memo(_MAX_COMBINATIONS))
+                    known.put(filtered, found)
                 sample.analyzed.append((found or (), group))
                 yield True
 
     def _sample(self, queue: _Queue, queries: _TenantQueries) -> _Sample:
         """Empty `queue`. Count the queries that have a cached analysis, and return the others."""
         runs, weight = queue.take()
-        groups: dict[Names, list[_Run]] = {}
+        groups: dict[tuple[Names, _Filtered], list[_Run]] = {}
         for run in runs:
             if (statement := run.statement()) is not None:
-                groups.setdefault(statement, []).append(run)
+                groups.setdefault((statement, run.filtered), []).append(run)
             for dataset, names in run.rollups:
                 if read := [n for n in names.split(", ") if n.startswith(AUTOMATIC_PREFIX)]:
                     self._read.setdefault(dataset, set()).update(read)
         sample = _Sample(weight)
-        for statement, group in groups.items():
-            if (requirements := queries.analyzed.get(statement)) is None:
+        for (statement, filtered), group in groups.items():
+            known = queries.analyzed.get(statement)
+            if known is None or (requirements := known.get(filtered)) is None:
                 sample.waiting.append((statement, group))
             else:
                 self._count(requirements, group, weight)
@@ -246,7 +256,7 @@ class WorkloadSampler:
 
     def _count(
         self,
-        requirements: tuple[TableRequirement, ...],
+        requirements: _Requirements,
         runs: list[_Run],
         weight: float,
         firsts: float = 0.0,
@@ -286,14 +296,14 @@ def _cpu_ms(runs: list[_Run]) -> float:
 
 
 def _reportable(
-    names: Names, tenant: TenantId, routing: RoutingTable
-) -> tuple[TableRequirement, ...] | None:
+    names: Names, filtered: _Filtered, tenant: TenantId, routing: RoutingTable
+) -> _Requirements | None:
     """Return the requirements to report, or None if the statement does not fit `routing`."""
     try:
         routes = resolve(names.parsed, tenant, routing)
         if [one.columns for one in routes] != [one.route.columns for one in names.scans.values()]:
             return None
-        requirements = bound_requirements(names, routes)
+        requirements = bound_requirements(names, routes, filtered)
     except AccelError:  # A dataset has been dropped.
         return None
     except Exception as error:  # A bug in the analysis must not affect the gateway's registration.

@@ -5,7 +5,7 @@ Automatic rollups and `accel-dask suggest` are both based on these requirements.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -60,9 +60,12 @@ def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, .
 
 
 def bound_requirements(
-    names: Names, routes: Sequence[DatasetRoute]
+    names: Names, routes: Sequence[DatasetRoute], filtered: Set[tuple[int, str]] = frozenset()
 ) -> tuple[TableRequirement, ...]:
-    """Return the requirements of a bound statement. `routes` has the route of each table."""
+    """Return the requirements of a bound statement. `routes` has the route of each table.
+
+    `filtered` lists further columns that must be dimensions, each with the index of its table.
+    """
     text = SplicedText(names.parsed, numbered_marks(names.parsed))
     scans = [
         Scan(reference=reference, route=route, shards=())
@@ -71,13 +74,14 @@ def bound_requirements(
     # Pruning is ignored, because the result must also apply to other time ranges.
     rows = [max(1, sum(shard.rows or 0 for shard in scan.route.shards)) for scan in scans]
     found = []
-    for scan, own_rows in zip(scans, rows, strict=True):
+    for number, (scan, own_rows) in enumerate(zip(scans, rows, strict=True)):
         select, dataset = own_select(scan.reference.node), scan.route.dataset_id
         if select is None:
             continue
         try:
             match = _Requirements(select, scan, text, names)
             dimensions, measures = match.required()
+            dimensions |= {Dimension(name) for table, name in filtered if table == number}
             rollup = Rollup(
                 name="needed",
                 dimensions=tuple(map(str, dimensions)),

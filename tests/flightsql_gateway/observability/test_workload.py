@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import count
 
 import pytest
+from routes import executor_route
 
 from accel_dask.errors import CommitConflict
 from accel_dask.model.datasets.epoch import ShardSummary
@@ -14,8 +15,9 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.rollup_workload import RequirementCount, WorkloadReport
 from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.pipeline import compiled
+from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, UsedDataset, Verdict
 from accel_dask.sql.cache import CacheBudget, StatementCache
 from accel_dask.sql.lexer.fingerprint import DUCKDB
@@ -78,6 +80,22 @@ def test_queries_with_other_filter_values_have_one_requirement() -> None:
     assert found.requirement.measures == {"count(*)", "count(price)", "sum(price)"}
     assert report.read == {"auto_1"}
     assert reported(counter) == []
+
+
+def test_filters_that_are_compiled_apart_need_dimensions() -> None:
+    counter = WorkloadSampler(cpu_time=float)
+    route = replace(ROUTE, executors=(executor_route([Attachment("sales", 1, "a")]),))
+    context = PlanContext(tenant=ACME.tenant, routing=RoutingTable(1, {ACME: route}, {}, {}, b""))
+    plans = [
+        plan_query(f"SELECT count(*) FROM sales WHERE kind = 1 AND {column} > 2", context, CACHE)
+        for column in ("store", "price")
+    ]
+    assert plans[0].statement is plans[1].statement
+    for one in plans:
+        counter.ran(one, 20)
+    (report,) = reported(counter)
+    found = sorted(sorted(map(str, one.requirement.dimensions)) for one in report.counts)
+    assert found == [["kind", "price"], ["kind", "store"]]
 
 
 def test_constants_of_measures_distinguish_requirements() -> None:
