@@ -6,12 +6,13 @@ fingerprint, the caller must confirm with the parser that each part is what it s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, repeat
 from typing import Final, NamedTuple
 
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
-from accel_dask.sql.lexer.tokens import code_tokens
+from accel_dask.sql.lexer.rules import NAME_CHARACTER, QUOTED_NAME, STRING
 
 Span = tuple[int, int]
 
@@ -21,6 +22,9 @@ _AFTER_WHERE: Final = frozenset(
     ["group", "having", "window", "qualify", "order", "limit", "offset", "fetch", ";"]
 )
 _MAX_DEPTH: Final = 8
+_TOKEN: Final = re.compile(rf"{NAME_CHARACTER}++|{STRING}|{QUOTED_NAME}|\S")
+"""Matches a token. A fingerprint that has literals has no comments and no other kinds of quotes."""
+_DEPTHS: Final = dict.fromkeys("([{", 1) | dict.fromkeys(")]}", -1)
 
 
 class Part(NamedTuple):
@@ -48,18 +52,20 @@ class Conjuncts:
 
     def __init__(self, statement: Fingerprint) -> None:
         self._statement = statement
-        self._tokens = tokens = list(code_tokens(statement.text)) if statement.literals else []
-        self._words = words = [token.text.lower() for token in tokens]
+        self._tokens = tokens = [*_TOKEN.finditer(statement.text)] if statement.literals else []
+        self._words = words = [token[0].lower() for token in tokens]
+        self._depths = [0, *accumulate(map(_DEPTHS.get, words, repeat(0)))]
+        """The number of open brackets before each token."""
         self.spans: list[Span] = []
         """The offsets of each conjunct in the statement's text."""
         if words[:1] != ["select"] or words.count("select") > 1:
             return
-        outer = list(self._outer(0, len(words)))
+        outer = self._outer(0, len(words))
         clauses = [n for n in outer if words[n] in ("from", "where")]
         where = next((n for n in clauses if words[n] == "where"), 0)
         end = next((n for n in outer if n > where and words[n] in _AFTER_WHERE), len(words))
         if where and clauses[0] < where < end - 1:
-            self._tables = tokens[clauses[0]].start, tokens[where].end
+            self._tables = tokens[clauses[0]].start(), tokens[where].end()
             self.spans += self._split(where + 1, end, 0)
 
     def alone(self, conjunct: Span) -> Part | None:
@@ -94,22 +100,17 @@ class Conjuncts:
         part = Part(found.key, tuple(literals))
         return part if len(literals) == len(found.literals) and part.of(whole) == found else None
 
-    def _outer(self, start: int, end: int) -> Iterator[int]:
-        """Yield the index of each token from `start` to `end` that no brackets enclose."""
-        depth = 0
-        for number in range(start, end):
-            word = self._words[number]
-            depth -= word in (")", "]", "}")
-            if not depth:
-                yield number
-            depth += word in ("(", "[", "{")
+    def _outer(self, start: int, end: int) -> list[int]:
+        """Return the index of each token from `start` to `end` that no brackets enclose."""
+        depths, depth = self._depths, self._depths[start]
+        return [n for n in range(start, end) if depths[n] == depth or depths[n + 1] == depth]
 
     def _split(self, start: int, end: int, depth: int) -> Iterator[Span]:
         """Yield the conjuncts of the tokens from `start` to `end`."""
-        first, last, outer = start, end, list(self._outer(start, end))
+        first, last, outer = start, end, self._outer(start, end)
         while outer == [first, last - 1] and self._words[first] == "(" and depth < _MAX_DEPTH:
             first, last, depth = first + 1, last - 1, depth + 1
-            outer = list(self._outer(first, last))
+            outer = self._outer(first, last)
         cuts, betweens = [first - 1], 0
         for number in outer:
             betweens += self._words[number] == "between"
@@ -119,7 +120,7 @@ class Conjuncts:
         ranges = list(zip([cut + 1 for cut in cuts], [*cuts[1:], last], strict=True))
         is_other = any(self._words[number] in ("or", "case") for number in outer)
         if len(ranges) == 1 or is_other or any(a == b for a, b in ranges):
-            yield self._tokens[start].start, self._tokens[end - 1].end
+            yield self._tokens[start].start(), self._tokens[end - 1].end()
         else:
             for a, b in ranges:
                 yield from self._split(a, b, depth)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Final
 
 from accel_dask.model.datasets.measures.expressions import (
@@ -194,8 +195,13 @@ def stored_measures(function: Function, argument: Expression | None) -> tuple[Me
 
 def measure_of(template: str, argument: Expression) -> Measure:
     """Return the measure `template`, such as `sum(ln({x}))`, of the typed expression `argument`."""
-    function, node = parse_call(template.format(x="x"))
+    function, node = _parse_template(template)
     return Measure(function, node and typed(node, lambda _: argument))
+
+
+@cache
+def _parse_template(template: str) -> tuple[str, Expression | None]:
+    return parse_call(template.format(x="x"))
 
 
 def _refusal(measure: Measure) -> str:

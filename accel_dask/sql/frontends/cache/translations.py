@@ -13,6 +13,7 @@ If anything fails, the query is translated in one piece, which also reports the 
 
 from __future__ import annotations
 
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
@@ -135,7 +136,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._cache = BoundedCache[Hashable, Any](budget)
-        self._latest = "", self._LEXICON.fingerprint("")
+        self._latest = threading.local()
 
     @abstractmethod
     def _parse_query(self, text: str, *, has_markers: bool) -> Any: ...
@@ -168,11 +169,14 @@ class CachingTranslator(ABC, Generic[_C, _R]):
 
     def _fingerprint(self, text: str) -> Fingerprint:
         """Return the fingerprint of `text`, which splitting has usually just computed."""
-        latest, fingerprint = self._latest
-        if text != latest:
+        latest = self._latest
+        fingerprint: Fingerprint
+        if text == getattr(latest, "text", None):
+            fingerprint = latest.fingerprint
+        else:
             fingerprint = self._LEXICON.fingerprint(text)
             if len(text) <= MAX_LENGTH:
-                self._latest = text, fingerprint
+                latest.text, latest.fingerprint = text, fingerprint
         return fingerprint
 
     @staticmethod
