@@ -492,8 +492,8 @@ def _interval_of(unit: str, amount: Constant) -> Constant:
         each, count = units or _unknown(), int(number)
         months, length = months + count * each[0], length + count * each[1]
         days += count * (each[1] // DAY_MICROSECONDS)
-        interval = _interval(months, length, days)  # DuckDB checks each step for an overflow
-    return interval
+        _interval(months, length, days)  # DuckDB checks each step for an overflow
+    return _interval(months, length, days)
 
 
 def _times(interval: Constant, count: int) -> Constant:
