@@ -1,4 +1,4 @@
-"""Rewrites expressions for which DuckDB is known to return wrong results.
+"""Rewrites expressions for which DuckDB is known to return wrong results or to be slow.
 
 The bugs of `date_trunc` and `date_part` are described in `accel_dask.model.duckdb_workarounds`,
 which rewrites row filters.
@@ -10,7 +10,7 @@ average then also has the same type as the median.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Sequence, Set
 from typing import Final
 
 from sqlglot import exp
@@ -23,12 +23,16 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import is_constant
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     check_field_names,
+    is_part_of_name,
     last_name,
     name_preserving_edits,
 )
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery, called, tokens_of
+from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
 
 _TIMES: Final = date_part.TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
+_COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
 _AVERAGES: Final = frozenset(["avg", "mean"])
 _OTHER_UNITS: Final = frozenset([*map(folded, date_part.TYPES), "make_timestamp_ns"])
 """The types and functions that give a TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
@@ -51,6 +55,7 @@ def workaround_edits(names: Names) -> tuple[list[Edit], list[str]]:
     parsed = names.parsed
     truncations, parts = list(_truncations(names)), list(_parts(names))
     edits = [*truncations, *parts, *_averages(names)]
+    edits += list(_instants(names, edits))
     if not edits:
         return [], []
     check_field_names(parsed, edits)
@@ -108,6 +113,30 @@ def _averages(names: Names) -> Iterator[Edit]:
         if tokens is not None and _column_name(arguments[0]) in dates:
             end = parsed.token_spans[tokens[1]][1]
             yield Edit(start=end, end=end, replacement="::TIMESTAMP")
+
+
+def _instants(names: Names, others: Sequence[Edit]) -> Iterator[Edit]:
+    """Cast a constant instant to TIMESTAMP where a filter compares it with a date or a timestamp.
+
+    In `d > now()`, DuckDB would convert each row's value to the time zone, which is several times
+    slower. Executors run in UTC, so the result is the same.
+    """
+    text = SplicedText(names.parsed, ())
+    for comparison in names.parsed.find_all(*_COMPARISONS):
+        operands = list(comparison.iter_expressions())
+        constants = [one for one in operands if is_constant(one, with_clock=True)]
+        instants = [one for one in constants if names.type_of(one) == TIMESTAMPTZ]
+        clause = comparison.find_ancestor(exp.Where, exp.Select)
+        if not instants or not isinstance(clause, exp.Where) or is_part_of_name(comparison):
+            continue
+        rest = {names.type_of(x) for x in operands if not any(x is one for one in instants)}
+        spans = [text.span(one) for one in instants if not one.find(exp.Placeholder)]
+        is_filter = isinstance(clause.parent, exp.Select)
+        if is_filter and rest and rest <= {DATE, TIMESTAMP} and len(spans) == len(instants):
+            for start, end in filter(None, spans):
+                if not any(start <= edit.start < end for edit in others):
+                    cast = f"CAST({text.cut(start, end)} AS TIMESTAMP)"
+                    yield Edit(start=start, end=end, replacement=cast)
 
 
 def _calls(parsed: ParsedQuery, functions: Set[str]) -> list[exp.Expr]:

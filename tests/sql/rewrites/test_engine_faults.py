@@ -140,6 +140,21 @@ def test_unrecognized_date_trunc_is_rejected(site: Site, call: str) -> None:
         site.physical(f"SELECT k FROM events WHERE {call} = DATE '2020-02-29'")
 
 
+@pytest.mark.parametrize("column", ["d", "ts", "ts::DATE", "tz"])
+def test_instant_is_cast_instead_of_each_row(site: Site, column: str) -> None:
+    instant = "TIMESTAMPTZ '2020-02-29 02:00:00+02'"
+    for condition, is_typed in {
+        f"{column} >= {instant}": True,
+        f"NOT {instant} - INTERVAL 3 HOUR < {column}": True,
+        f"{column} = to_timestamp(1582934400)": True,
+        f"{column} BETWEEN {instant} AND DATE '2020-03-01'": True,
+        f"{column} BETWEEN {instant} AND '2020-03-01 01:00:00+02'": False,
+    }.items():
+        sql = f"SELECT k FROM events WHERE {condition}"
+        assert ("AS TIMESTAMP)" in site.physical(sql)) == (is_typed and column != "tz")
+        assert site.differs(sql) == ""
+
+
 def test_nan_comparison_with_columns(site: Site) -> None:
     for condition in ("k < 'NaN'::DOUBLE", "-k < 'nan'::DOUBLE", "-k = 'nan'::DOUBLE", "-1 < k"):
         assert site.differs(f"SELECT k FROM events WHERE {condition}") == ""
