@@ -486,7 +486,6 @@ def _interval_of(unit: str, amount: Constant) -> Constant:
     if amount.kind == "interval":
         return amount
     months = length = days = 0
-    interval = _interval(months, length, days)
     words = _of(_STRINGS, amount).lower().split(" ")
     for number, word in zip(words[::2], words[1::2], strict=True):
         units = UNITS.get(word.removesuffix("s")) if _COUNT.fullmatch(number) else None
