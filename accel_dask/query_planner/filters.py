@@ -15,6 +15,7 @@ from sqlglot import exp
 
 from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part, Span
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -135,9 +136,19 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
 
 
 def conjunct_parameters(names: Names) -> Iterator[int | None]:
-    """Yield the number of each parameter that is a whole conjunct of the statement's WHERE."""
+    """Yield the number of each parameter that is a whole conjunct of the statement's WHERE.
+
+    Yield nothing if a filter could mean something else in this statement than it does by itself.
+    """
     select = names.parsed.tree
-    where = select.args.get("where") if isinstance(select, exp.Select) else None
+    owners = (table.node.parent_select for table in names.parsed.tables)
+    # A filter identifies a table by its index, which a subquery such as `(FROM t)` would shift.
+    if not isinstance(select, exp.Select) or any(owner is not select for owner in owners):
+        return
+    # A filter has replaced a word such as `user` with its value, but an alias takes precedence.
+    if SelectScope(select, names).aliases & SESSION_WORDS:
+        return
+    where = select.args.get("where")
     pending = [where.this] if where is not None else []
     while pending:
         node = pending.pop()

@@ -31,6 +31,8 @@ TILES = (
     "SELECT id, price FROM sales WHERE {} ORDER BY id DESC LIMIT 5",
     "SELECT DISTINCT region FROM sales WHERE {} ORDER BY 1",
     "SELECT max(price) AS store FROM sales WHERE {}",
+    "SELECT region AS user, count(*) AS n FROM sales WHERE {} GROUP BY 1",
+    "SELECT EXISTS (FROM products) AS stocked, sum(price) AS total FROM sales WHERE {}",
     (
         "SELECT category, sum(price) FROM sales JOIN products ON sales.product = products.product "
         "WHERE {} GROUP BY 1 ORDER BY 1"
@@ -57,6 +59,7 @@ OTHERS = (
     "lower(note) LIKE 'note 1%'",
     "acme.sales.store = 1",
     "total > 1",
+    "(user = 'east' OR store = 2)",
     "misspelled = 1",
     "store = = 1",
 )
