@@ -89,6 +89,15 @@ def test_plan_equals_that_of_the_whole_statement(gateway: PlanningGateway, tile:
         assert planned(sql, context, cache) == planned(sql, context, None), sql
 
 
+def test_search_for_the_latest_rows_reads_the_columns_of_filters(gateway: PlanningGateway) -> None:
+    """DuckDB would take a column that the search lacks for a column of the outer query."""
+    sql = (
+        "SELECT started FROM requests WHERE started > '2024-04-17' AND visitor = 5 "
+        "ORDER BY started DESC LIMIT 60"
+    )
+    assert gateway.world.run(gateway.plan(sql)).rows == gateway.world.expected(sql).rows
+
+
 @pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
 def test_new_combination_of_known_filters_is_not_compiled(
     dialect: str, monkeypatch: pytest.MonkeyPatch

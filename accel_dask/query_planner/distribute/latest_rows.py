@@ -13,7 +13,7 @@ are skipped.
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -22,7 +22,7 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.ranges import column_range
-from accel_dask.query_planner.distribute.templates import Placeholders
+from accel_dask.query_planner.distribute.templates import Placeholders, Run
 from accel_dask.query_planner.physical import relation_of
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
@@ -70,10 +70,9 @@ class Probe(NamedTuple):
 
     def sql(self, text: SplicedText, placeholders: Placeholders) -> str:
         """Return a scalar subquery that computes the lower bound. Its result is never NULL."""
+        number = placeholders.index(self.scan)
         relation, latest, length = (
-            placeholders.from_statistics(
-                self.scan, partial(_part, index, self.column, self.columns)
-            )
+            placeholders.add(partial(_part, index, number, self.column, self.columns))
             for index in range(len(_Window._fields))
         )
         table, kind = quoted(self.scan.reference.node.alias_or_name), self.column.type
@@ -117,11 +116,11 @@ class Probe(NamedTuple):
         return path == [name] or (path == [table, name] and not is_ambiguous)
 
 
-def _part(index: int, column: Column, columns: list[Column], scan: Scan) -> str:
-    return _window(column, columns, scan)[index]
+def _part(index: int, table: int, column: Column, columns: list[Column], run: Run) -> str:
+    return _window(column, run.columns(table, columns), run.datasets[table])[index]
 
 
-def _window(column: Column, columns: list[Column], scan: Scan) -> _Window:
+def _window(column: Column, columns: Sequence[Column], scan: Scan) -> _Window:
     """Choose the newest shards of `scan` and a time window of about `_WINDOW_ROWS` rows."""
     shards = scan.route.shards
 

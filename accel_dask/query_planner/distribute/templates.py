@@ -34,6 +34,13 @@ class Run(NamedTuple):
     exchanges: Sequence[str] = ()
     """On the coordinator of a distributed query, the SQL that reads each `Exchange`."""
 
+    def columns(self, table: int, compiled: Sequence[Column]) -> Sequence[Column]:
+        """Return the `compiled` columns of a scan together with those that its filters read."""
+        if table not in self.filtered:
+            return compiled
+        names = {*self.filtered[table], *[column.name for column in compiled]}
+        return [column for column in self.scans[table].route.columns if column.name in names]
+
     def tokens(self, tables: Iterable[int]) -> tuple[EpochToken, ...]:
         """Return the tokens that let the executor read its shards of the given scans."""
         return tokens_of([(self.scans[table].route, self.shards[table]) for table in tables])
@@ -97,11 +104,8 @@ class Placeholders:
 
 
 def _table(index: int, columns: Sequence[Column] | None, run: Run) -> str:
-    scan = run.scans[index]
-    if columns and index in run.filtered:
-        names = {*run.filtered[index], *[column.name for column in columns]}
-        columns = [column for column in scan.route.columns if column.name in names]
-    return scan_relation(scan, run.shards[index], columns)
+    columns = columns and run.columns(index, columns)
+    return scan_relation(run.scans[index], run.shards[index], columns)
 
 
 def _literal(number: int, run: Run) -> str:
