@@ -84,6 +84,14 @@ class SpanParser(LookaheadParser):
     def _parse_unary(self) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_unary())
 
+    def _parse_exponent(self) -> exp.Expr | None:
+        """Parse `a ** b`. In DuckDB, AT TIME ZONE binds more tightly than `**` and `*`."""
+        node = self._parse_at_time_zone(self._parse_unary())
+        while self._match_set(self.EXPONENT):
+            power = self._parse_at_time_zone(self._parse_unary())
+            node = self.expression(exp.Pow(this=node, expression=power))
+        return node
+
     def _parse_paren(self) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_paren())
 

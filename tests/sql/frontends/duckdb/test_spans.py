@@ -15,7 +15,7 @@ from sqlglot.errors import SqlglotError
 
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
-from accel_dask.sql.tree import called, tokens_of
+from accel_dask.sql.tree import WRITTEN, called, tokens_of
 
 pytestmark = pytest.mark.property
 
@@ -66,8 +66,8 @@ def _spans(text: str) -> Iterator[tuple[exp.Expr, int, int]]:
             continue
         if span := tokens_of(node):
             yield node, tokens[span[0]].start - shift, tokens[span[1]].end + 1 - shift
-        else:  # `x IN (1)` in `x NOT IN (1)`, a branch of CASE, or the `2` of `'2 hours'`
-            is_inner = isinstance(node.parent, exp.Not | exp.Case | exp.Interval)
+        else:  # `x IN (1)` in `x NOT IN (1)`, or a branch of CASE
+            is_inner = isinstance(node.parent, exp.Not | exp.Case)
             assert is_inner, text
 
 
@@ -97,6 +97,9 @@ def test_span_of_each_expression_parses_to_the_same_expression() -> None:
         edits = []
         for node, start, end in spans:
             again = _parse(text[start:end])
+            if WRITTEN in node.meta:  # sqlglot turns `INTERVAL '2 hours'` into `INTERVAL '2' HOURS`
+                assert again.name == node.meta[WRITTEN], text
+                continue
             assert _without_parentheses(again) == _without_parentheses(node), (text, start, end)
             checked += 1
             if isinstance(node, OPERATORS) and not isinstance(node, exp.Connector):
@@ -104,8 +107,7 @@ def test_span_of_each_expression_parses_to_the_same_expression() -> None:
         wrapped = text  # DuckDB must agree about the precedence of the operators
         for at, parenthesis in sorted(edits, reverse=True):
             wrapped = wrapped[:at] + parenthesis + wrapped[at:]
-        if engines_tree(wrapped) != expected:
-            print("DIFF", text, "   =>   ", wrapped)
+        assert engines_tree(wrapped) == expected, (text, wrapped)
     assert checked > 1500
 
 
