@@ -361,9 +361,9 @@ class GatewaySettings:
     are served in proportion to their weights.
     """
     cache_entries_per_tenant: int = 4000
-    """Maximum number of translations and plans that a gateway caches for one tenant."""
+    """Maximum number of translated and compiled statements that a gateway caches for one tenant."""
     cache_bytes_per_tenant: int = 256 * 1024 * 1024
-    """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
+    """Maximum estimated size of a tenant's translated and compiled statements in a gateway."""
     result_cache: bool = True
     """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""
     warm_seconds: float = 2.0

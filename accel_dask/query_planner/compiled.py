@@ -41,7 +41,7 @@ from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.resolve import parameter_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.cache import Memo, Turn
+from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.frontends.duckdb.statement import check_complexity
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
@@ -122,7 +122,7 @@ class CompiledQuery:
         arguments: Arguments,
         routes: Sequence[DatasetRoute],
         context: PlanContext,
-        compile_lock: Turn = nullcontext,
+        compile_lock: LockProvider = nullcontext,
     ) -> QueryPlan:
         """Return the plan of `sql`, one of the statements that this compilation serves.
 
@@ -174,7 +174,7 @@ class CompiledQuery:
             filtered=frozenset([(n, name) for n, names in filtered.items() for name in names]),
         )
 
-    def _printer(self, chosen: Mapping[int, Choice], compile_lock: Turn) -> Printer:
+    def _printer(self, chosen: Mapping[int, Choice], compile_lock: LockProvider) -> Printer:
         key = tuple([(number, choice.files.key) for number, choice in chosen.items()])
         if (known := self._printers.get(key)) is not None:
             return known

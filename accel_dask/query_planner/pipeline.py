@@ -18,7 +18,7 @@ from accel_dask.sql.bind.lineage import Lineage, lineage_of
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.cache import StatementCache, Turn
+from accel_dask.sql.cache import LockProvider, StatementCache
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 
@@ -30,7 +30,7 @@ def plan_query(
     sql: str,
     context: PlanContext,
     cache: StatementCache | None = None,
-    compile_lock: Turn = nullcontext,
+    compile_lock: LockProvider = nullcontext,
 ) -> QueryPlan:
     """Return the plan for `sql`.
 
@@ -54,7 +54,7 @@ def plan_query(
 
 
 def _in_parts(
-    statement: Fingerprint, context: PlanContext, cache: StatementCache, compile_lock: Turn
+    statement: Fingerprint, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...], Arguments] | None:
     """Compile the tile and the filters of `statement`, or return None to compile it whole."""
 
@@ -89,7 +89,7 @@ def compiled(
     fingerprint: Fingerprint,
     context: PlanContext,
     cache: StatementCache | None = None,
-    compile_lock: Turn = nullcontext,
+    compile_lock: LockProvider = nullcontext,
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]]:
     """Return the compilation of `sql` and the routes of its tables; see `plan_query`.
 
@@ -128,7 +128,7 @@ def shards_to_read(
     sql: str,
     context: PlanContext,
     cache: StatementCache | None = None,
-    compile_lock: Turn = nullcontext,
+    compile_lock: LockProvider = nullcontext,
 ) -> tuple[Scan, ...]:
     """Return the scans of `sql` with their shards, without checking limits or executors.
 

@@ -1,4 +1,4 @@
-"""A size-limited LRU cache and related definitions, used to cache SQL translations and plans."""
+"""Size-limited LRU caches for translated and compiled statements."""
 
 from __future__ import annotations
 
@@ -15,22 +15,20 @@ from accel_dask.sql.lexer.fingerprint import Fingerprint
 _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
 
-Turn = Callable[[], AbstractContextManager[object]]
+LockProvider = Callable[[], AbstractContextManager[object]]
 """A function that returns a context manager for limiting expensive work.
 
-A cache enters the context manager before it parses, translates or plans. The caller can thus limit
-how much of that work runs at once. A cache hit never calls the function. If the function raises an
-exception, the lookup fails with that exception and can be retried.
+A cache enters the context manager before it parses, translates or compiles. The caller can thus
+limit how much of that work runs at once. A cache hit never calls the function. If the function
+raises an exception, the lookup fails with that exception and can be retried.
 """
 
 MAX_INLINE_LENGTH: Final = 2048
 """The length above which a statement's literals count as expensive to analyze.
 
 The length is the total number of characters in all literals. Above it, the analysis counts against
-the caller's limit on concurrent work (see `Turn`).
+the caller's limit on concurrent work (see `LockProvider`).
 """
-TREE_BYTES_PER_CHARACTER: Final = 200
-"""The estimated size of a syntax tree, in bytes per character of SQL."""
 _MAX_SHARE: Final = 8
 """One entry can use at most `1 / _MAX_SHARE` of the cache's bytes. Larger ones are skipped."""
 

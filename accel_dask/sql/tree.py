@@ -103,7 +103,7 @@ class LiteralParameter:
     """A literal in `ParsedQuery.text` whose value affects neither parsing nor validation."""
 
     number: int
-    """The index of the literal in `Form.literals`."""
+    """The index of the literal in `Fingerprint.literals`."""
     start: int
     end: int
     node: exp.Literal | exp.In

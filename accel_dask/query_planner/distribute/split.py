@@ -22,7 +22,7 @@ from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.cache import Memo, Turn
+from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.printers.duckdb import (
@@ -59,7 +59,7 @@ class Printer:
         assignment: Assignment,
         series: Sequence[Series],
         context: PlanContext,
-        compile_lock: Turn,
+        compile_lock: LockProvider,
     ) -> Fragment:
         """Return the SQL with which the executors of `assignment` read all shards of `run`.
 

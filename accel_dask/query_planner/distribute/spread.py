@@ -31,7 +31,7 @@ from accel_dask.query_planner.series import guard_key
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.cache import Memo, Turn
+from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.printers.duckdb import number_parameters
 
 _MAX_LAYOUTS: Final = 8
@@ -70,7 +70,7 @@ class SpreadQuery:
         route: SpreadRoute,
         series: Sequence[Series],
         context: PlanContext,
-        compile_lock: Turn,
+        compile_lock: LockProvider,
     ) -> Fragment:
         """Return the SQL for the coordinator and for the other executors.
 

@@ -26,7 +26,7 @@ from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Edges, Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.cache import Memo, Turn
+from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.lexer.redaction import without_literals
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
@@ -88,7 +88,7 @@ class RollupChooser:
         values: Values,
         filtered: Mapping[int, Sequence[str]],
         context: PlanContext,
-        compile_lock: Turn,
+        compile_lock: LockProvider,
     ) -> tuple[dict[int, Choice], list[str]]:
         """Return the rollup to read by the index of each scan that has one, and why others do not.
 

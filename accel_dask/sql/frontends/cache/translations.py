@@ -26,7 +26,7 @@ from accel_dask.sql.cache import (
     MAX_INLINE_LENGTH,
     BoundedCache,
     CacheBudget,
-    Turn,
+    LockProvider,
 )
 from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
@@ -180,7 +180,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         return fingerprint
 
     @staticmethod
-    def _run(compile_lock: Turn, step: Callable[..., _T], *arguments: object) -> _T:
+    def _run(compile_lock: LockProvider, step: Callable[..., _T], *arguments: object) -> _T:
         """Call `step` without the lock, and again with it if the step finds expensive work."""
         try:
             return step(*arguments, is_locked=False)

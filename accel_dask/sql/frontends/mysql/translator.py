@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.cache import Turn
+from accel_dask.sql.cache import LockProvider
 from accel_dask.sql.frontends.cache.layouts import MARKER, Divider, Layout
 from accel_dask.sql.frontends.cache.reads import ReadLog
 from accel_dask.sql.frontends.cache.translations import (
@@ -153,7 +153,7 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         return statements(text)
 
     def describe(
-        self, text: str, context: Context, compile_lock: Turn = nullcontext
+        self, text: str, context: Context, compile_lock: LockProvider = nullcontext
     ) -> Description:
         """Return the parameter count and the columns of the query `text`.
 
@@ -170,7 +170,7 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         context: Context,
         values: Sequence[Constant] = (),
         row_limit: int = NO_LIMIT,
-        compile_lock: Turn = nullcontext,
+        compile_lock: LockProvider = nullcontext,
     ) -> Relation:
         """Translate the query `text` to DuckDB's SQL.
 

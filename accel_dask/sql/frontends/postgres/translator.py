@@ -13,7 +13,7 @@ from msgspec.structs import astuple, replace
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.sql.cache import Turn
+from accel_dask.sql.cache import LockProvider
 from accel_dask.sql.frontends.cache.layouts import Divider, Layout, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog
 from accel_dask.sql.frontends.cache.translations import (
@@ -111,7 +111,7 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "defer"]
     )
 
-    def split(self, text: str, compile_lock: Turn = nullcontext) -> tuple[Statement, ...]:
+    def split(self, text: str, compile_lock: LockProvider = nullcontext) -> tuple[Statement, ...]:
         """Split `text` into statements, and check the syntax of each.
 
         The check is skipped if `text` is a single query that was seen before with other literals.
@@ -125,7 +125,7 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         return self._run(compile_lock, self._split, text)
 
     def translate(
-        self, text: str, context: Context, compile_lock: Turn = nullcontext
+        self, text: str, context: Context, compile_lock: LockProvider = nullcontext
     ) -> Translation:
         """Translate the query `text` to DuckDB's SQL.
 

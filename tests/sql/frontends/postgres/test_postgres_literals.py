@@ -232,7 +232,7 @@ def _random_cases(rng: random.Random) -> Iterator[Case]:
             mode=rng.choice(("literal", "literal", *MODES)),
             zone=rng.choice(("UTC", "UTC", "Europe/Berlin", "America/St_Johns")),
         )
-        # The repetitions have the same statement form, so they use the cached translation.
+        # The repetitions have the same fingerprint, so they use the cached translation.
         for _ in range(3 * _is_possible(case)):
             spellings = common if rng.random() < 0.85 else subject.exotic.split("|")
             yield replace(case, a=rng.choice(spellings), b=rng.choice(common))
