@@ -686,7 +686,7 @@ def test_column_added_after_authorization_is_not_read(
 
     monkeypatch.setattr(Pipeline, "authorize", publishing)
     with pytest.raises(StaleEpoch):
-        site.table(user, "SELECT added::INTEGER FROM growing")
+        site.table(user, "SELECT COLUMNS('id|added')::INTEGER FROM growing")
 
 
 def test_view_that_resembles_a_catalog_query_is_described_as_a_view(site: AccessSite) -> None:

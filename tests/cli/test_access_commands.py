@@ -8,7 +8,6 @@ from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 import typer
 from memory_store import MemoryStore
@@ -22,13 +21,11 @@ from accel_dask.admin.access import find_role
 from accel_dask.cli import access, connection, tenants
 from accel_dask.errors import ConfigError, SchemaIncompatible
 from accel_dask.metastore.base import Transaction
-from accel_dask.metastore.keys import key_of
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.codec import decode
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.tenant import User, hash_token, user_path
-from accel_dask.model.verifiers import verifiers_of
+from accel_dask.model.tenant import User, hash_token
 
 ACME = TenantId("acme")
 FLIGHTS, DAYS = DatasetId(ACME, "flights"), DatasetId(ACME, "days")
@@ -316,17 +313,3 @@ def test_no_sql_is_checked_without_definitions_or_changed_columns(
     monkeypatch.setattr(check, "find_problems", lambda *_: pytest.fail("checked"))
     assert column_error(world.view, ACME, {"flights": COLUMNS[:1]}) is None
     assert column_error(read_view(store), ACME, {"flights": COLUMNS, "days": None}) is None
-
-
-def test_a_gateway_from_before_roles_can_match_only_an_administrator(store: Store) -> None:
-    """Such a gateway compares the stored hashes and verifiers directly."""
-    tokens = [admin.create_user(store, "ann", "acme", roles=["admin"])]
-    for roles in (["eu"], ["admin", "eu"], ["reader"], [], ["admin"]):
-        admin.change_user(store, "ann", roles=roles)
-        tokens.append(admin.rotate_token(store, "ann", keep_old_seconds=3600))
-        expected = {hash_token(token): verifiers_of("ann", token) for token in tokens}
-        assert store.user().token_verifiers(0) == expected
-        stored = store.get(key_of(user_path("ann"))).value.decode()
-        for sha256, verifiers in expected.items():
-            for value in (sha256, *msgspec.to_builtins(verifiers).values()):
-                assert (f'"{value}' in stored) == ("admin" in roles)

@@ -80,6 +80,7 @@ daily | select sum(carrier) from flights
 daily | select sum(a.kind) from flights f join airlines a using (carrier)
 daily | select carrier, count(*) from flights f where not exists (select 1 from airlines where kind = 7) group by 1
 daily | select carrier, rank() over (order by sum(price) desc) as r, sum(count(*)) over () as n from flights group by carrier
+daily | select rank() over (order by sum(price)), carrier from flights group by carrier
 daily | select carrier, flag, avg(sum(price)) over (partition by carrier order by flag) as a, count(*) over () as c from flights group by carrier, flag
 daily | select carrier, sum(price) as price from flights group by carrier order by price desc, carrier
 byday | select distinct carrier, year(day) from flights where day between '2013-01-02' and '2013-01-05'
@@ -107,7 +108,6 @@ at is used at a finer grain than day | select strftime("at", '%H'), count(*) fro
 at is used at a finer grain than day | select count(*) from flights where "at" >= carrier::varchar::timestamp
 at is used at a finer grain than week | select date_trunc('month', "at"), avg(fee) from flights group by all
 day is used at a finer grain than month | select year(day), week(day), sum(price) from flights group by all
-alias with AS | select rank() over (order by sum(price)), carrier from flights group by carrier
 window function | select count(*) over () as n, carrier from flights
 window function | select distinct carrier, rank() over (order by carrier) as r from flights
 x is not a dimension | select carrier, max(x) over () as m, count(*) from flights group by carrier, x
