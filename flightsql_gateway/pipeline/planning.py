@@ -152,7 +152,9 @@ class Planner:
             QueryError: If the gate rejects the query, or it names an unknown table.
             NotResident: If one of its datasets has never been loaded.
         """
-        context, fingerprint = self._authorized_context(query), DUCKDB.fingerprint(query.sql)
+        tenant, pins = query.principal.tenant, query.options.pins
+        table, _ = seen_by(self.routing.current(), tenant, pins, query.transaction)
+        context, fingerprint = self._authorized_context(query, table), DUCKDB.fingerprint(query.sql)
         cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
         return compiled(query.sql, fingerprint, context, cache, lock)[0]
 
