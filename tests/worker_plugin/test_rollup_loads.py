@@ -205,7 +205,7 @@ def test_a_rollup_that_does_not_add_up_is_rejected(
         ("r: date_trunc('hour', day); count(*)", "grains.*: week, month, quarter, year"),
         ("r: s; sum(s)", "sum\\(s\\) .*column s .* VARCHAR"),
         ("r: s; sum(wide)", "its sums may overflow"),
-        ("r: s; avg(day)", "it is not a number"),
+        ("r: s; avg(day)", "column Day .* DATE"),
         ("r: s; min(tags)", "column tags .* VARCHAR\\[\\]"),
     ],
 )

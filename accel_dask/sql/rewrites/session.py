@@ -29,7 +29,7 @@ def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
     text = SplicedText(parsed, ())
     edits = []
     for column in _session_references(parsed.tree, names):
-        span = text.span(column)
+        span = text.name_span(column.this)
         if span is not None:
             value = session_value(folded(column.name), tenant)
             edits.append(Edit(start=span[0], end=span[1], replacement=value))
