@@ -9,6 +9,7 @@ to pruning, their columns to the choice of a rollup, and their SQL as the parame
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import count
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -61,6 +62,8 @@ class Split(NamedTuple):
 
     tile: Part
     filters: tuple[tuple[Place, Part], ...]
+    runs: Iterator[int]
+    """Counts the statements that were divided."""
 
 
 class Arguments(NamedTuple):
@@ -111,7 +114,9 @@ def split(statement: Fingerprint, is_filter: Callable[[Fingerprint], bool]) -> S
     if tile is None:
         return None
     places = [place for place, number in enumerate(tile.literals) if number is None]
-    return Split(tile, tuple((Place(places[run], gap), part) for run, gap, part in filters))
+    return Split(
+        tile, tuple((Place(places[run], gap), part) for run, gap, part in filters), count()
+    )
 
 
 def filter_of(names: Names, pruning: Pruning) -> Filter | None:

@@ -24,6 +24,8 @@ from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 
 _BYTES_PER_NODE: Final = 1000
 """The estimated memory of a compiled statement for each node of its tree."""
+MAX_DIVIDED_RUNS: Final = 100
+"""After this many runs, combining a tile and its filters has cost as much as a compilation."""
 
 
 def plan_query(
@@ -73,7 +75,10 @@ def _in_parts(
         if parts is None:
             return None
         cache.put(parts, _inputs(context), statement, (), 4 * len(statement.text))
-    if (found := part(tile := parts.tile.of(statement))) is None:
+    if (
+        next(parts.runs) >= MAX_DIVIDED_RUNS
+        or (found := part(tile := parts.tile.of(statement))) is None
+    ):
         return None
     filters = []
     for place, one in parts.filters:

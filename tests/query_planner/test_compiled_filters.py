@@ -129,3 +129,12 @@ def test_new_combination_of_known_filters_is_not_compiled(
                 assert rollup(TILES[0], chosen) == expected
                 assert not rollup(TILES[2], chosen)
     assert not compiled
+
+
+def test_frequent_combination_is_compiled_whole() -> None:
+    cache, sql = StatementCache(), TILES[0].format(f"{PERIOD} AND store = 1")
+    with planning_gateway(1, ROLLUPS) as gateway:
+        context = gateway.world.context
+        plans = [plan_query(sql, context, cache) for _ in range(pipeline.MAX_DIVIDED_RUNS + 1)]
+    assert plans[0] == plans[-1]
+    assert (plans[-2].filtered, plans[-1].filtered) == ({(0, "store")}, set())
