@@ -308,7 +308,9 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
         for name, cluster in setup.clusters.items():
             taken, requests = run_pages(setup, pools[name], cluster, statements)
             cpu[name] += taken * bool(step)
-            wrong += count_wrong(setup, requests) if name == THIS else 0
+            if failed := sum(bool(error_of(request.response)) for request in requests):
+                note(f"{name}: {failed} of {len(requests)} tiles failed in step {step}")
+            wrong += count_wrong(setup, requests) if name == THIS and step else 0
     setup.note_rollup_use(1000)
     ms = {name: 1000 * seconds / tiles for name, seconds in cpu.items()}
     yield from against_baseline(f"CPU ms for each of {tiles} tiles", ms, 0.25)
