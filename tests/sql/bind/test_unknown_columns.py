@@ -37,12 +37,12 @@ def check(sql: str) -> None:
 @pytest.mark.parametrize(
     ("sql", "suggestion"),
     [
-        ("SELECT amont, other FROM t", '"Amount"'),
-        ("SELECT k, sum(amont) AS amont FROM t GROUP BY k", '"Amount"'),
-        ("SELECT k FROM t ORDER BY amont", '"Amount"'),
-        ("SELECT u.amont FROM t JOIN t AS u USING (k)", '"Amount"'),
-        ("WITH c AS (SELECT amont FROM t) FROM c", '"Amount"'),
-        ("FROM t WHERE EXISTS (SELECT 1 FROM t AS u WHERE amont > 1)", '"Amount"'),
+        ("SELECT amoxnt, other FROM t", '"Amount"'),
+        ("SELECT k, sum(amoxnt) AS amoxnt FROM t GROUP BY k", '"Amount"'),
+        ("SELECT k FROM t ORDER BY amoxnt", '"Amount"'),
+        ("SELECT u.amoxnt FROM t JOIN t AS u USING (k)", '"Amount"'),
+        ("WITH c AS (SELECT amoxnt FROM t) FROM c", '"Amount"'),
+        ("FROM t WHERE EXISTS (SELECT 1 FROM t AS u WHERE amoxnt > 1)", '"Amount"'),
         ("SELECT amount FROM (SELECT k FROM t)", ""),
         ("SELECT u.k FROM t", ""),
     ],
