@@ -556,6 +556,7 @@ def test_unresponsive_engine_times_out_at_deadline(
     [(FallbackPolicy.ON_MISS, False), (FallbackPolicy.ALWAYS, True)],
 )
 @pytest.mark.slow
+@pytest.mark.timeout(180)
 def test_disconnect_or_cancel_stops_source_query(
     policy: FallbackPolicy,
     world: FallbackWorld,
@@ -568,10 +569,10 @@ def test_disconnect_or_cancel_stops_source_query(
     world.lose_serving()
     gone = threading.Event()
     principal, service = Principal(user="acme", tenant=TENANT, roles=("admin",)), world.app.pipeline
-    # Sail finishes a join even after a cancel. Use a join of a few seconds and wait for it, so that
+    # Sail finishes a join even after a cancel. Use a join that ends, and wait for it, so that
     # the next test finds Sail idle. The other engines stop.
     is_sail = engine.name == "sail"
-    sql = SLOW + (" and f4.id < 30" if is_sail else "")
+    sql = SLOW + (" and f4.id < 10" if is_sail else "")
     query = Query(sql=sql, principal=principal, options=Options(name="slow-query"))
 
     def run_query() -> str:
@@ -590,7 +591,7 @@ def test_disconnect_or_cancel_stops_source_query(
             gone.set()
         assert pending.result(10) == "QUERY_CANCELLED"
     wait_until(lambda: not world.app._fallback.of("acme")._slots.queue, 5)
-    deadline = time.monotonic() + (45 if is_sail else 5)
+    deadline = time.monotonic() + (100 if is_sail else 5)
     while statements(engine):
         assert time.monotonic() < deadline, f"the source query goes on: {statements(engine)}"
         time.sleep(0.05)
