@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.query_planner.prune.shards import Pruning
+from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part, Span
@@ -153,11 +154,5 @@ def conjunct_parameters(names: Names) -> Iterator[int | None]:
     # A filter has replaced a word such as `user` with its value, but an alias takes precedence.
     if SelectScope(select, names).aliases & SESSION_WORDS:
         return
-    where = select.args.get("where")
-    pending = [where.this] if where is not None else []
-    while pending:
-        node = pending.pop()
-        if isinstance(node, exp.And | exp.Paren):
-            pending += node.iter_expressions()
-        else:
-            yield parameter_of(node)
+    if (where := select.args.get("where")) is not None:
+        yield from map(parameter_of, conjuncts_of(where.this))
