@@ -516,9 +516,9 @@ class Conditions:
         if id(node) not in self.assumptions and is_constant(node):
             parsed = self._names.parsed
             numbers = {id(one.node): one.number for one in parsed.literals}
-            texts = {one.number: parsed.text[one.start : one.end] for one in parsed.literals}
+            literals = {one.number: parsed.text[one.start : one.end] for one in parsed.literals}
             evaluate = evaluator(node, number_of=lambda literal: numbers.get(id(literal)))
-            values = [texts.get(number, "") for number in range(max(texts, default=0) + 1)]
+            values = [literals.get(number, "") for number in range(max(literals, default=0) + 1)]
             self.assumptions[id(node)] = Assumption(evaluate, _value_class(evaluate, values))
         assumption = self.assumptions.get(id(node))
         return assumption and assumption.constant

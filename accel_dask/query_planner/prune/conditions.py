@@ -108,10 +108,10 @@ def _collated_match(node: exp.Expr, resolve: Resolve) -> Condition:
 
     def predicate(values: Values) -> Predicate:
         constants = strings(values)
-        texts = [str(c.value)[:_MAX_PREFIX] for c in constants if c and c.kind == "string"]
-        if not len(constants) == len(texts) <= _MAX_PREFIXES:
+        prefixes = [str(c.value)[:_MAX_PREFIX] for c in constants if c and c.kind == "string"]
+        if not len(constants) == len(prefixes) <= _MAX_PREFIXES:
             return UNKNOWN
-        starts = [leading_weights(_WILD.split(text)[0] if is_like else text) for text in texts]
+        starts = [leading_weights(_WILD.split(one)[0] if is_like else one) for one in prefixes]
         if operator == "=":
             return CollatedMatch(operand, operator, tuple(starts))
         pairs = zip(operators, starts, strict=True)

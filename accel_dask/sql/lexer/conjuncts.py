@@ -88,15 +88,15 @@ class Conjuncts:
 
     def _part(self, pieces: Sequence[Span | str]) -> Part | None:
         """Join `pieces`. Return None if the result does not have exactly their literals."""
-        whole, texts, literals = self._statement, [], list[int | None]()
+        whole, strings, literals = self._statement, [], list[int | None]()
         for piece in pieces:
             if isinstance(piece, str):
-                texts.append(piece)
+                strings.append(piece)
                 literals += [None] * (piece == _PLACEHOLDER)
             else:
-                texts.append(whole.text[slice(*piece)])
+                strings.append(whole.text[slice(*piece)])
                 literals += [n for n, at in enumerate(whole.offsets) if piece[0] <= at < piece[1]]
-        found = DUCKDB.fingerprint("".join(texts))
+        found = DUCKDB.fingerprint("".join(strings))
         part = Part(found.key, tuple(literals))
         return part if len(literals) == len(found.literals) and part.of(whole) == found else None
 

@@ -61,17 +61,17 @@ SHARED = (
 @pytest.fixture
 def parsed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Record each text that the parser of either dialect reads."""
-    texts: list[str] = []
+    statements: list[str] = []
 
     def record(module: object, name: str) -> None:
         original = getattr(module, name)
         monkeypatch.setattr(
-            module, name, lambda text, *rest: (texts.append(text), original(text, *rest))[1]
+            module, name, lambda text, *rest: (statements.append(text), original(text, *rest))[1]
         )
 
     record(postgres_tokens, "_tokenize")
     record(mysql_translator, "parse")
-    return texts
+    return statements
 
 
 class Locks:

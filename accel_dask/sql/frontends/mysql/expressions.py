@@ -247,8 +247,8 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
             return _row_in_subquery(node, query, scope)
         return _compare_with_subquery(scope.value(node.this), "IN", query, scope)
     items = node.expressions
-    if texts := scope.translator.literals.get(id(node)):
-        items = [exp.Literal(this=text, is_string=items[0].is_string) for text in texts]
+    if literals := scope.translator.literals.get(id(node)):
+        items = [exp.Literal(this=text, is_string=items[0].is_string) for text in literals]
     left, *others = comparable(*map(scope.value, [node.this, *items]))
     return Value(f"({left} IN ({', '.join(map(str, others))}))", BOOLEAN)
 

@@ -179,7 +179,7 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         if tokens.peek().kind is not Kind.END:
             raise NotSeparable
         build = _builder(node, indexes, values, replaceable) or (lambda _: node)
-        numbers = [int(number) for number in tokens.texts(Kind.PARAMETER)]
+        numbers = [int(number) for number in tokens.strings(Kind.PARAMETER)]
         return Predicate(_Predicate(build, numbers), replaceable, is_connective)
 
     def _inputs(self, tree: Script, options: Parameters, layout: Layout, bound: Bound) -> Hashable:  # noqa: ARG002
@@ -229,11 +229,11 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
     ) -> str:
         own, names = _copy(context, scope.datasets), _ClauseScope(clause=scope)
         if tree.parameters:
-            texts = [None] * len(own.parameters.kinds)
+            strings = [None] * len(own.parameters.kinds)
             for number, value in zip(tree.parameters[::-1], values[::-1], strict=False):
                 if number > 0:
-                    texts[number - 1] = value
-            own.parameters = Parameters(own.parameters.kinds, texts)
+                    strings[number - 1] = value
+            own.parameters = Parameters(own.parameters.kinds, strings)
         expressions = Expressions(log.observe(own) if log else own, names, _no_subquery)
         sql = expressions.condition(tree.build(values))
         if own.reads_catalog > scope.reads_catalog or own.has_aliases or names.usage.aggregates:

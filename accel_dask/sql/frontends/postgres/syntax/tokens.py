@@ -154,7 +154,7 @@ class Tokens:
         """The next token's offset in the SQL text, or the text's length if no tokens remain."""
         return self._offsets[self.at]
 
-    def texts(self, kind: Kind) -> list[str]:
+    def strings(self, kind: Kind) -> list[str]:
         """Return the text of all tokens of one kind."""
         return [token.text for token in self._tokens if token.kind is kind]
 

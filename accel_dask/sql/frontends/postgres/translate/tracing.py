@@ -58,9 +58,9 @@ class Trace:
         """
         if not text:
             return None
-        texts, sql = {-1: text}, []
+        strings, sql = {-1: text}, []
         for source, function, arguments, expected, is_constant in self.steps:
-            result = function(texts[source], *arguments)
+            result = function(strings[source], *arguments)
             if not is_constant:
                 if result != expected:
                     return None
@@ -70,7 +70,7 @@ class Trace:
             is_same = kind is expected or (kind == expected and kind.engine == expected.engine)
             if not (is_same and result.text):
                 return None
-            texts[len(sql)] = result.text
+            strings[len(sql)] = result.text
             sql.append(result.sql)
         sql.append(quoted_text(text))
         return sql
@@ -152,10 +152,10 @@ def compile_by_tracing(translate: Callable[[Values], str], values: Values) -> Co
         return marker(len(marks) - 1)
 
     # The rules distinguish a list of one item, but treat all items after the first alike.
-    texts = [value[:2] if type(value) is tuple else (value,) for value in values]
-    if not all(map(all, texts)):
+    strings = [value[:2] if type(value) is tuple else (value,) for value in values]
+    if not all(map(all, strings)):
         raise NotSeparable
-    traces = [[Trace(text, mark) for text in items] for items in texts]
+    traces = [[Trace(text, mark) for text in items] for items in strings]
     variables = [
         tuple(one.variable for one in own) if type(value) is tuple else own[0].variable
         for value, own in zip(values, traces, strict=True)
