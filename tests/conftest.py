@@ -10,6 +10,7 @@ from typing import Any
 
 import pymysql
 import pytest
+from assembled_trees import checked_assemble
 from hypothesis import settings
 from object_store import ObjectStore
 from olap_world import KINDS, EngineWorld, Worlds
@@ -17,10 +18,13 @@ from scheduling import GroupScheduling, order_of
 from whole_cluster import Lakehouse
 
 from accel_dask.metastore.etcd.process import RETENTION_VARIABLE
+from accel_dask.sql.frontends.duckdb import parse
 
 # Every long-running cluster has compacted its history, so every etcd that a test starts, directly
 # or through `accel-dask up`, compacts once per second.
 os.environ[RETENTION_VARIABLE] = "1s"
+if os.environ.get("ACCEL_CHECK_TREES"):
+    vars(parse)["assemble"] = checked_assemble
 
 # A machine stall must not fail a Hypothesis example.
 settings.register_profile("without deadlines", deadline=None)

@@ -197,7 +197,7 @@ class _Expression:
             key, last = scope.find(column), column.parts[-1]
             if key is None and (field := scope.field_of(column)) is not None:
                 key, last = field.column, column.parts[-1 - len(field.path)]
-            start, end = text.name_span(column.parts[0]), text.name_span(last)
+            start, end = text.span(column.parts[0]), text.span(last)
             if key is None or start is None or end is None or node_id != id(column):
                 raise _unknown_column(".".join(part.name for part in column.parts), self._table)
             if key[0].node is self._parsed.tables[0].node:

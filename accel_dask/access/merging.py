@@ -72,7 +72,7 @@ class Table:
         key = self.names.bindings.find(column)
         if not isinstance(column, exp.Column) or key is None:
             return None
-        first, last = text.name_span(column.parts[0]), text.name_span(column.parts[-1])
+        first, last = text.span(column.parts[0]), text.span(column.parts[-1])
         if key[0].node is not self.reference.node or first is None or last is None:
             return None
         value = self.selection.values.get(key[1])
@@ -140,8 +140,8 @@ def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> b
 
     The SQL could name the column itself, or read the whole row through the table's alias.
 
-    The other checks rely on sqlglot's syntax tree, but DuckDB parses and resolves some statements
-    differently. As a safeguard, this check reads the statement's tokens.
+    The other checks rely on how the binder resolves names, but DuckDB resolves some differently. As
+    a safeguard, this check considers every word of the statement.
     """
     if not table.changed_names:
         return False
@@ -152,19 +152,22 @@ def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> b
         *(node.this for node in parsed.find_all(exp.TableAlias) if node.this is not None),
         *(c.this for c in parsed.find_all(exp.Column) if id(c) in table.names.bindings.item_names),
     ]
-    skipped = {text.name_span(name) for name in harmless}
+    skipped = set(map(text.span, harmless))
     replaced = [(edit.start, edit.end) for edit in edits]
     replaced += [(one.start, one.end) for one in parsed.tables]
-    for start, end in parsed.token_spans:
-        token, following = parsed.text[start:end], parsed.text[end : end + 2].lstrip()[:1]
-        name = folded(token[1:-1].replace('""', '"') if token[0] == '"' else token)
-        is_column = name in table.changed_names and following != "("
-        is_suspect = is_column or (name == alias and following != ".")
-        if not is_suspect or (start, end) in skipped:
+    for node in parsed.find_all(exp.Identifier):
+        name, span = folded(node.name), text.span(node)
+        is_qualifier = isinstance(node.parent, exp.Column) and node.arg_key != "this"
+        is_suspect = name in table.changed_names or (name == alias and not is_qualifier)
+        if not is_suspect or span is None or span in skipped or _names_function(node):
             continue
-        if not any(first <= start < last for first, last in replaced):
+        if not any(first <= span[0] < last for first, last in replaced):
             return True
-    return False
+    return not parsed.omitted.words.isdisjoint([alias, *table.changed_names])
+
+
+def _names_function(name: exp.Identifier) -> bool:
+    return name.arg_key == "this" and isinstance(name.parent, exp.Anonymous)
 
 
 def _may_capture(table: Table, select: exp.Select) -> bool:

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final
 
+from sqlglot import exp
+
 from accel_dask.access import holes
-from accel_dask.access.unparsed import has_unparsed_columns
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded, quoted
@@ -16,7 +17,9 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.functions.table import CLOCK_WORDS
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 
@@ -255,7 +258,9 @@ def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
         for reference, relation in zip(parsed.tables, relations, strict=True)
     )
     names = Names(parsed, scans)
-    columns = {name for one in relations for name in (*one.base.names, *one.base.values)}
-    if has_unparsed_columns(parsed, columns):
-        names.bindings = names.bindings._replace(is_complete=False)
+    if omitted := parsed.omitted.operands:
+        known = {name for one in relations for name in (*one.base.names, *one.base.values)}
+        known.update(folded(node.name) for node in parsed.find_all(exp.Identifier))
+        if omitted - KEYWORDS - CLOCK_WORDS or omitted & known:
+            names.bindings = names.bindings._replace(is_complete=False)
     return names

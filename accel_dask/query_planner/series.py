@@ -103,7 +103,7 @@ def _typed_arguments(arguments: list[exp.Expr], text: SplicedText) -> list[str]:
 
 
 def _span(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
-    span = text.span(node) or text.name_span(node)
+    span = text.span(node)
     if span is None:
         raise UnsupportedQuery(
             "This call of range() or generate_series() has an unsupported form. Use "

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from sqlglot import exp
 
 from accel_dask.sql.lexer.fingerprint import DUCKDB
-from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, tokens_of
+from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, span_of
 
 DATE, TIMESTAMP, TIMESTAMPTZ = "date", "timestamp", "timestamptz"
 TIMES: Final = frozenset([DATE, TIMESTAMP, TIMESTAMPTZ])
@@ -348,7 +348,7 @@ def _operation_with_word(node: exp.Expr, operands: Sequence[exp.Expr]) -> _Opera
 
 def is_whole_string(interval: exp.Interval) -> bool:
     """Return whether the units of an interval are inside its string, as in `INTERVAL '3 days'`."""
-    amount, whole = tokens_of(interval.this), tokens_of(interval)
+    amount, whole = span_of(interval.this), span_of(interval)
     return amount is not None and whole is not None and amount[1] == whole[1]
 
 

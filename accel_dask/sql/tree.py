@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from sqlglot import exp
 
+from accel_dask.model.names import folded
+from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 from accel_dask.sql.templates import marker_index
 
 _T = TypeVar("_T")
@@ -18,7 +21,7 @@ CATALOG = "accel"
 """The name of the catalog that clients see. Its schemas are named after the tenants."""
 
 SPAN: Final = "span"
-"""The `meta` key that stores the indexes of a syntax node's first and last token."""
+"""The `meta` key that stores the start and end offsets of a node in `ParsedQuery.text`."""
 CALLED: Final = "called"
 """The `meta` key that stores the lowercase name of a call's function, as it was written."""
 IS_PLUS: Final = "is_plus"
@@ -31,15 +34,16 @@ WRITTEN: Final = "written"
 
 sqlglot turns `INTERVAL '3 days'` into `INTERVAL '3' DAYS`.
 """
-FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
-"""The `meta` key that stores the index of a SELECT node's first token.
+KEYWORD: Final = "keyword"
+"""The `meta` key that stores the offset at which a SELECT node starts, after any WITH.
 
-That token is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
+The keyword there is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
 """
+_WORD: Final = re.compile(rf"{STRING}|({QUOTED_NAME})|([^\W\d][\w$]*+)|\d\w*+(?:\.\w*+)?")
 
 
-def tokens_of(node: exp.Expr | None) -> tuple[int, int] | None:
-    """Return the indexes of the first and last token of `node`, or None if it has no text."""
+def span_of(node: exp.Expr | None) -> tuple[int, int] | None:
+    """Return the start and end offsets of `node`, or None if no text corresponds to it."""
     while node is not None:
         span: tuple[int, int] | None = node.meta_get(SPAN)
         if span is not None or not isinstance(node, exp.Paren):
@@ -110,6 +114,24 @@ class LiteralParameter:
     """The literal's node. If a whole IN list is treated as one value, this is the IN node."""
 
 
+class Omitted(NamedTuple):
+    """The words of a statement that are neither an identifier in its tree nor a function's name.
+
+    sqlglot takes some columns for keywords, and drops the arguments that it does not expect.
+    """
+
+    words: frozenset[str] = frozenset()
+    """All such words, in lowercase."""
+    operands: frozenset[str] = frozenset()
+    """The `words` that stand where a column could. `*` stands for an omitted `COLUMNS(...)`."""
+
+    def union(self, others: Collection[Omitted]) -> Omitted:
+        return Omitted(
+            self.words.union(*[one.words for one in others]),
+            self.operands.union(*[one.operands for one in others]),
+        )
+
+
 @dataclass(frozen=True, kw_only=True)
 class ParsedQuery:
     """A parsed statement that the SQL gate has checked and accepted.
@@ -126,12 +148,7 @@ class ParsedQuery:
     """The syntax tree, which passes must not modify."""
     nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
     """The nodes of `tree` in breadth-first order, saved to avoid repeated traversals."""
-    token_spans: tuple[tuple[int, int], ...]
-    """The start and end offsets of each parser token in `text`."""
-    token_starts: tuple[int, ...]
-    """The offset of each token in the statement as the client sent it."""
-    words: Counter[str] = field(repr=False, compare=False)
-    """The number of times that the lexer found each keyword or name, in lowercase."""
+    omitted: Omitted
     joins: int = 0
     set_operations: int = 0
     series: tuple[exp.Expr, ...] = ()
@@ -145,6 +162,12 @@ class ParsedQuery:
     def parameters(self) -> int:
         """The number of parameter values that must be bound."""
         return max((mark.number + 1 for mark in self.marks), default=0)
+
+    @cached_property
+    def words(self) -> Counter[str]:
+        """The number of occurrences of each keyword or name, in lowercase."""
+        found = _WORD.findall(self.text)
+        return Counter([folded(word or unquoted(name)) for name, word in found if name or word])
 
     def find_all(self, *kinds: type[_T]) -> list[_T]:
         """Return the `nodes` that are instances of one of `kinds`."""

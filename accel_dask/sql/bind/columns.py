@@ -40,7 +40,7 @@ class UsedColumns:
         seen: set[tuple[int, int] | None] = {None}
         references: dict[str, Counter[int]] = {}
         for column, joined in self._bindings.columns.values():
-            span, key = text.name_span(column.this), joined.find(column)
+            span, key = text.span(column.this), joined.find(column)
             counts = references.setdefault(folded(column.name), Counter())
             if key is None:
                 counts[_UNRESOLVED] = 0

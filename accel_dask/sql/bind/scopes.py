@@ -103,7 +103,7 @@ class Names:
                 raise UnsupportedQuery(
                     f"The column reference {'.'.join(words)} is ambiguous. Give the table an alias."
                 )
-            first, table = (text.name_span(column.parts[at]) for at in (0, place))
+            first, table = (text.span(column.parts[at]) for at in (0, place))
             if first is not None and table is not None:
                 yield Edit(start=first[0], end=table[0], replacement="")
 

@@ -18,6 +18,7 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Joined, Source
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.tree import span_of
 
 _BUILT_IN: Final = CLOCK_WORDS | SESSION_WORDS | {"alias", "rowid"}
 _GENERATED: Final = ("unnamed_", "unnest", "values")
@@ -42,7 +43,7 @@ def check_columns(names: Names) -> None:
     ]
     if not unknown:
         return
-    column, scope = min(unknown, key=lambda pair: pair[0].this.meta_get("start", 0))
+    column, scope = min(unknown, key=lambda pair: span_of(pair[0].this) or (0, 0))
     sources = scope.named(folded(column.table)) if column.table else list(scope.sources())
     if column.table and not sources:  # The qualifier itself is unknown.
         raise InvalidQuery(f'Referenced table "{column.table[:64]}" not found!')

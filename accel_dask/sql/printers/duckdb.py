@@ -1,19 +1,20 @@
 """Prints a statement in DuckDB's SQL, by applying edits to the text that it was parsed from.
 
-SQL is never regenerated from the syntax tree, so that DuckDB runs what the user wrote.
+SQL is never regenerated from the syntax tree, so that DuckDB runs what the user wrote. The printed
+SQL keeps the nodes that no edit touches as its parts, so a rewritten statement is not parsed again.
 """
 
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
 from collections.abc import Iterable
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.names import quoted
-from accel_dask.sql.tree import FIRST_TOKEN, SPAN, Edit, ParsedQuery, TableReference, tokens_of
+from accel_dask.sql.compose import Deferred, Replacement, Sql, excerpt, identifier
+from accel_dask.sql.subtrees import Subtree
+from accel_dask.sql.tree import KEYWORD, SPAN, Edit, ParsedQuery, TableReference, span_of
 
 _MARK: Final = re.compile("\0([0-9]+)\0")
 _MERGING: Final = re.compile(r"""[\w$\0]{2}|""|''|--""")
@@ -28,27 +29,16 @@ class SplicedText:
 
     def span(self, node: exp.Expr) -> tuple[int, int] | None:
         """Return the start and end of `node`, or None if no text corresponds to it."""
-        first, last = tokens_of(node) or (0, -1)
-        spans = self.parsed.token_spans
-        return (spans[first][0], spans[last][1]) if first <= last < len(spans) else None
+        return span_of(node)
 
     def start_of(self, select: exp.Select) -> int | None:
         """Return the offset of the `SELECT` or `FROM` that starts `select`, after any WITH."""
-        token = select.meta.get(FIRST_TOKEN)
-        return None if token is None else self.parsed.token_spans[token][0]
+        start: int | None = select.meta_get(KEYWORD)
+        return start
 
     @property
     def text(self) -> str:
         return self.parsed.text
-
-    def name_span(self, identifier: exp.Expr) -> tuple[int, int] | None:
-        start = identifier.meta.get("start")
-        if start is None:
-            return None
-        starts = self.parsed.token_starts
-        token = bisect_left(starts, start)
-        is_there = token < len(starts) and starts[token] == start
-        return self.parsed.token_spans[token] if is_there else None
 
     def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
         """Return the text from `start` to `end` with the edits in that range applied.
@@ -65,11 +55,16 @@ class SplicedText:
             and not edit.start == edit.end == end
             and not any((one.start, one.end) == (edit.start, edit.end) for one in more)
         ]
-        return apply_edits(self.parsed.text[:end], _outermost([*within, *more]), start)
+        return self._composed(start, end, [*within, *more])
 
     def all(self) -> str:
         """Return the whole statement with all edits applied."""
-        return apply_edits(self.parsed.text, _outermost(self.edits))
+        return self._composed(0, len(self.parsed.text), self.edits)
+
+    def _composed(self, start: int, end: int, edits: list[Edit]) -> str:
+        parsed = self.parsed
+        text, applied = _applied(parsed.text[:end], _outermost(edits), start)
+        return Deferred(text, lambda: excerpt(Subtree.of(parsed), start, end, applied).parts)
 
 
 def _outermost(edits: list[Edit]) -> list[Edit]:
@@ -90,14 +85,27 @@ def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
     Several insertions at the same offset are applied in the order given. A space is added where
     two tokens would otherwise merge, as when `(x)` is replaced with `y` in `NOT(x)IS NULL`.
     """
-    pieces: list[str] = []
+    return _applied(text, edits, at)[0]
+
+
+def _applied(text: str, edits: list[Edit], at: int) -> tuple[str, list[Replacement]]:
+    """Return the result of `apply_edits`, and the replacements that it made, including spaces."""
+    pieces, made, last = [], list[Replacement](), ""
+
+    def add(start: int, end: int, piece: str, *, is_replacement: bool) -> None:
+        nonlocal last
+        if _MERGING.fullmatch(f"{last}{piece[:1]}"):
+            pieces.append(" ")
+            made.append((start, start, " "))
+        pieces.append(piece)
+        made.extend([(start, end, piece)] * is_replacement)
+        last = piece[-1:] or last
+
     for edit in sorted(edits, key=lambda edit: (edit.start, edit.end)):
-        pieces += (text[at : edit.start], edit.replacement)
-        at = max(at, edit.end)
-    result = ""
-    for piece in (*pieces, text[at:]):
-        result += f" {piece}" if _MERGING.fullmatch(result[-1:] + piece[:1]) else piece
-    return result
+        add(at, edit.start, text[at : edit.start], is_replacement=False)
+        add(max(at, edit.start), at := max(at, edit.end), edit.replacement, is_replacement=True)
+    add(at, len(text), text[at:], is_replacement=False)
+    return "".join(pieces), made
 
 
 def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
@@ -157,5 +165,5 @@ def restore_parameters(sql: str) -> str:
 def table_edit(reference: TableReference, relation: str) -> Edit:
     """Return the edit that replaces a table name with `relation`."""
     if not reference.has_alias:
-        relation = f"{relation} AS {quoted(reference.table)}"
+        relation = Sql("{} AS {}", relation, identifier(reference.table))
     return Edit(start=reference.start, end=reference.end, replacement=relation)

@@ -28,7 +28,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     name_preserving_edits,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, ParsedQuery, called, tokens_of
+from accel_dask.sql.tree import Edit, ParsedQuery, called, span_of
 from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
 
 _TIMES: Final = date_part.TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
@@ -66,15 +66,15 @@ def workaround_edits(names: Names) -> tuple[list[Edit], list[str]]:
 def _truncations(names: Names) -> Iterator[Edit]:
     parsed, example = names.parsed, "date_trunc('hour', x)"
     for call in _calls(parsed, date_trunc.NAMES):
-        unit, time, comma, close = _two_arguments(call, parsed, example)
+        unit, time, whole, after_comma = _two_arguments(call, parsed, example)
         word = folded(unit.name) if unit.is_string or isinstance(unit, exp.Var) else ""
         if word in date_trunc.DAY_OR_LONGER or is_constant(time):
             continue
         # For timestamp columns, DuckDB optimizes date_trunc correctly and uses it to skip row
         # groups, so leave those calls alone.
         if word == "era" or _column_name(time) not in names.bindings.names_of(_TIMES):
-            yield Edit(start=comma[0], end=comma[1], replacement=", coalesce(")
-            yield Edit(start=close[0], end=close[1], replacement=", NULL))")
+            yield Edit(start=after_comma - 1, end=after_comma, replacement=", coalesce(")
+            yield Edit(start=whole[1] - 1, end=whole[1], replacement=", NULL))")
 
 
 def _parts(names: Names) -> Iterator[Edit]:
@@ -88,12 +88,11 @@ def _parts(names: Names) -> Iterator[Edit]:
     for call in _calls(parsed, date_part.NAMES):
         if not isinstance(call, exp.Extract | exp.Anonymous):
             continue  # sqlglot has its own node for the day of the week
-        part, _, comma, _ = _two_arguments(call, parsed, example)
+        part, _, whole, after_comma = _two_arguments(call, parsed, example)
         if not (part.is_string or isinstance(part, exp.Var | exp.Array)):
             raise _unsupported(example)
         if function := date_part.GROWING_PARTS.get(folded(part.name)):
-            start = parsed.token_spans[(tokens_of(call) or (0,))[0]][0]
-            yield Edit(start=start, end=comma[1], replacement=f"{function}(")
+            yield Edit(start=whole[0], end=after_comma, replacement=f"{function}(")
 
 
 def _with_precision(parsed: ParsedQuery) -> Iterator[exp.DataType]:
@@ -109,10 +108,9 @@ def _averages(names: Names) -> Iterator[Edit]:
         arguments = _arguments(call)
         if len(arguments) == 1 and isinstance(arguments[0], exp.Distinct):
             arguments = arguments[0].expressions
-        tokens = tokens_of(arguments[0]) if len(arguments) == 1 else None
-        if tokens is not None and _column_name(arguments[0]) in dates:
-            end = parsed.token_spans[tokens[1]][1]
-            yield Edit(start=end, end=end, replacement="::TIMESTAMP")
+        span = span_of(arguments[0]) if len(arguments) == 1 else None
+        if span is not None and _column_name(arguments[0]) in dates:
+            yield Edit(start=span[1], end=span[1], replacement="::TIMESTAMP")
 
 
 def _instants(names: Names, others: Sequence[Edit]) -> Iterator[Edit]:
@@ -153,13 +151,13 @@ def _arguments(call: exp.Expr) -> list[exp.Expr]:
 
 def _two_arguments(
     call: exp.Expr, parsed: ParsedQuery, example: str
-) -> tuple[exp.Expr, exp.Expr, tuple[int, int], tuple[int, int]]:
-    """Return the arguments of `call`, and the spans of the tokens around the second one."""
-    arguments, whole = _arguments(call), tokens_of(call)
-    last = tokens_of(arguments[1]) if len(arguments) == 2 else None
-    if whole is None or last is None or last[1] + 1 != whole[1]:
+) -> tuple[exp.Expr, exp.Expr, tuple[int, int], int]:
+    """Return the two arguments of `call`, its span, and the end of the token between them."""
+    arguments, whole = _arguments(call), span_of(call)
+    last = span_of(arguments[1]) if len(arguments) == 2 else None
+    if whole is None or last is None or parsed.text[last[1] : whole[1]].strip() != ")":
         raise _unsupported(example)
-    return arguments[0], arguments[1], parsed.token_spans[last[0] - 1], parsed.token_spans[whole[1]]
+    return arguments[0], arguments[1], whole, len(parsed.text[: last[0]].rstrip())
 
 
 def _column_name(node: exp.Expr) -> str:

@@ -179,7 +179,7 @@ class _Casts(Inference):
             marks = zip(placeholders(self._parsed), self._parsed.marks, strict=False)
             span = next(((m.start, m.end) for (found, _), m in marks if found is node), None)
         else:
-            span = text.span(node) if isinstance(node, exp.Cast) else text.name_span(node)
+            span = text.span(node)
         if span is None:
             raise UnsupportedQuery(
                 f"{node.sql('duckdb')[:60]} is compared or combined with an ENUM, but cannot be "

@@ -15,7 +15,7 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import column_at
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
-from accel_dask.sql.frontends.duckdb.parse import session_value
+from accel_dask.sql.frontends.duckdb.source import session_value
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
@@ -29,7 +29,7 @@ def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
     text = SplicedText(parsed, ())
     edits = []
     for column in _session_references(parsed.tree, names):
-        span = text.name_span(column.this)
+        span = text.span(column.this)
         if span is not None:
             value = session_value(folded(column.name), tenant)
             edits.append(Edit(start=span[0], end=span[1], replacement=value))

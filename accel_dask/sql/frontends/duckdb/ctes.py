@@ -10,13 +10,13 @@ from sqlglot import exp
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
 
-_CTE: Final = "cte"
+CTE: Final = "cte"
 """The `meta` key that stores the CTE to which a table node refers."""
 
 
 def cte_of(table: exp.Table) -> exp.CTE | None:
     """Return the CTE that `table` refers to, or None for a dataset. Call `find_ctes` first."""
-    found: exp.CTE | None = table.meta.get(_CTE)
+    found: exp.CTE | None = table.meta.get(CTE)
     return found
 
 
@@ -60,7 +60,7 @@ def find_ctes(tree: exp.Expr) -> None:
             )
             pending += [(child, visible) for child in others]
         if isinstance(node, exp.Table) and not node.db and folded(node.name) in visible:
-            node.meta[_CTE] = visible[folded(node.name)]
+            node.meta[CTE] = visible[folded(node.name)]
             if cte_of(node) is None:
                 raise UnsupportedQuery(
                     f"The recursive CTE {node.name} cannot refer to itself in the SELECT that "

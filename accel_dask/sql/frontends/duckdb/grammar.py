@@ -19,7 +19,7 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
 from accel_dask.sql.frontends.duckdb.spans import SpanParser
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import FIRST_TOKEN, IS_PLUS, WRITTEN
+from accel_dask.sql.tree import IS_PLUS, KEYWORD, WRITTEN
 
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks the table `t` in `SUMMARIZE t`.
@@ -54,7 +54,7 @@ def _keeping_column(
 
 
 class Parser(SpanParser):
-    """A parser that records the first and last token of every clause."""
+    """A parser that records the span of every clause."""
 
     UNARY_PARSERS: ClassVar = {
         **SpanParser.UNARY_PARSERS,
@@ -123,6 +123,9 @@ class Parser(SpanParser):
         first = self._index
         node = super()._parse_order(*args, **kwargs)
         return self._with_span(first, node) if isinstance(node, exp.Order) else node
+
+    def _parse_ordered(self, *args: Any, **kwargs: Any) -> exp.Ordered | None:
+        return self._with_span(self._index, super()._parse_ordered(*args, **kwargs))
 
     def _parse_limit(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index
@@ -211,8 +214,12 @@ class Parser(SpanParser):
             innermost = innermost.this
         if isinstance(innermost, exp.Select):
             # A SELECT that follows WITH already has its position.
-            innermost.meta.setdefault(FIRST_TOKEN, first)
-        return node
+            innermost.meta.setdefault(KEYWORD, self.spans[first][0])
+        is_enclosed = self._curr.token_type is TokenType.R_PAREN and (
+            self._tokens[first - 1].token_type is TokenType.L_PAREN
+        )
+        is_query = isinstance(node, exp.Select | exp.SetOperation)
+        return self._with_span(first, node) if is_query and is_enclosed else node
 
 
 def _limit_of(fetch: exp.Fetch) -> exp.Limit:

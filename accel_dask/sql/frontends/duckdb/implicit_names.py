@@ -16,7 +16,8 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.errors import UnsupportedQuery
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import folded
+from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.names import derived_name, has_columns_call
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
@@ -77,7 +78,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
             if not inside or has_columns_call(item):
                 continue
             written, last = text.cut(*span), last_name(item)
-            last_span = text.name_span(last) if last is not None else None
+            last_span = text.span(last) if last is not None else None
             if last_span is not None and all(edit.end <= last_span[0] for edit in inside):
                 continue  # only its qualifier changes
             name = last.name if last is not None else derived_name(written)
@@ -89,8 +90,8 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
                 )
             if name is None and all((edit.start, edit.end) in marks for edit in inside):
                 continue  # the edits change at most a parameter number in the name
-            alias = quoted(name or written)
-            yield Edit(start=span[1], end=span[1], replacement=f" AS {alias}", alias=alias)
+            alias = identifier(name or written)
+            yield Edit(start=span[1], end=span[1], replacement=Sql(" AS {}", alias), alias=alias)
 
 
 def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:

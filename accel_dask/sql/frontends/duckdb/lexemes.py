@@ -230,20 +230,21 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
         UnsupportedQuery: If a function is not allowed, or a name is reserved by DuckDB.
     """
     for name in dict.fromkeys([lexeme.word for lexeme in lexemes]):
-        if (
-            name in SYSTEM_NAMES
-            or name.startswith(SYSTEM_PREFIXES)
-            or _SHARD_DATABASE.fullmatch(name)
-        ):
-            raise UnsupportedQuery(
-                f"The name {name!r} is reserved for DuckDB's system objects and cannot be used. "
-                "If it is an alias, choose another one."
-            )
+        check_name(name)
     for index, (lexeme, following) in enumerate(pairwise(lexemes)):
         if following.kind is _TEXT:
             _check_before_text(lexeme, lexeme.word)
         elif following.text == "(" and lexeme.word and index not in declared:
             _check_call(lexeme, lexeme.word, lexemes[index - 1].text if index else "")
+
+
+def check_name(name: str) -> None:
+    """Raise UnsupportedQuery if DuckDB reserves the lowercase `name` for a system object."""
+    if name in SYSTEM_NAMES or name.startswith(SYSTEM_PREFIXES) or _SHARD_DATABASE.fullmatch(name):
+        raise UnsupportedQuery(
+            f"The name {name!r} is reserved for DuckDB's system objects and cannot be used. "
+            "If it is an alias, choose another one."
+        )
 
 
 def _check_call(lexeme: Lexeme, name: str, before: str) -> None:

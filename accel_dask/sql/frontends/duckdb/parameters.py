@@ -8,7 +8,7 @@ a parameter and 10 is fixed.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import replace
 from itertools import accumulate
@@ -24,7 +24,16 @@ from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
-from accel_dask.sql.tree import WRITTEN, Edit, LiteralParameter, ParsedQuery, parameter_of
+from accel_dask.sql.tree import (
+    KEYWORD,
+    SPAN,
+    WRITTEN,
+    Edit,
+    LiteralParameter,
+    ParsedQuery,
+    parameter_of,
+    span_of,
+)
 
 _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Like, exp.ILike,
@@ -56,11 +65,15 @@ def parse_fingerprint(
         if fingerprint.text != sql:  # Report the line and column in the text with its comments.
             parse(sql, tenant, quota)
         raise
-    nodes = {n.meta["start"]: n for n in parsed.find_all(exp.Literal) if "start" in n.meta}
+    # The text of the tree can differ in its whitespace.
+    own = fingerprint if parsed.text == fingerprint.text else DUCKDB.fingerprint(parsed.text)
+    if own is not fingerprint and DUCKDB.values(own) != DUCKDB.values(fingerprint):
+        return replace(parsed, fixed=tuple(range(len(fingerprint.literals))))
+    nodes = {span[0]: n for n in parsed.find_all(exp.Literal) if (span := span_of(n))}
     literals, fixed = [], []
-    for number, offset in enumerate(fingerprint.offsets):
+    for number, offset in enumerate(own.offsets):
         node = nodes.get(offset)
-        if node and is_value(node) and (found := _located(parsed, fingerprint, number, node)):
+        if node and is_value(node) and (found := _located(own, number, node)):
             literals.append(found)
         else:
             fixed.append(number)
@@ -83,6 +96,7 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
             removed.update(map(id, others))
             node.set("expressions", [first])
             node = first
+            node.meta[SPAN] = literal.start, literal.end
         elif isinstance(interval := node.parent, exp.Interval):
             del node.meta[WRITTEN]
             if is_whole_string(interval):  # the units are part of the value
@@ -95,14 +109,19 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
     def moved(offset: int) -> int:
         return offset + shifts[bisect_right(ends, offset)]
 
+    nodes = tuple([node for node in parsed.nodes if id(node) not in removed])
+    for kept in nodes:
+        if span := kept.meta_get(SPAN):
+            kept.meta[SPAN] = moved(span[0]), moved(span[1])
+        if type(kept) is exp.Select and KEYWORD in kept.meta:
+            kept.meta[KEYWORD] = moved(kept.meta[KEYWORD])
     return replace(
         parsed,
         text=apply_edits(parsed.text, edits),
-        nodes=tuple(node for node in parsed.nodes if id(node) not in removed),
+        nodes=nodes,
         tables=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.tables),
         edits=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.edits),
         marks=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.marks),
-        token_spans=tuple((moved(start), moved(end)) for start, end in parsed.token_spans),
         literals=(),
     )
 
@@ -129,10 +148,8 @@ def rewritten(
     return result
 
 
-def _located(
-    parsed: ParsedQuery, fingerprint: Fingerprint, number: int, first: exp.Literal
-) -> LiteralParameter | None:
-    """Locate `fingerprint.literals[number]` in the text and the tree of `parsed`.
+def _located(fingerprint: Fingerprint, number: int, first: exp.Literal) -> LiteralParameter | None:
+    """Locate `fingerprint.literals[number]` in the tree of the same text.
 
     `first` is the literal's node. For an IN list, it is the node of the first element. Return None
     if the fingerprint, which is made without a parser, disagrees with the parser.
@@ -147,12 +164,11 @@ def _located(
     found = tuple(item.meta_get(WRITTEN, item.this) for item in nodes)
     if found != (values if node is first else DUCKDB.items(written)):
         return None
-    offset = fingerprint.offsets[number]
-    start, end = (bisect_left(parsed.token_starts, at) for at in (offset, offset + len(written)))
-    if end - start != 2 * len(nodes) - 1 or parsed.token_starts[start] != offset:
+    start = fingerprint.offsets[number]
+    end, last = start + len(written), span_of(nodes[-1])
+    if last is None or last[1] != end:
         return None
-    spans = parsed.token_spans
-    return LiteralParameter(number=number, start=spans[start][0], end=spans[end - 1][1], node=node)
+    return LiteralParameter(number=number, start=start, end=end, node=node)
 
 
 def is_value(node: exp.Expr) -> bool:

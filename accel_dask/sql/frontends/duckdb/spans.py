@@ -10,6 +10,7 @@ A node has no span only if no text corresponds to it. For example, sqlglot repre
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
 from sqlglot import exp
@@ -18,7 +19,7 @@ from sqlglot.parsers.duckdb import DuckDBParser
 from sqlglot.tokenizer_core import Token, TokenType
 
 from accel_dask.sql.frontends.duckdb.lookahead import LookaheadParser
-from accel_dask.sql.tree import CALLED, SPAN, tokens_of
+from accel_dask.sql.tree import CALLED, SPAN, span_of
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 _Expression = TypeVar("_Expression", bound=exp.Expr)
@@ -38,7 +39,7 @@ _KEYWORDS: Final = frozenset([exp.Boolean, exp.Null])
 
 
 class SpanParser(LookaheadParser):
-    """A parser that records the first and last token of every expression."""
+    """A parser that records the span of every expression."""
 
     UNARY_PARSERS: ClassVar = {
         **DuckDBParser.UNARY_PARSERS,
@@ -48,14 +49,26 @@ class SpanParser(LookaheadParser):
         TokenType.TILDE: lambda self: self.expression(exp.BitwiseNot(this=self._parse_term())),
     }
 
+    spans: Sequence[tuple[int, int]] = ()
+    """The span to record for each token. The default is the token's own position."""
     _chain: int | None = None
-    """The first token of the chain of casts, subscripts and dots that is being parsed."""
+    """The start of the chain of casts, subscripts and dots that is being parsed."""
     _after_type = -1
     """The token that follows the most recent type name."""
 
-    def _with_span(self, first: int | None, node: _Node) -> _Node:
-        if node is not None and first is not None:
-            node.meta[SPAN] = (first, self._index - 1)
+    def parse(self, raw_tokens: list[Token], sql: str) -> list[exp.Expr | None]:
+        self.spans = self.spans or [(token.start, token.end + 1) for token in raw_tokens]
+        return super().parse(raw_tokens, sql)
+
+    def _with_span(self, first: int, node: _Node) -> _Node:
+        """Record that `node` extends from the token number `first` to the last consumed token."""
+        if node is not None and first < self._index:
+            node.meta[SPAN] = (self.spans[first][0], self.spans[self._index - 1][1])
+        return node
+
+    def _starting_at(self, start: int | None, node: _Node) -> _Node:
+        if node is not None and start is not None:
+            node.meta[SPAN] = (start, self.spans[self._index - 1][1])
         return node
 
     def expression(
@@ -69,12 +82,13 @@ class SpanParser(LookaheadParser):
         if token:
             instance.update_positions(token)
         if token is self._prev or kind in _KEYWORDS:
-            instance.meta[SPAN] = (last, last)
-        elif kind in _OPERATORS and (left := tokens_of(instance.this)):
+            instance.meta[SPAN] = self.spans[last]
+        elif kind in _OPERATORS and (left := span_of(instance.this)):
             # sqlglot creates the node of FILTER before it consumes the closing parenthesis.
-            instance.meta[SPAN] = (left[0], last + (kind is exp.Filter))
+            end = self.spans[min(last + (kind is exp.Filter), len(self.spans) - 1)][1]
+            instance.meta[SPAN] = (left[0], end)
             is_regrouped = kind in _BITWISE and type(instance.this) is exp.DPipe
-            if is_regrouped or (left[1] == last and kind in _MODIFIERS):
+            if is_regrouped or (left[1] == end and kind in _MODIFIERS):
                 instance.this.meta.pop(SPAN, None)
         return instance if instance.is_primitive else self.validate_expression(instance)
 
@@ -108,8 +122,8 @@ class SpanParser(LookaheadParser):
         return self._with_span(self._index, super()._parse_placeholder())
 
     def _parse_in(self, this: exp.Expr | None, alias: bool = False) -> exp.In:
-        left = tokens_of(this)
-        return self._with_span(left[0] if left else None, super()._parse_in(this, alias))
+        left = span_of(this)
+        return self._starting_at(left[0] if left else None, super()._parse_in(this, alias))
 
     def _parse_function(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first, name, has_arguments = self._index, self._curr, self._next
@@ -143,7 +157,7 @@ class SpanParser(LookaheadParser):
         # sqlglot would read `DATE '...'::TEXT` as `DATE ('...'::TEXT)`. See `_parse_type`.
         if self._after_type == self._index - 1 and isinstance(this, exp.Literal):
             return this
-        outer, self._chain = self._chain, span[0] if (span := tokens_of(this)) else None
+        outer, self._chain = self._chain, span[0] if (span := span_of(this)) else None
         try:
             return super()._parse_column_ops(this)
         finally:
@@ -151,9 +165,9 @@ class SpanParser(LookaheadParser):
 
     def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
         if this is not None:  # sqlglot looks for a subscript after each link of a chain
-            self._with_span(self._chain, this)
-            return self._with_span(self._chain, super()._parse_bracket(this))
-        outer, self._chain = self._chain, self._index
+            self._starting_at(self._chain, this)
+            return self._starting_at(self._chain, super()._parse_bracket(this))
+        outer, self._chain = self._chain, self.spans[min(self._index, len(self.spans) - 1)][0]
         try:
             return super()._parse_bracket()
         finally:

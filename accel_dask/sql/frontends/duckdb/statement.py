@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NoReturn
 
 from sqlglot import exp
 from sqlglot.dialects.duckdb import DuckDB
-from sqlglot.errors import ParseError
+from sqlglot.errors import ParseError, TokenError
 from sqlglot.tokenizer_core import Token
 
 from accel_dask.errors import InvalidQuery, ReadOnly, TextLimit, UnsupportedQuery
@@ -19,7 +19,6 @@ from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import position
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
-from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
 from accel_dask.sql.frontends.duckdb.sized_calls import check_lambda, check_sized_call, is_generated
 from accel_dask.sql.tree import IS_PLUS
 
@@ -46,14 +45,10 @@ _CHANGE_WORDS: Final = """
 _CHANGES: Final = frozenset(_CHANGE_WORDS.split())
 
 
-class Statement(NamedTuple):
-    tree: exp.Expr
-    lexemes: list[Lexeme]
-    """The lexemes without trailing semicolons."""
-
-
-def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Statement:
-    """Parse the single query in `sql`.
+def parse_statement(
+    sql: str, tokens: list[Token], lexemes: list[Lexeme], spans: Sequence[tuple[int, int]]
+) -> exp.Expr:
+    """Parse the single query in `sql`. `spans` has the span to record for each token.
 
     Raises:
         InvalidQuery: If the text is empty or has a syntax error.
@@ -61,9 +56,6 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
         UnsupportedQuery: If there are several statements, or the statement is not a query.
         TextLimit: If the statement is nested too deeply to parse.
     """
-    while lexemes and lexemes[-1].text == ";":
-        lexemes = lexemes[:-1]
-        tokens = tokens[:-1]
     if not lexemes:
         raise InvalidQuery("The SQL text contains no statement.")
     _check_first_word(lexemes[0])
@@ -78,8 +70,10 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
         raise UnsupportedQuery(f"TABLE is not supported; {UNSUPPORTED_STATEMENTS['table']}.")
     _check_nested_with(lexemes)
     _check_commas(sql, lexemes)
+    parser = Parser(dialect=_DIALECT)
+    parser.spans = spans
     try:
-        parsed = Parser(dialect=_DIALECT).parse(tokens, sql)
+        parsed = parser.parse(tokens, sql)
     except ParseError as error:
         invalid = InvalidQuery(_syntax_error(error))
         invalid.span = _rejected_span(error, tokens)
@@ -88,7 +82,7 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
         raise TextLimit(
             "The SQL text is nested too deeply. Use fewer levels of subqueries and expressions."
         ) from error
-    except (AttributeError, TypeError, ValueError, KeyError, IndexError) as error:
+    except (AttributeError, TypeError, ValueError, KeyError, IndexError, TokenError) as error:
         # sqlglot raises these exceptions for some malformed input.
         raise InvalidQuery("The SQL text cannot be parsed. Check it for syntax errors.") from error
     trees = [tree for tree in parsed if tree is not None]
@@ -97,7 +91,7 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     tree = trees[0]
     if not isinstance(tree, exp.Select | exp.SetOperation | exp.Subquery):
         _refuse(tree)
-    return Statement(tree, lexemes)
+    return tree
 
 
 _LAST_WORD: Final = re.compile(r"(?<!\w)[^\W\d]\w*$")
@@ -226,7 +220,12 @@ _ALLOWED_BASES: Final = (
     exp.JSONPath,
     exp.JSONPathPart,
 )
-_UNCONDITIONAL: Final = _ALLOWED & {exp.Alias, exp.Column, exp.Literal, exp.Ordered, exp.Paren}
+_UNCONDITIONAL: Final = frozenset(
+    [
+        exp.Alias, exp.And, exp.Cast, exp.Column, exp.EQ, exp.GTE, exp.Identifier, exp.Literal,
+        exp.LT, exp.Ordered, exp.Paren,
+    ]
+)  # fmt: skip
 """Common node types that are allowed without a check of their arguments."""
 REFUSED: Final = {
     exp.Comprehension: "a list comprehension",
@@ -288,27 +287,20 @@ def position_of(element: exp.Expr) -> int | None:
     return sign * int(element.name) if is_number and element.name.isdigit() else None
 
 
-def check_tree(nodes: Sequence[exp.Expr], lexemes: list[Lexeme], quota: Quota) -> tuple[int, int]:
+def check_tree(nodes: Sequence[exp.Expr], quota: Quota) -> tuple[int, int]:
     """Check all `nodes` of a syntax tree, and return (number of joins, number of set operations).
 
     Raises:
-        InvalidQuery: If a name is a keyword in DuckDB.
         ReadOnly: If a part of the statement, such as a CTE, would modify data.
         UnsupportedQuery: If the statement uses an unsupported construct.
         TextLimit: If it has too many joins, set operations or values.
     """
-    joins = set_operations = lambdas = 0
-    words: list[exp.Identifier] = []
+    joins = set_operations = 0
     for node in nodes:
         if type(node) in _UNCONDITIONAL:
             continue
-        if isinstance(node, exp.Identifier):
-            if may_be_reserved(node):
-                words.append(node)
-            continue
         _check_node(node)
         joins += isinstance(node, exp.Join)
-        lambdas += isinstance(node, exp.Lambda)
         set_operations += isinstance(node, exp.SetOperation)
         if isinstance(node, exp.In) and len(node.expressions) > MAX_IN_LIST:
             raise TextLimit(
@@ -316,12 +308,6 @@ def check_tree(nodes: Sequence[exp.Expr], lexemes: list[Lexeme], quota: Quota) -
                 f"{MAX_IN_LIST:,}. Split the values across several queries."
             )
     check_complexity(joins, set_operations, quota)
-    if lambdas and lambdas > sum(lexeme.word == "lambda" for lexeme in lexemes):
-        raise UnsupportedQuery(
-            "The lambda syntax x -> ... is not supported. Use lambda x: ... instead."
-        )
-    if words:
-        check_names(words, lexemes)
     return joins, set_operations
 
 

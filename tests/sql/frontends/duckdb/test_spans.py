@@ -15,7 +15,7 @@ from sqlglot.errors import SqlglotError
 
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
-from accel_dask.sql.tree import WRITTEN, called, tokens_of
+from accel_dask.sql.tree import WRITTEN, called, span_of
 
 pytestmark = pytest.mark.property
 
@@ -55,7 +55,7 @@ def _parse(text: str) -> exp.Expr:
 
 def _spans(text: str) -> Iterator[tuple[exp.Expr, int, int]]:
     """Yield each expression in `text` with its start and end."""
-    tokens, shift = tokenize(f"SELECT {text}")[0], len("SELECT ")
+    shift = len("SELECT ")
     for node in _parse(text).walk(prune=lambda node: isinstance(node, exp.Dot)):
         is_part = isinstance(node.parent, exp.DataTypeParam | exp.Escape)
         if is_part or isinstance(node, exp.PropertyEQ | exp.Star):
@@ -64,8 +64,8 @@ def _spans(text: str) -> Iterator[tuple[exp.Expr, int, int]]:
             continue
         if not isinstance(node, exp.Condition | exp.Interval | exp.AtTimeZone | exp.Filter):
             continue
-        if span := tokens_of(node):
-            yield node, tokens[span[0]].start - shift, tokens[span[1]].end + 1 - shift
+        if span := span_of(node):
+            yield node, span[0] - shift, span[1] - shift
         else:  # `x IN (1)` in `x NOT IN (1)`, or a branch of CASE
             is_inner = isinstance(node.parent, exp.Not | exp.Case)
             assert is_inner, text

@@ -1,0 +1,257 @@
+"""Builds the syntax tree of composed SQL from its parts, without parsing the statement.
+
+The result is the same as that of parsing the text. Nodes of a statement that was already parsed are
+copied, names and literals become leaves, and the syntax between them is a compiled pattern.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.sql.compose import Atom, Composed, Items, Name, Number, String
+from accel_dask.sql.frontends.duckdb.ctes import CTE
+from accel_dask.sql.frontends.duckdb.lexemes import check_name
+from accel_dask.sql.frontends.duckdb.patterns import Pattern, Position, Role, compiled, role_of
+from accel_dask.sql.lexer.rules import unquoted
+from accel_dask.sql.subtrees import Subtree
+from accel_dask.sql.tree import KEYWORD, SPAN, Omitted
+
+_ATOMS: Final[dict[type, Role]] = {Name: Role.NAME, String: Role.STRING, Number: Role.NUMBER}
+_EXPRESSIONS: Final = frozenset(
+    [Role.STRING, Role.NUMBER, Role.OPERAND, Role.PREDICATE, Role.CONDITION]
+)
+
+
+class Assembled(NamedTuple):
+    """A statement with its tree. The text can differ from the composed SQL in its whitespace."""
+
+    text: str
+    tree: exp.Expr
+    omitted: Omitted
+
+
+class _Flat:
+    """A sequence of syntax and placeholders, and the value of each placeholder."""
+
+    __slots__ = ("length", "syntax", "values")
+
+    def __init__(self) -> None:
+        self.syntax: list[str | Role] = []
+        self.values: list[_Value] = []
+        self.length = 0
+
+    def add(self, parts: Sequence[str]) -> _Flat:
+        """Append `parts`, with a placeholder for each one that is a node or a list by itself."""
+        for part in parts:
+            if not isinstance(part, Composed):
+                if part:
+                    self.syntax.append(part)
+                    self.length += len(part)
+            elif role := _role(part):
+                self._add_value(role, part)
+            elif isinstance(part, Items):
+                self._add_value(Role.LIST, [_Flat().add([item]) for item in part.parts[::2]])
+            else:
+                inner = _Flat().add(part.parts)
+                is_query = part[:5].lower() in {"selec", "with "}
+                unit = inner.unit(Position.QUERY if is_query else Position.EXPRESSION)
+                if unit is not None and unit.pattern.role:
+                    self._add_value(unit.pattern.role, unit)
+                else:
+                    self.extend(inner)
+        return self
+
+    def _add_value(self, role: Role, value: _Value) -> None:
+        self.syntax.append(role)
+        self.values.append(value)
+
+    def extend(self, other: _Flat) -> None:
+        self.syntax += other.syntax
+        self.values += other.values
+        self.length += other.length
+
+    def unit(self, position: Position) -> _Unit | None:
+        """Return the node that this sequence forms at `position`, if it forms one."""
+        flat = self
+        if position is Position.EXPRESSION and not flat.length:
+            return None  # A lone placeholder needs no pattern.
+        while True:
+            found = compiled(position, tuple(flat.syntax), flat.length)
+            if isinstance(found, Pattern):
+                values = list(flat.values)
+                for number, inner in found.lists.items():
+                    values[number] = _items(values[number], inner)
+                rejected = frozenset([n for n in found.lists if None in values[n]])
+                if not rejected:
+                    return _Unit(found, values, self)
+                found = rejected
+            if not found:
+                return None
+            flat = flat._inlined(found)
+
+    def _inlined(self, numbers: frozenset[int]) -> _Flat:
+        """Return a copy in which the placeholders `numbers` are replaced with their syntax."""
+        flat, values = _Flat(), enumerate(self.values)
+        flat.length = self.length
+        for piece in self.syntax:
+            if not isinstance(piece, Role):
+                flat.syntax.append(piece)
+                continue
+            number, value = next(values)
+            if number not in numbers:
+                flat._add_value(piece, value)
+            elif isinstance(value, _Unit):
+                flat.extend(value.flat)
+            elif isinstance(value, list):
+                for index, item in enumerate(value):
+                    flat.add([", " * bool(index)]).extend(item)
+            else:
+                flat.add(value.parts)
+        return flat
+
+
+def _role(part: Composed) -> Role | None:
+    return role_of(part.origin[1], part) if isinstance(part, Subtree) else _ATOMS.get(type(part))
+
+
+class _Unit(NamedTuple):
+    """A pattern with the values of its placeholders."""
+
+    pattern: Pattern
+    values: Sequence[_Value]
+    flat: _Flat
+
+
+_Value = Any
+"""An `Atom`, a `Subtree`, a `_Unit`, or a list of items."""
+
+
+def _items(items: Sequence[_Flat], position: Position) -> list[_Value]:
+    """Return the value of each item of a list, or None for one that cannot stand at `position`."""
+    values = []
+    for item in items:
+        is_lone = len(item.syntax) == 1 and item.syntax[0] in _EXPRESSIONS
+        if is_lone and position is not Position.SORT_KEY:
+            values.append(item.values[0])
+        else:
+            unit = item.unit(position)
+            is_valid = unit and (position is not Position.EXPRESSION or unit.pattern.role)
+            values.append(unit if is_valid else None)
+    return values
+
+
+def assemble(sql: Composed) -> Assembled | None:
+    """Return the tree of the query `sql`, or None if its syntax is invalid or not supported.
+
+    The tokens have been checked, as by `Source.check`, but the tree has not.
+
+    Raises:
+        UnsupportedQuery: If a name is reserved.
+        RecursionError: If the statement is nested too deeply.
+    """
+    flat = _Flat().add([sql])
+    value = flat.values[0] if flat.syntax == [Role.QUERY] else flat.unit(Position.QUERY)
+    if value is None:
+        return None
+    builder = _Builder()
+    tree = builder.build(value)
+    return Assembled("".join(builder.pieces), tree, Omitted().union(builder.omitted))
+
+
+class _Builder:
+    """Creates nodes, and prints their SQL to give them spans."""
+
+    def __init__(self) -> None:
+        self.pieces: list[str] = []
+        self.omitted = set[Omitted]()
+        self._length = 0
+
+    def build(self, value: _Value) -> Any:
+        """Return the node of `value`, or its nodes if it is a list."""
+        start = self._length
+        if isinstance(value, _Unit):
+            return self._unit(value.pattern, value.values)
+        if isinstance(value, list):
+            nodes = []
+            for index, item in enumerate(value):
+                self._print(", " * bool(index))
+                nodes.append(self.build(item))
+            return nodes
+        self._print(value)
+        if isinstance(value, Atom):
+            return _leaf(value, start)
+        parsed, node, offset = value.origin
+        self.omitted.add(parsed.omitted)
+        return _copy(node, (), [start - offset], {})
+
+    def _print(self, sql: str) -> None:
+        self.pieces.append(sql)
+        self._length += len(sql)
+
+    def _unit(self, pattern: Pattern, values: Sequence[_Value]) -> exp.Expr:
+        position, children = pattern.start, []
+        ends, shifts = [], [self._length - position]
+        for (start, end), value in zip(pattern.placeholders, values, strict=True):
+            self._print(pattern.text[position:start])
+            children.append(self.build(value))
+            ends.append(position := end)
+            shifts.append(self._length - end)
+        self._print(pattern.text[position:])
+        self.omitted.add(pattern.omitted)
+        given = {node: children[number] for node, number in pattern.nodes.items()}
+        return given.get(id(pattern.root)) or _copy(pattern.root, ends, shifts, given)
+
+
+def _leaf(atom: Atom, start: int) -> exp.Expr:
+    node: exp.Expr
+    if isinstance(atom, Name):
+        check_name(folded(name := unquoted(atom)))
+        node = exp.Identifier(this=name, quoted=True)
+    elif isinstance(atom, String):
+        node = exp.Literal(this=unquoted(atom), is_string=True)
+    else:
+        node = exp.Literal(this=atom.parts[0], is_string=False)
+    node._meta = {SPAN: (start, start + len(atom)), "start": start}  # noqa: SLF001
+    return node
+
+
+def _copy(
+    node: exp.Expr, ends: Sequence[int], shifts: Sequence[int], given: Mapping[int, Any]
+) -> exp.Expr:
+    """Copy a tree, with the nodes in `given` instead of those that have their keys as IDs.
+
+    An offset moves by `shifts[n]` if `n` of the `ends` are at or before it.
+    """
+    new = type(node)()
+    new.args = arguments = node.args.copy()
+    for key, value in arguments.items():
+        if isinstance(value, exp.Expr):
+            child = arguments[key] = given.get(id(value)) or _copy(value, ends, shifts, given)
+            child.parent, child.arg_key = new, key
+        elif type(value) is list:
+            items = arguments[key] = []
+            for item in value:
+                if not isinstance(item, exp.Expr):
+                    items.append(item)
+                    continue
+                found = given.get(id(item)) or _copy(item, ends, shifts, given)
+                for child in found if type(found) is list else [found]:
+                    child.parent, child.arg_key, child.index = new, key, len(items)
+                    items.append(child)
+    if node._meta:  # noqa: SLF001
+        new._meta = meta = node._meta.copy()  # noqa: SLF001
+        if span := meta.get(SPAN):
+            start, end = span
+            meta[SPAN] = (
+                start + shifts[bisect_right(ends, start)],
+                end + shifts[bisect_right(ends, end)],
+            )
+        if KEYWORD in meta:
+            meta[KEYWORD] += shifts[bisect_right(ends, meta[KEYWORD])]
+        meta.pop(CTE, None)
+    return new

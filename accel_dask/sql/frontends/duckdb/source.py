@@ -1,0 +1,201 @@
+"""Reads SQL text into a syntax tree, and makes the checks that need its tokens.
+
+This is the only module that runs the parser for DuckDB's SQL.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.model.ids import TenantId
+from accel_dask.model.names import folded, quoted_text
+from accel_dask.sql.frontends.duckdb.lexemes import check_calls, render, tokenize
+from accel_dask.sql.frontends.duckdb.names import RESERVED
+from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
+from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
+from accel_dask.sql.frontends.duckdb.statement import nodes_of, parse_statement
+from accel_dask.sql.functions.table import SIZED
+from accel_dask.sql.tree import CATALOG, SPAN, Edit, Omitted, ParameterMark, called
+
+SESSION_CALLS: Final = frozenset(
+    ["current_catalog", "current_database", "current_schema", "current_user", "session_user"]
+)
+_MAX_DIGITS: Final = 20
+_BEFORE_TYPE: Final = frozenset(["as", "::", "collate"])
+_OPERAND_END: Final = re.compile(r"[)?'0-9]")
+"""Matches the first character of a token that ends an operand.
+
+A name after such a token is a keyword, such as `DAY` in `INTERVAL 3 DAY`.
+"""
+
+
+class Tokens:
+    """The tokens of SQL text.
+
+    Raises:
+        QueryError: See `tokenize`.
+    """
+
+    def __init__(self, sql: str) -> None:
+        self._tokens, self.lexemes, firsts = tokenize(sql)
+        while self.lexemes and self.lexemes[-1].text == ";":
+            del self._tokens[-1], self.lexemes[-1], firsts[-1]
+        self.text, self.starts = render(self.lexemes)
+        """The text without comments, and the offset of each lexeme in it."""
+        self.ends = [at + len(one.text) for at, one in zip(self.starts, self.lexemes, strict=True)]
+        self._spans = [
+            (self.starts[first], self.ends[following - 1])
+            for first, following in pairwise([*firsts, len(self.lexemes)])
+        ]
+
+    def marks(self) -> tuple[ParameterMark, ...]:
+        """Return the parameter markers in order of appearance.
+
+        Raises:
+            UnsupportedQuery: If a parameter is named.
+            InvalidQuery: If `?` and `$1` are mixed, or the numbering has a gap.
+        """
+        lexemes, found, kinds = self.lexemes, list[ParameterMark](), set[str]()
+        for index, lexeme in enumerate(lexemes if "?" in self.text or "$" in self.text else ()):
+            if lexeme.kind is not LexemeKind.SYMBOL or lexeme.text not in {"?", "$"}:
+                continue
+            kinds.add(lexeme.text)
+            last, number = index, len(found) + 1
+            if lexeme.text == "$":
+                digits = lexemes[last := min(index + 1, len(lexemes) - 1)]
+                if not digits.text.isdecimal() or digits.start != lexeme.end:
+                    raise UnsupportedQuery("Named parameters are not supported. Use ? instead.")
+                # `int` rejects thousands of digits. The number 0 is reported as a gap.
+                number = int(digits.text) if len(digits.text) <= _MAX_DIGITS else 0
+            start, end = self.starts[index], self.ends[last]
+            found.append(ParameterMark(start=start, end=end, number=number - 1))
+        if len(kinds) > 1:
+            raise InvalidQuery("The query mixes ? and $1 parameters. Use only one style.")
+        numbers = {mark.number for mark in found}
+        if numbers != set(range(len(numbers))):
+            raise InvalidQuery("Parameters must be numbered $1, $2, ... without gaps.")
+        return tuple(found)
+
+    def session_calls(self, tenant: TenantId) -> Iterator[Edit]:
+        """Yield edits that replace calls such as `current_schema()` with the session's values."""
+        for index, lexeme in enumerate(self.lexemes):
+            if lexeme.word not in SESSION_CALLS:
+                continue
+            is_called = [found.text for found in self.lexemes[index + 1 : index + 3]] == ["(", ")"]
+            before = self.lexemes[index - 1].text if index else ""
+            if is_called and before != ".":
+                value = session_value(lexeme.word, folded(tenant))
+                yield Edit(start=self.starts[index], end=self.ends[index + 2], replacement=value)
+
+
+def session_value(word: str, tenant: str) -> str:
+    """Return SQL for the value of a session function, such as `current_user`, for `tenant`.
+
+    The value is wrapped in a cast, because GROUP BY and ORDER BY reject a plain literal.
+    """
+    text = CATALOG if word in {"current_database", "current_catalog"} else tenant
+    return f"CAST({quoted_text(text)} AS VARCHAR)"
+
+
+class Source(Tokens):
+    """SQL text with its syntax tree.
+
+    Raises:
+        QueryError: See `tokenize` and `parse_statement`.
+    """
+
+    def __init__(self, sql: str) -> None:
+        super().__init__(sql)
+        self.tree: Final = parse_statement(sql, self._tokens, self.lexemes, self._spans)
+        self.nodes: Final = nodes_of(self.tree)
+        self._at: Final = {lexeme.start: index for index, lexeme in enumerate(self.lexemes)}
+        self._names: Final = [n for n in self.nodes if isinstance(n, exp.Identifier | exp.Star)]
+        for name in self._names:
+            if SPAN not in name.meta and (at := self._lexeme_of(name)):
+                name.meta[SPAN] = self.starts[at], self.ends[at]
+
+    def check(self) -> Omitted:
+        """Check the spelling of names and calls, and return the words that the tree lacks.
+
+        Raises:
+            InvalidQuery: If a name is a keyword in DuckDB.
+            UnsupportedQuery: If a function or a spelling is not supported.
+        """
+        declared, lambdas, expansions = set[int](), 0, 0
+        for node in self.nodes:
+            kind = type(node)
+            lambdas += kind is exp.Lambda
+            expansions += kind is exp.Columns
+            if kind is exp.TableAlias and node.this is not None:
+                declared.add(self._name_at(node.this))
+            elif isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
+                self._check_table_name(node)
+            elif kind is exp.Anonymous and called(node) in SIZED and (at := self._lexeme_of(node)):
+                # A call with dot syntax, as in `x.lpad(...)`, has other arguments.
+                declared.update([at] * (self.lexemes[at - 1].text != "."))
+        if lambdas and lambdas > sum(lexeme.word == "lambda" for lexeme in self.lexemes):
+            raise UnsupportedQuery(
+                "The lambda syntax x -> ... is not supported. Use lambda x: ... instead."
+            )
+        identifiers = (name for name in self._names if isinstance(name, exp.Identifier))
+        if words := list(filter(may_be_reserved, identifiers)):
+            check_names(words, self.lexemes)
+        check_calls(self.lexemes, frozenset(declared))
+        return self._omitted(expansions)
+
+    def _omitted(self, expansions: int) -> Omitted:
+        known = {name.meta.get("start") for name in self._names}
+        tokens = ["", "", *[token.text.lower() for token in self._tokens], ""]
+        words, operands = set[str](), set[str]()
+        for at, token in enumerate(self._tokens):
+            lexeme = self.lexemes[self._at[token.start]]
+            if not lexeme.word or token.start in known:
+                continue
+            after = self.text[self._spans[at][1] : self._spans[at][1] + 2].lstrip()[:1]
+            if after == "(":
+                expansions -= lexeme.word == "columns"
+                continue
+            words.add(lexeme.word)
+            before = self.text[slice(*self._spans[at - 1])].lower() if at else ""
+            is_keyword = (
+                lexeme.text.lower() in RESERVED
+                or lexeme.end != token.end + 1
+                or after == "'"
+                or before in _BEFORE_TYPE
+                or (tokens[at], before, tokens[at + 3]) == ("extract", "(", "from")
+                # Only DISTINCT ON (...) lets an operand follow a parenthesis.
+                or (
+                    _OPERAND_END.match(before)
+                    and not (before == ")" and ("distinct", "on") in pairwise(tokens))
+                )
+            )
+            if not is_keyword:
+                operands.add(lexeme.text.lower() if lexeme.text[0] == '"' else lexeme.word)
+        return Omitted(frozenset(words), frozenset(operands | ({"*"} if expansions < 0 else set())))
+
+    def _check_table_name(self, table: exp.Table) -> None:
+        parts = table.parts
+        first, last = self._name_at(parts[0]), self._name_at(parts[-1])
+        between = self.lexemes[first + 1 : last : 2]
+        if last - first != 2 * (len(parts) - 1) or any(lexeme.text != "." for lexeme in between):
+            raise UnsupportedQuery(
+                "A qualified table name has an unsupported form. Write it as schema.table."
+            )
+
+    def _lexeme_of(self, node: exp.Expr) -> int | None:
+        return self._at.get(node.meta_get("start", -1))
+
+    def _name_at(self, identifier: exp.Expr) -> int:
+        index = self._lexeme_of(identifier)
+        if index is None or not self.lexemes[index].word:
+            raise UnsupportedQuery(
+                f"{identifier.name[:60]!r} is not a supported identifier. Write names without "
+                "quotes or in double quotes."
+            )
+        return index
