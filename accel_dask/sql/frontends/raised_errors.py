@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from accel_dask.errors import AccelError
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, joined, string
 
 _MARK: Final = "error: "
 _QUOTED: Final = re.compile(rf"Could not convert string ['\"]{_MARK}([^'\"]+)")
@@ -23,7 +23,7 @@ def failing_cast(message: str, to: str, *details: str) -> str:
     The message must not contain quotes. `details` are SQL expressions whose values are appended to
     the message. If one of them is NULL, the result is NULL and the query does not fail.
     """
-    return f"CAST({' || '.join((quoted_text(_MARK + message), *details))} AS {to})"
+    return Sql("CAST({} AS {})", joined(" || ", (string(_MARK + message), *details)), to)
 
 
 def raised_message(error: AccelError) -> str | None:
