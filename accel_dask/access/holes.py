@@ -6,8 +6,11 @@ cannot contain NUL, so text from a user is never mistaken for a hole.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Final
+
+from accel_dask.sql.compose import excerpt
 
 ALIAS: Final = "a"
 """Marks a hole that stands for a dataset's alias in a SELECT."""
@@ -16,6 +19,7 @@ COLUMN: Final = "v"
 CLAIM: Final = "c"
 LITERAL: Final = "l"
 """Marks a hole that stands for a literal. The hole's name is the position of the literal."""
+_HOLE: Final = re.compile("\0(.)([^\0]*)\0")
 
 
 def hole(kind: str, name: object = "") -> str:
@@ -28,6 +32,12 @@ def filled(sql: str, kind: str, value_of: Callable[[str], str]) -> str:
     pieces = sql.split("\0")
     pieces[1::2] = [value_of(p[1:]) if p[0] == kind else f"\0{p}\0" for p in pieces[1::2]]
     return "".join(pieces)
+
+
+def composed(sql: str, kind: str, value_of: Callable[[str], str]) -> str:
+    """Return the result of `filled` as composed SQL, which keeps the parts of `sql`."""
+    found = [(*one.span(), value_of(one[2])) for one in _HOLE.finditer(sql) if one[1] == kind]
+    return excerpt(sql, 0, len(sql), found) if found or type(sql) is str else sql
 
 
 def names_of(sql: str, kind: str) -> frozenset[str]:

@@ -17,10 +17,11 @@ from sqlglot import exp
 
 from accel_dask.access import holes
 from accel_dask.access.relations import Relation, Selection, column_value
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.compose import Sql, identifier, joined
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.frontends.duckdb.keywords import KEYWORDS_BEFORE_PARENTHESIS
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
@@ -117,7 +118,7 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
         return None
 
     def aliased(sql: str) -> str:
-        return holes.filled(sql, holes.ALIAS, lambda _: quoted(alias))
+        return holes.composed(sql, holes.ALIAS, lambda _: identifier(alias))
 
     source = table_edit(table.reference, selection.source)
     if selection.is_join:
@@ -128,7 +129,9 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     for column, edit in values:
         sql, is_item = aliased(edit.replacement), column.parent is select
         if is_item:
-            sql += f" AS {quoted(SelectScope(select, table.names).spelling_of(column))}"
+            sql = Sql(
+                "{} AS {}", sql, identifier(SelectScope(select, table.names).spelling_of(column))
+            )
         (edits if is_item else renaming).append(
             Edit(start=edit.start, end=edit.end, replacement=sql)
         )
@@ -324,12 +327,12 @@ def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText
     """Return the edits that add `conditions` to the WHERE clause of `select`."""
     if not conditions:
         return []
-    span, added = _where_offset(select, text), " AND ".join(conditions)
+    span, added = _where_offset(select, text), joined(" AND ", conditions)
     assert span is not None
     start, end = span
     if start == end:
-        return [Edit(start=end, end=end, replacement=f" WHERE {added} ")]
+        return [Edit(start=end, end=end, replacement=Sql(" WHERE {} ", added))]
     return [
-        Edit(start=start, end=start, replacement=f" {added} AND ("),
+        Edit(start=start, end=start, replacement=Sql(" {} AND (", added)),
         Edit(start=end, end=end, replacement=")"),
     ]

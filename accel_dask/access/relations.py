@@ -17,6 +17,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.compose import Sql, concatenated, identifier
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.functions.table import CLOCK_WORDS
@@ -135,7 +136,9 @@ class Relation:
     def emptied(self) -> Relation:
         """Return a relation that has the same visible columns and no rows, and reads no dataset."""
         items = ", ".join(f"CAST(NULL AS {one.type}) AS {quoted(one.name)}" for one in self.columns)
-        nothing = Selection.of_all(f"(SELECT {items} WHERE false)", self.columns)
+        nothing = Selection.of_all(
+            concatenated("(", concatenated(f"SELECT {items} WHERE false"), ")"), self.columns
+        )
         return replace(dataset_relation(self.id, self.columns), base=nothing, unmerged=nothing)
 
     def restricted_to(self, grants: Sequence[CompiledGrant]) -> Relation:
@@ -227,7 +230,9 @@ def _policy(grant: CompiledGrant) -> str:
 def dataset_relation(dataset: DatasetId, columns: tuple[Column, ...]) -> Relation:
     """Return the unrestricted relation for a dataset."""
     # The name is qualified with its schema, so it cannot refer to a CTE of the user's statement.
-    everything = Selection.of_all(f"{quoted(dataset.tenant)}.{quoted(dataset.name)}", columns)
+    everything = Selection.of_all(
+        Sql("{}.{}", *map(identifier, (dataset.tenant, dataset.name))), columns
+    )
     return Relation(
         id=dataset,
         columns=columns,

@@ -25,13 +25,24 @@ from accel_dask.access import holes
 from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge, where_edits
 from accel_dask.access.relations import Relation, column_value, names_of
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.compose import (
+    Sql,
+    concatenated,
+    identifier,
+    joined,
+    listed,
+    number,
+    plain,
+    string,
+)
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts
 from accel_dask.sql.tree import Edit, ParsedQuery, called
@@ -64,6 +75,10 @@ class Rewritten:
     fixed: tuple[int, ...]
     """The indexes of the literals that the result depends on, such as a label that is cast."""
     assumptions: tuple[Assumption, ...]
+    parts: str = ""
+    """The one statement that was rewritten, as composed SQL with placeholders. It keeps that
+    statement's tree in memory, so a cache must drop it.
+    """
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
         """Return the statement's SQL with all placeholders filled in.
@@ -77,6 +92,18 @@ class Rewritten:
             for piece in pieces[1::2]
         ]
         return "".join(pieces)
+
+    def composed(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
+        """Return the result of `filled` with its parts, for the statement that was rewritten."""
+        sql = holes.composed(self.parts, holes.LITERAL, lambda n: _constants(literals[int(n)]))
+        return holes.composed(sql, holes.CLAIM, lambda use: _constants(claims[use]))
+
+
+def _constants(sql: str) -> str:
+    """Return a literal or a list of literals as composed SQL."""
+    items = DUCKDB.items(sql)
+    composed = listed(map(string if sql[0] == "'" else number, items))
+    return composed if composed == sql else sql
 
 
 def rewrite(
@@ -125,8 +152,8 @@ class _Rewriter:
         self._relations = {id(table.reference.node): table.relation for table in self._tables}
         known = {
             id(node): constant
-            for node, number in placeholders(parsed)
-            if number < len(parameters) and (constant := parameters[number]) is not None
+            for node, index in placeholders(parsed)
+            if index < len(parameters) and (constant := parameters[index]) is not None
         }
         self._conditions = Conditions(self._names, self._is_safe, known)
         literals = (
@@ -134,7 +161,8 @@ class _Rewriter:
             for at in parsed.literals
         )
         self._casts = enum_casts(self._names)
-        operands = self._casts.added_to([*numbered_marks(parsed), *literals])
+        self._literals = list(literals)
+        operands = self._casts.added_to([*numbered_marks(parsed), *self._literals])
         self._text = SplicedText(parsed, [*parsed.edits, *operands])
 
     def rewritten(self) -> Rewritten:
@@ -162,10 +190,14 @@ class _Rewriter:
         edits += (*renaming, *name_preserving_edits(self._parsed, changes))
         for select in self._parsed.find_all(exp.Select):
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
-        sql = SplicedText(self._parsed, [*self._text.edits, *edits]).all()
+        edits, literals = [*self._text.edits, *edits], set(map(id, self._literals))
+        sql = plain(SplicedText(self._parsed, edits).all())
+        parts = SplicedText(self._parsed, [one for one in edits if id(one) not in literals]).all()
         labels = self._parsed.literals if self._casts.depends_on_values else ()
         fixed = (*self._parsed.fixed, *(one.number for one in labels))
-        return Rewritten(sql, has_barrier, fixed, tuple(self._conditions.assumptions.values()))
+        return Rewritten(
+            sql, has_barrier, fixed, tuple(self._conditions.assumptions.values()), parts
+        )
 
     def _is_safe(self, place: Place) -> bool:
         relation = self._relations[id(self._names.bindings.nodes[place.table])]
@@ -195,18 +227,23 @@ class _Rewriter:
         conditions = [*selection.conditions, *(self._own_filters(table) if has_barrier else ())]
         if table.has_source_columns and not conditions and not has_barrier:
             return selection.source
-        items = "*" if table.has_source_columns else ", ".join(self._items(table))
-        source = selection.source if selection.is_join else f"{selection.source} AS {_SOURCE}"
-        where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
-        sql = f"(SELECT {items} FROM {source}{where}{' OFFSET 0' if has_barrier else ''})"  # noqa: S608 - quoted names and checked SQL
-        return holes.filled(sql, holes.ALIAS, lambda _: _SOURCE)
+        items = "*" if table.has_source_columns else listed(self._items(table))
+        alias = "" if selection.is_join else f" AS {_SOURCE}"
+        tests = joined(" AND ", map(concatenated, conditions))
+        clauses = Sql(" WHERE {}" if conditions else "", tests) + " OFFSET 0" * has_barrier
+        select = Sql("SELECT {} FROM {}{}{}", items, selection.source, alias, clauses)
+        return holes.composed(Sql("({})", select), holes.ALIAS, lambda _: _SOURCE)
 
     @staticmethod
     def _items(table: Table) -> Iterator[str]:
         for column in table.relation.columns:
             value = table.selection.values[folded(column.name)]
+            name = identifier(column.name)
+            is_same = value == column_value(column.name)
             yield (
-                value if value == column_value(column.name) else f"{value} AS {quoted(column.name)}"
+                Sql("{}.{}", _SOURCE, name)
+                if is_same
+                else Sql("{} AS {}", concatenated(value), name)
             )
 
     def _own_filters(self, table: Table) -> Iterator[str]:
@@ -229,4 +266,4 @@ class _Rewriter:
                     for node in condition.walk()
                     if called(node) in _CLOCK_CALLS and (at := self._text.span(node))
                 )
-                yield f"({self._text.cut(*span, filter(None, edits))})"
+                yield Sql("({})", self._text.cut(*span, filter(None, edits)))

@@ -27,6 +27,7 @@ from accel_dask.sql.bind.nodes import bare, has_only, opaque_part
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.compose import Sql, concatenated
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
@@ -80,7 +81,7 @@ def compile_view(
         else Column(name=name, type=kind)
         for at, (name, kind) in enumerate(described)
     )
-    unmerged = Selection.of_all(f"({sql})", columns)
+    unmerged = Selection.of_all(Sql("({})", concatenated(sql)), columns)
     return Relation(
         id=DatasetId(view.tenant, view.name),
         columns=columns,

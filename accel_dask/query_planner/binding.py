@@ -1,4 +1,4 @@
-"""The first half of compiling: from a statement's text to its bound tree with parameters."""
+"""The first half of compiling: from a statement to its bound tree with parameters."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
-from accel_dask.sql.frontends.duckdb.parameters import parameterized, parse_fingerprint, rewritten
-from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
 from accel_dask.sql.rewrites.enum_order import with_enum_order
 from accel_dask.sql.rewrites.session import session_edits
 
 
 def bound_statement(
-    sql: str, fingerprint: Fingerprint, context: PlanContext
+    statement: Statement, context: PlanContext
 ) -> tuple[Names, tuple[DatasetRoute, ...]]:
-    """Parse and bind `sql`, and return it together with the current route of each of its tables.
+    """Bind `statement`, and return it together with the current route of each of its tables.
 
     The bound statement depends on no statistic, and only on the literals in `ParsedQuery.fixed`.
 
@@ -27,12 +27,12 @@ def bound_statement(
         NotResident: If one of its datasets has no epoch that is ready.
     """
     tenant, quota, has_definitions = context.tenant, context.quota, context.has_definitions
-    parsed = parse_fingerprint(sql, fingerprint, tenant, quota)
+    parsed = statement.parsed(tenant, quota)
     routes, fixed = resolve(parsed, tenant, context.routing), parsed.fixed
     # Authorization has added the ENUM casts of a statement with views or grants, from the types
     # that the user can see. Elsewhere they depend on the labels that the statement compares.
     if not has_definitions and (cast := with_enum_order(parsed, routes, tenant, quota)):
-        parsed = replace(cast, fixed=(fixed := tuple(range(len(fingerprint.literals)))))
+        parsed = replace(cast, fixed=(fixed := tuple(range(len(statement.fingerprint.literals)))))
     names = bound(parameterized(parsed), routes, has_definitions=has_definitions)
     if not has_definitions:  # Otherwise `accel_dask.access` has checked the visible columns.
         check_columns(names)

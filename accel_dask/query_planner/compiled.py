@@ -42,22 +42,22 @@ from accel_dask.sql.bind.resolve import parameter_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.frontends.duckdb.statement import check_complexity
-from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
 
 
-def compile_query(sql: str, fingerprint: Fingerprint, context: PlanContext) -> CompiledQuery:
-    """Compile `sql`, which has the given `fingerprint`.
+def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
+    """Compile `statement`.
 
     Raises:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If one of its datasets has no epoch that is ready.
     """
-    return CompiledQuery(bound_statement(sql, fingerprint, context)[0])
+    return CompiledQuery(bound_statement(statement, context)[0])
 
 
 class NeedsWholeStatement(Exception):

@@ -18,8 +18,7 @@ from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.functions.table import SESSION_WORDS
-from accel_dask.sql.lexer.conjuncts import Conjuncts, Part, Span
-from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values, parameter_of
@@ -93,24 +92,23 @@ class Arguments(NamedTuple):
         return columns
 
 
-def split(statement: Fingerprint, is_filter: Callable[[Fingerprint], bool]) -> Split | None:
-    """Divide `statement` into a tile and the conjuncts for which `is_filter` holds, if any."""
-    conjuncts = Conjuncts(statement)
+def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | None:
+    """Divide a statement into a tile and the conjuncts for which `is_filter` holds, if any."""
     if not 1 < len(conjuncts.spans) <= _MAX_CONJUNCTS:
         return None
-    runs: list[Span] = []
+    runs: list[tuple[int, int]] = []
     filters = []
-    for start, end in conjuncts.spans:
-        part = conjuncts.alone((start, end))
-        if part is None or not is_filter(part.of(statement)):
+    for number in range(len(conjuncts.spans)):
+        part = conjuncts.alone(number)
+        if part is None or not is_filter(part):
             continue
         # One placeholder stands for adjacent filters, so that their number does not matter.
-        gap = statement.text[runs[-1][1] : start] if runs else ""
-        if gap.strip().lower() == "and":
-            runs[-1], gap = (runs[-1][0], end), f" {gap.strip()} "
+        separator = conjuncts.connective(runs[-1][1], number) if runs else ""
+        if separator:
+            runs[-1] = runs[-1][0], number
         else:
-            runs, gap = [*runs, (start, end)], ""
-        filters.append((len(runs) - 1, gap, part))
+            runs.append((number, number))
+        filters.append((len(runs) - 1, separator, part))
     tile = conjuncts.without(runs) if runs else None
     if tile is None:
         return None

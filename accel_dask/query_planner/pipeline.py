@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from contextlib import nullcontext, suppress
+from functools import partial
 from typing import Final
 
 from accel_dask.errors import QueryError
@@ -12,15 +13,19 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.compiled import CompiledQuery, NeedsWholeStatement, compile_query
-from accel_dask.query_planner.filters import Arguments, Filter, Split, split
+from accel_dask.query_planner.filters import Arguments, Split, split
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage, lineage_of
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, StatementCache
+from accel_dask.sql.compose import excerpt
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.tree import Values
 
 _BYTES_PER_NODE: Final = 1000
 """The estimated memory of a compiled statement for each node of its tree."""
@@ -29,7 +34,7 @@ MAX_DIVIDED_RUNS: Final = 100
 
 
 def plan_query(
-    sql: str,
+    sql: str | Statement,
     context: PlanContext,
     cache: StatementCache | None = None,
     compile_lock: LockProvider = nullcontext,
@@ -44,71 +49,87 @@ def plan_query(
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If no executor can run it at the moment.
     """
-    fingerprint = DUCKDB.fingerprint(sql)
+    statement = Statement(sql) if isinstance(sql, str) else sql
+    fingerprint = statement.fingerprint
     found = _cached(fingerprint, context, cache)
-    if not found and cache and (parts := _in_parts(fingerprint, context, cache, compile_lock)):
+    if not found and cache and (parts := _in_parts(statement, context, cache, compile_lock)):
         tile, routes, arguments = parts
         with suppress(NeedsWholeStatement):
-            return tile.plan(sql, arguments, routes, context, compile_lock)
-    query, routes = found or compiled(sql, fingerprint, context, cache, compile_lock)
+            return tile.plan(statement.text, arguments, routes, context, compile_lock)
+    query, routes = found or compiled(statement, context, cache, compile_lock)
     arguments = Arguments(fingerprint.text, fingerprint.literals)
-    return query.plan(sql, arguments, routes, context, compile_lock)
+    return query.plan(statement.text, arguments, routes, context, compile_lock)
 
 
 def _in_parts(
-    statement: Fingerprint, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
+    statement: Statement, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...], Arguments] | None:
     """Compile the tile and the filters of `statement`, or return None to compile it whole."""
+    whole = statement.fingerprint
+    conjuncts: Conjuncts | None = None
 
-    def part(one: Fingerprint) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]] | None:
+    def composed(part: Part) -> str:
+        nonlocal conjuncts
+        sql = statement.composed(context.tenant, context.quota)
+        if conjuncts is None or conjuncts.statement.text != sql:
+            conjuncts = Conjuncts(whole if whole.text == sql else DUCKDB.fingerprint(sql))
+        is_divided = bool(conjuncts.spans)  # It might have become too long for a fingerprint.
+        return (
+            excerpt(sql, 0, len(sql), conjuncts.replacements(part.selection)) if is_divided else ""
+        )
+
+    def compiled_part(part: Part) -> tuple[CompiledQuery | None, tuple[DatasetRoute, ...], Values]:
+        own = part.of(whole)
         # Only the whole statement gives an error with the right position and priority.
-        with suppress(QueryError):
-            return compiled(one.text, one, context, cache, compile_lock)
-        return None
+        try:
+            query, routes = _cached(own, context, cache) or compiled(
+                Statement(own.text, partial(composed, part), own), context, cache, compile_lock
+            )
+        except QueryError:
+            return None, (), ()
+        return query, routes, own.literals
 
-    def filter_in(one: Fingerprint) -> Filter | None:
-        return found[0].filter if (found := part(one)) else None
-
-    parts = cache.get(Split, _inputs(context), statement)
+    parts = cache.get(Split, _inputs(context), whole)
     if parts is None:
-        parts = split(statement, lambda one: filter_in(one) is not None)
+        conjuncts = Conjuncts(whole)
+        parts = split(conjuncts, lambda part: bool((one := compiled_part(part)[0]) and one.filter))
         if parts is None:
             return None
-        cache.put(parts, _inputs(context), statement, (), 4 * len(statement.text))
-    if (
-        next(parts.runs) >= MAX_DIVIDED_RUNS
-        or (found := part(tile := parts.tile.of(statement))) is None
-    ):
+        cache.put(parts, _inputs(context), whole, (), 4 * len(whole.text))
+    if next(parts.runs) >= MAX_DIVIDED_RUNS:
+        return None
+    tile, routes, values = compiled_part(parts.tile)
+    if tile is None:
         return None
     filters = []
-    for place, one in parts.filters:
-        applied = filter_in(alone := one.of(statement))
-        if applied is None or place.literal not in found[0].conjunct_parameters:
+    for place, part in parts.filters:
+        alone, _, own = compiled_part(part)
+        if alone is None or alone.filter is None or place.literal not in tile.conjunct_parameters:
             return None
-        filters.append((place, applied, alone.literals))
-    return *found, Arguments(statement.text, tile.literals, filters)
+        filters.append((place, alone.filter, own))
+    return tile, routes, Arguments(whole.text, values, filters)
 
 
 def compiled(
-    sql: str,
-    fingerprint: Fingerprint,
+    statement: Statement,
     context: PlanContext,
     cache: StatementCache | None = None,
     compile_lock: LockProvider = nullcontext,
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]]:
-    """Return the compilation of `sql` and the routes of its tables; see `plan_query`.
+    """Return the compilation of `statement` and the routes of its tables; see `plan_query`.
 
     Raises:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If one of its datasets has no epoch that is ready.
     """
+    fingerprint = statement.fingerprint
     if found := _cached(fingerprint, context, cache):
         return found
     with compile_lock():
         # Another thread may have compiled the statement while this one waited.
         if found := _cached(fingerprint, context, cache):
             return found
-        query = compile_query(sql, fingerprint, context)
+        query = compile_query(statement, context)
     parsed = query.names.parsed
     if cache is not None:
         size = _BYTES_PER_NODE * len(parsed.nodes) + 4 * len(parsed.text)
@@ -130,28 +151,28 @@ def _cached(
 
 
 def shards_to_read(
-    sql: str,
+    statement: Statement,
     context: PlanContext,
     cache: StatementCache | None = None,
     compile_lock: LockProvider = nullcontext,
 ) -> tuple[Scan, ...]:
-    """Return the scans of `sql` with their shards, without checking limits or executors.
+    """Return the scans of `statement` with their shards, without checking limits or executors.
 
     Raises:
         QueryError, NotResident: See `plan_query`.
     """
-    fingerprint = DUCKDB.fingerprint(sql)
-    query, routes = compiled(sql, fingerprint, context, cache, compile_lock)
-    return tuple(query.scans(routes, Arguments(sql, fingerprint.literals), context)[0])
+    query, routes = compiled(statement, context, cache, compile_lock)
+    arguments = Arguments(statement.text, statement.fingerprint.literals)
+    return tuple(query.scans(routes, arguments, context)[0])
 
 
-def result_lineage(sql: str, context: PlanContext) -> Lineage:
-    """Return the dataset columns that each result column of `sql` is copied from.
+def result_lineage(statement: Statement, context: PlanContext) -> Lineage:
+    """Return the dataset columns that each result column of `statement` is copied from.
 
     Raises:
         QueryError, NotResident: See `plan_query`.
     """
-    parsed = parse(sql, context.tenant, context.quota)
+    parsed = statement.parsed(context.tenant, context.quota)
     routes = zip(parsed.tables, resolve(parsed, context.tenant, context.routing), strict=True)
     return lineage_of(Names(parsed, (Scan(reference=t, route=r, shards=()) for t, r in routes)))
 

@@ -15,7 +15,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import pyarrow as pa
-from msgspec import structs
 
 from accel_dask.access.claims import claim_name, claim_sql
 from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
@@ -34,10 +33,10 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import BoundedCache, CacheBudget, StatementCache
-from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
-from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
@@ -140,17 +139,19 @@ class AuthorizationStage:
         is_needed = principal.is_restricted or self._may_name_view(query, table)
         if not is_needed or query.authorization or query.constants is not None or flavor_of(query):
             return query
-        tenant, statement = principal.tenant, explained(query.sql) or query.sql
+        tenant, source = principal.tenant, query.statement(explained(query.sql))
         pins = self.own_pins(principal, table, query.options.pins)
         pinned, wanted = seen_by(table, tenant, pins, query.transaction)
         full = self._snapshot(tenant, pinned).schema
-        schema, source = self._schema(principal, full), _Statement(statement, tenant, table)
-        compile_lock = self._compile_locks.of(tenant, is_cancelled, len(statement), principal.user)
-        known = self._tables(schema, source, compile_lock)
+        schema, quota = self._schema(principal, full), table.quota_of(tenant)
+        lock = self._compile_locks.of(tenant, is_cancelled, len(source.text), principal.user)
+        known = self._tables(schema, source, quota, lock)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if known.is_plain:
             authorization = Authorization(statement=query.sql, tables=known.names)
-            return structs.replace(query, options=options, authorization=authorization)
+            return query.with_statement(
+                source, source, options=options, authorization=authorization
+            )
         if options.shard is not None:
             raise shards_denied(known.names)
         if principal.is_restricted:
@@ -160,13 +161,10 @@ class AuthorizationStage:
             limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
             options = replace(options, limits=tuple(limits))
         claims = {use: sql for use in known.claims if (sql := claim_sql(use, principal))}
-        rewritten = self._rewritten(
-            query, schema, known, known.claims.difference(claims), source, compile_lock
-        )
-        return structs.replace(
-            query,
-            sql=query.sql.removesuffix(statement)
-            + rewritten.filled(source.fingerprint.literals, claims),
+        rewritten, result = self._rewritten(query, schema, known, claims, source, quota, lock)
+        return query.with_statement(
+            source,
+            result,
             text=query.text or query.sql,
             options=options,
             verify=partial(
@@ -180,6 +178,7 @@ class AuthorizationStage:
                 statement=query.sql,
                 tables=known.names,
                 is_rewritten=True,
+                source=source,
                 relations=known.relations,
                 has_barrier=rewritten.has_barrier,
                 controlling=known.controlling,
@@ -196,19 +195,20 @@ class AuthorizationStage:
         """
         authorization, tenant = query.authorization, query.principal.tenant
         assert authorization is not None
-        statement = explained(authorization.statement) or authorization.statement
-        source = _Statement(statement, tenant, table)
+        source = authorization.source or Statement(authorization.statement)
         empty = [relation.emptied() for relation in authorization.relations]
-        with self._compile_locks.of(tenant, is_cancelled, len(statement), query.principal.user)():
-            sql = rewrite(source.parsed, empty).filled(source.fingerprint.literals, {})
+        with self._compile_locks.of(tenant, is_cancelled, len(source.text), query.principal.user)():
+            parsed = source.parsed(tenant, table.quota_of(tenant))
+            source = Statement(rewrite(parsed, empty).composed(source.fingerprint.literals, {}))
         return Query(
-            sql=sql,
+            sql=source.text,
+            source=source,
             principal=query.principal,
             parameters=query.parameters,
             parameter_count=query.parameter_count,
             options=replace(DEFAULTS, is_rate_limited=False),
             describe_only=True,
-            authorization=Authorization(statement=sql, tables=authorization.tables),
+            authorization=Authorization(statement=source.text, tables=authorization.tables),
         )
 
     def visible(
@@ -315,12 +315,14 @@ class AuthorizationStage:
             schemas.put((full.serial_number, roles), schema, min(size, self._budget.bytes // 8))
         return schema
 
-    def _tables(self, schema: Schema, statement: _Statement, compile_lock: CompileLock) -> _Tables:
+    def _tables(
+        self, schema: Schema, statement: Statement, quota: Quota, compile_lock: CompileLock
+    ) -> _Tables:
         cache, fingerprint = self._statements[schema.tenant], statement.fingerprint
         tables = cache.get(_Tables, schema.serial_number, fingerprint)
         if tables is None:
             with compile_lock:
-                tables = _Tables.of(statement.parsed, schema)
+                tables = _Tables.of(statement.parsed(schema.tenant, quota), schema)
             cache.put(tables, schema.serial_number, fingerprint, (), 2 * len(fingerprint.text))
         return tables
 
@@ -329,44 +331,32 @@ class AuthorizationStage:
         query: Query,
         schema: Schema,
         tables: _Tables,
-        missing_claims: frozenset[str],
-        statement: _Statement,
+        claims: Mapping[str, str],
+        statement: Statement,
+        quota: Quota,
         compile_lock: CompileLock,
-    ) -> Rewritten:
+    ) -> tuple[Rewritten, Statement]:
+        """Return the rewrite of `statement`, and its result for the user's `claims`."""
         cache, fingerprint = self._statements[schema.tenant], statement.fingerprint
         parameters = _parameters(query, tables.parameter_count)
         classes = literal_classes(fingerprint) if query.principal.is_restricted else ()
-        inputs = schema.serial_number, classes, parameters, missing_claims
+        missing, values = tables.claims.difference(claims), fingerprint.literals
+        inputs = schema.serial_number, classes, parameters, missing
+
+        def rewrite_anew() -> Rewritten:
+            parsed = statement.parsed(schema.tenant, quota)
+            return rewrite(parsed, tables.relations, missing, parameters, checks_columns=True)
+
         rewritten = cache.get(Rewritten, inputs, fingerprint)
-        values = fingerprint.literals
         if rewritten is None or not all(one.holds(values) for one in rewritten.assumptions):
             with compile_lock:
-                rewritten = rewrite(
-                    statement.parsed,
-                    tables.relations,
-                    missing_claims,
-                    parameters,
-                    checks_columns=True,
-                )
+                rewritten = rewrite_anew()
             size = 2 * (len(fingerprint.text) + len(rewritten.sql))
-            cache.put(rewritten, inputs, fingerprint, rewritten.fixed, size)
-        return rewritten
-
-
-class _Statement:
-    """A statement that is parsed only if its tree is needed."""
-
-    def __init__(self, sql: str, tenant: TenantId, table: RoutingTable) -> None:
-        self.fingerprint: Final = DUCKDB.fingerprint(sql)
-        self._sql, self._tenant, self._table = sql, tenant, table
-        self._parsed: ParsedQuery | None = None
-
-    @property
-    def parsed(self) -> ParsedQuery:
-        if self._parsed is None:
-            quota = self._table.quota_of(self._tenant)
-            self._parsed = parse_fingerprint(self._sql, self.fingerprint, self._tenant, quota)
-        return self._parsed
+            cache.put(replace(rewritten, parts=""), inputs, fingerprint, rewritten.fixed, size)
+        return rewritten, Statement(
+            rewritten.filled(values, claims),
+            lambda: (rewritten if rewritten.parts else rewrite_anew()).composed(values, claims),
+        )
 
 
 def shards_denied(tables: Sequence[str]) -> PermissionDenied:

@@ -10,7 +10,6 @@ from msgspec import structs
 
 from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.lexer.fingerprint import DUCKDB
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.fallback.request import fallback_request
 from flightsql_gateway.pipeline.local import evaluate_locally, explained
@@ -81,10 +80,8 @@ class Descriptions:
         if local is not None:
             return local.plan, local.schema
         plan = self.check(query, is_cancelled)
-        cache, fingerprint = (
-            self._planner.caches[query.principal.tenant],
-            DUCKDB.fingerprint(query.sql),
-        )
+        cache = self._planner.caches[query.principal.tenant]
+        fingerprint = query.statement().fingerprint
         is_cacheable = plan is not None and not query.parameters
         if plan is not None and is_cacheable:
             schema = cache.get(pa.Schema, _data_of(query, plan), fingerprint)

@@ -199,7 +199,9 @@ class Pipeline:
         return with_clock(authorized, self.planner, self.translation.now, is_cancelled)
 
     @contextmanager
-    def prepared(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> Iterator[Query]:
+    def prepared(
+        self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]
+    ) -> Iterator[Query]:
         """Translate and authorize a request that will only be planned, and yield its query.
 
         An error in the `with` block gets a receipt and is redacted, as in `run`.
@@ -207,8 +209,9 @@ class Pipeline:
         Raises:
             AccelError: If the statement is invalid or not supported.
         """
-        with self.recording_errors(request.principal, request.dialect.name, request.text):
-            query = self.authorize(self.translate(request, is_cancelled)[0], is_cancelled)
+        query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
+        with self.recording_errors(query.principal, query.dialect, query.text):
+            query = self.authorize(query, is_cancelled)
         try:
             try:
                 yield query
@@ -232,7 +235,7 @@ class Pipeline:
             self._descriptions.check(query, is_cancelled)
 
     def describe(
-        self, request: Request[Any], is_cancelled: Callable[[], bool]
+        self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]
     ) -> tuple[QueryPlan, pa.Schema]:
         """Return the plan of a statement and the schema of its result.
 

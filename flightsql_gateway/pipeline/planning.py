@@ -24,8 +24,7 @@ from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.cache import StatementCache
-from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
-from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
@@ -112,7 +111,7 @@ class Planner:
         context = self._authorized_context(query, table, avoid)
         try:
             plan = plan_query(
-                query.sql, context, self.caches[tenant], self._lock(query, is_cancelled)
+                query.statement(), context, self.caches[tenant], self._lock(query, is_cancelled)
             )
         except ScanLimit as error:
             self._heat.refused(error.reads)
@@ -154,19 +153,23 @@ class Planner:
         """
         tenant, pins = query.principal.tenant, query.options.pins
         table, _ = seen_by(self.routing.current(), tenant, pins, query.transaction)
-        context, fingerprint = self._authorized_context(query, table), DUCKDB.fingerprint(query.sql)
+        context = self._authorized_context(query, table)
         cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
-        return compiled(query.sql, fingerprint, context, cache, lock)[0]
+        return compiled(query.statement(), context, cache, lock)[0]
 
-    def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
-        """Parse and validate `query`. Unlike a compiled statement, the tree has all its literals.
+    def statement(
+        self, query: Query, is_cancelled: Callable[[], bool], statement: Statement | None = None
+    ) -> ParsedQuery:
+        """Return the validated tree of `query`, or of the `statement` that it explains.
+
+        Unlike a compiled statement, the tree has all its literals.
 
         Raises:
             QueryError: If the gate rejects the query.
         """
-        context, fingerprint = self._context(query), DUCKDB.fingerprint(query.sql)
+        context = self._context(query)
         with self._lock(query, is_cancelled):
-            return parse_fingerprint(query.sql, fingerprint, context.tenant, context.quota)
+            return (statement or query.statement()).parsed(context.tenant, context.quota)
 
     def shards(self, query: Query, is_cancelled: Callable[[], bool]) -> tuple[Scan, ...]:
         """Return the shards that `query` reads, grouped by dataset.
@@ -178,7 +181,7 @@ class Planner:
         table, _ = seen_by(self.routing.current(), tenant, query.options.pins, None)
         context = replace(self._authorized_context(query, table), only=None)
         return shards_to_read(
-            query.sql, context, self.caches[tenant], self._lock(query, is_cancelled)
+            query.statement(), context, self.caches[tenant], self._lock(query, is_cancelled)
         )
 
     def lineage(
@@ -191,7 +194,7 @@ class Planner:
         """
         try:
             with self._lock(query, is_cancelled):
-                return result_lineage(query.sql, self._context(query, table))
+                return result_lineage(query.statement(), self._context(query, table))
         except (QueryError, NotResident):
             return Lineage()
 

@@ -127,6 +127,7 @@ class QueryRecord:
         if self.error is not None and self.query.principal.is_restricted:
             redact(self.error, self.query, has_tried_fallback=self.has_tried_fallback)
         self._public_reason = self._reason if self.error is None else str(self.error)
+        self.query.release()
         self._outcome = "OK" if error is None else getattr(error, "code", "ACCEL_ERROR")
         if not self.query.describe_only:
             if self.error is not None:

@@ -16,7 +16,7 @@ from accel_dask.query_planner.compiled import CompiledQuery, compile_query
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.cache import StatementCache
-from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 
 ROLLUPS = {
     "sales": [
@@ -104,9 +104,9 @@ def test_new_combination_of_known_filters_is_not_compiled(
 ) -> None:
     compiled = []
 
-    def recording(sql: str, fingerprint: Fingerprint, context: PlanContext) -> CompiledQuery:
-        compiled.append(sql)
-        return compile_query(sql, fingerprint, context)
+    def recording(statement: Statement, context: PlanContext) -> CompiledQuery:
+        compiled.append(statement.text)
+        return compile_query(statement, context)
 
     monkeypatch.setattr(pipeline, "compile_query", recording)
     filters = ("store IN (1, 2)", "product = 3", "quantity > 2", "id < 9000")

@@ -33,6 +33,7 @@ from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.cache import CacheBudget, StatementCache
 from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 
 pytestmark = pytest.mark.property
@@ -254,7 +255,7 @@ def test_other_values_need_no_parsing(worlds: list[World], monkeypatch: pytest.M
     for context in (PlanContext(tenant=ACME, routing=one) for one in tables):
         cache = StatementCache()
         for form in forms:
-            compiled(form, DUCKDB.fingerprint(form), context, cache)
+            compiled(Statement(form), context, cache)
             for _ in range(20):
                 found = planned(with_other_values(rng, form), context, cache)
                 assert isinstance(found, QueryPlan), found
@@ -328,7 +329,7 @@ def test_cached_statement_follows_the_quota(worlds: list[World], setting: str, s
 def test_compiled_statement_holds_no_value_and_no_statistic(worlds: list[World]) -> None:
     sql = "SELECT i FROM t WHERE s IN ('secret', 'other') AND i > 4711 AND day < DATE '2013-02-01'"
     context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
-    names = compile_query(sql, DUCKDB.fingerprint(sql), context).names
+    names = compile_query(Statement(sql), context).names
     assert not re.search("secret|other|4711|2013", f"{names.parsed.text} {names.parsed.tree!r}")
     assert [scan.route.shards for scan in names.scans.values()] == [()]
 

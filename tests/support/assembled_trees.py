@@ -24,6 +24,8 @@ def _observable(node: exp.Expr) -> tuple[object, ...]:
     if parameter_of(node) is not None:
         arguments.pop("is_string", None)  # A marker is written as a string, even for a number.
     meta = [node.meta_get(key) for key in (SPAN, KEYWORD, CALLED, IS_PLUS, WRITTEN)]
+    if parameter_of(node) is not None:
+        del meta[-1]  # A marker has no value as written.
     if isinstance(node, exp.Select | exp.SetOperation):
         del meta[0]  # A query has a span only in parentheses.
     if isinstance(node, exp.Literal):

@@ -32,7 +32,7 @@ from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.types import BOOLEAN, Kind
 
@@ -53,7 +53,7 @@ def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, .
     dropped.
     """
     try:
-        names, routes = bound_statement(sql, DUCKDB.fingerprint(sql), context)
+        names, routes = bound_statement(Statement(sql), context)
     except AccelError:
         return ()
     return bound_requirements(names, routes)

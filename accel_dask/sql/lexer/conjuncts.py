@@ -15,6 +15,8 @@ from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.lexer.rules import NAME_CHARACTER, QUOTED_NAME, STRING
 
 Span = tuple[int, int]
+Selection = int | tuple[tuple[int, int], ...]
+"""The index of the only conjunct to keep, or the first and last index of each run to replace."""
 
 _PLACEHOLDER: Final = "1"
 """A condition that is always true. It is a literal, so that it becomes a parameter."""
@@ -34,6 +36,7 @@ class Part(NamedTuple):
     """The key of its fingerprint."""
     literals: tuple[int | None, ...]
     """The index of each literal in the other statement, or None for a placeholder."""
+    selection: Selection
 
     def of(self, whole: Fingerprint) -> Fingerprint:
         """Return the statement with the literal values of `whole`."""
@@ -51,7 +54,7 @@ class Conjuncts:
     """
 
     def __init__(self, statement: Fingerprint) -> None:
-        self._statement = statement
+        self.statement: Final = statement
         self._tokens = tokens = [*_TOKEN.finditer(statement.text)] if statement.literals else []
         self._words = words = [token[0].lower() for token in tokens]
         self._depths = [0, *accumulate(map(_DEPTHS.get, words, repeat(0)))]
@@ -68,36 +71,46 @@ class Conjuncts:
             self._tables = tokens[clauses[0]].start(), tokens[where].end()
             self.spans += self._split(where + 1, end, 0)
 
-    def alone(self, conjunct: Span) -> Part | None:
+    def alone(self, conjunct: int) -> Part | None:
         """Return a SELECT with the statement's FROM clause and only one `conjunct`.
 
         Return None if the conjunct has no literal, as is usual for a join condition.
         """
-        if not any(conjunct[0] <= offset < conjunct[1] for offset in self._statement.offsets):
-            return None
-        return self._part(["SELECT true ", self._tables, " ", conjunct])
+        start, end = self.spans[conjunct]
+        has_literal = any(start <= offset < end for offset in self.statement.offsets)
+        return self._part(conjunct) if has_literal else None
 
-    def without(self, spans: Sequence[Span]) -> Part | None:
-        """Return the statement with a placeholder instead of each of the ordered `spans`."""
-        pieces: list[Span | str] = []
-        position = 0
-        for start, end in spans:
-            pieces += (position, start), _PLACEHOLDER
+    def without(self, runs: Sequence[tuple[int, int]]) -> Part | None:
+        """Return the statement with a placeholder instead of each run of conjuncts."""
+        return self._part(tuple(runs))
+
+    def connective(self, first: int, second: int) -> str:
+        """Return the AND between two conjuncts, or "" if anything else is between them."""
+        word = self.statement.text[self.spans[first][1] : self.spans[second][0]].strip()
+        return f" {word} " if word.lower() == "and" else ""
+
+    def replacements(self, selection: Selection) -> list[tuple[int, int, str]]:
+        """Return the start, end and new text of each range in which a part differs."""
+        if not isinstance(selection, int):
+            return [(self.spans[a][0], self.spans[b][1], _PLACEHOLDER) for a, b in selection]
+        (start, end), (tables, where) = self.spans[selection], self._tables
+        return [
+            (0, tables, "SELECT true "),
+            (where, start, " "),
+            (end, len(self.statement.text), ""),
+        ]
+
+    def _part(self, selection: Selection) -> Part | None:
+        """Return None if the part does not have exactly the literals that it keeps and adds."""
+        whole, strings, literals, position = self.statement, list[str](), list[int | None](), 0
+        length = len(whole.text)
+        for start, end, new in (*self.replacements(selection), (length, length, "")):
+            strings += whole.text[position:start], new
+            literals += [n for n, at in enumerate(whole.offsets) if position <= at < start]
+            literals += [None] * (new == _PLACEHOLDER)
             position = end
-        return self._part([*pieces, (position, len(self._statement.text))])
-
-    def _part(self, pieces: Sequence[Span | str]) -> Part | None:
-        """Join `pieces`. Return None if the result does not have exactly their literals."""
-        whole, strings, literals = self._statement, [], list[int | None]()
-        for piece in pieces:
-            if isinstance(piece, str):
-                strings.append(piece)
-                literals += [None] * (piece == _PLACEHOLDER)
-            else:
-                strings.append(whole.text[slice(*piece)])
-                literals += [n for n, at in enumerate(whole.offsets) if piece[0] <= at < piece[1]]
         found = DUCKDB.fingerprint("".join(strings))
-        part = Part(found.key, tuple(literals))
+        part = Part(found.key, tuple(literals), selection)
         return part if len(literals) == len(found.literals) and part.of(whole) == found else None
 
     def _outer(self, start: int, end: int) -> list[int]:

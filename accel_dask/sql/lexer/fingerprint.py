@@ -13,7 +13,7 @@ all literals of a statement that is too long, or that the dialect's parser might
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -80,6 +80,13 @@ class Fingerprint(NamedTuple):
     def types(self) -> Sequence[str]:
         """The `LiteralType` of each literal."""
         return self.key[1::2]
+
+    def mentions(self, words: Iterable[str]) -> bool:
+        """Return False if none of the lowercase `words` occurs, not even within another word.
+
+        A stage can use this to skip a statement without asking for its tree.
+        """
+        return any(map(" ".join(self.key[::2]).lower().__contains__, words))
 
 
 class Lexicon:

@@ -23,6 +23,7 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
     DATE,
@@ -43,9 +44,9 @@ from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
-from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
 
-_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
+CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
 """Every name in `CLOCK_KINDS` contains one of these."""
 _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
@@ -63,6 +64,8 @@ class ClockTemplate(NamedTuple):
     sql: SqlTemplate | None = None
     """The statement, or None if it must stay unchanged. The literals come before the `times`."""
     times: tuple[Evaluator, ...] = ()
+    nodes: tuple[tuple[int, int], ...] = ()
+    """The node that each time replaces: the index of a call, and how far above the call it is."""
     is_reusable: bool = False
     """Whether the filled statement needs no new compilation every time that the clock advances."""
     words: frozenset[str] = frozenset()
@@ -75,18 +78,31 @@ class ClockTemplate(NamedTuple):
 
         Return None if it must stay unchanged, for example because a date is after the year 9999.
         """
-        given, filled = [*values, str(instant_of(now))], list(values)
+        times = self._times(values, now)
+        if times is None or self.sql is None:
+            return None
+        return self.sql.fill([*values, *[f"CAST('{text}' AS {kind})" for text, kind in times]])
+
+    def composed(self, parsed: ParsedQuery, values: Values, now: dt.datetime) -> str:
+        """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
+        calls, edits = list(filter(reads_clock, parsed.nodes)), []
+        for (number, levels), time in zip(self.nodes, self._times(values, now) or (), strict=True):
+            node = calls[number]
+            for _ in range(levels):
+                node = node.parent or node
+            start, end = span_of(node) or (0, 0)
+            constant = Sql("CAST({} AS {})", string(time[0]), time[1])
+            edits.append(Edit(start=start, end=end, replacement=constant))
+        return SplicedText(parsed, edits).all()
+
+    def _times(self, values: Values, now: dt.datetime) -> list[tuple[str, str]] | None:
+        given, found = [*values, str(instant_of(now))], []
         for evaluate in self.times:
             time = evaluate(given)
             if time is None or time.kind not in TIMES:
                 return None
-            filled.append(_sql_of(time))
-        return self.sql and self.sql.fill(filled)
-
-
-def may_read_clock(sql: str) -> bool:
-    """Return False if `sql` certainly has no call to replace, so that it need not be parsed."""
-    return any(map(sql.lower().__contains__, _STEMS))
+            found.append(_literal_of(time))
+        return found
 
 
 def reads_clock(node: exp.Expr) -> bool:
@@ -125,28 +141,31 @@ def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
     `values` has the statement's literals. The statement stays unchanged if it reads no dataset, or
     if a replacement would rename a result column.
     """
+    length, parsed = len(parsed.text), parameterized(parsed)
     calls = [node for node in parsed.nodes if reads_clock(node)]
     names = set(map(called, calls))
     if not calls or not parsed.tables or names - CLOCK_KINDS.keys() or _has_clock_name(parsed):
         return ClockTemplate()
-    text = SplicedText(parameterized(parsed), ())
+    text = SplicedText(parsed, ())
     now, later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
-    is_short = len(parsed.text) + _CONSTANT_LENGTH * len(calls) <= MAX_LENGTH
+    is_short = length + _CONSTANT_LENGTH * len(calls) <= MAX_LENGTH
     found: dict[tuple[int, int], Evaluator] = {}
+    nodes = {}
     is_reusable = True
-    for call in calls:
+    for index, call in enumerate(calls):
         node, evaluate = _largest_time(call, now)
         is_key = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"
         span = text.span(node)
         if span is None or is_key or isinstance(node.parent, exp.Dot) or is_part_of_name(node):
             return ClockTemplate()
-        found[span] = evaluate
+        found[span], nodes[span] = evaluate, (index, call.depth - node.depth)
         is_reusable &= evaluate(now) == evaluate(later) or (is_short and is_value(node))
     for number, (start, end) in enumerate(found, len(values)):
         text.edits.append(Edit(start=start, end=end, replacement=marker(number)))
     return ClockTemplate(
         SqlTemplate.parse(text.all()),
         tuple(found.values()),
+        tuple(nodes.values()),
         is_reusable,
         CLOCK_WORDS.intersection(names),
         frozenset(folded(table.table) for table in parsed.tables),
@@ -195,7 +214,8 @@ def _rounded(evaluate: Evaluator, values: Values) -> Constant | None:
     return Constant(TIMESTAMPTZ, at - at % _QUARTER_HOUR)
 
 
-def _sql_of(time: Constant) -> str:
+def _literal_of(time: Constant) -> tuple[str, str]:
+    """Return the text of a time and the name of its type."""
     at = datetime_of(int(time.value))
     text = at.date().isoformat() if time.kind == DATE else at.isoformat(" ")
-    return f"CAST('{text}{'+00' * (time.kind == TIMESTAMPTZ)}' AS {time.kind.upper()})"
+    return text + "+00" * (time.kind == TIMESTAMPTZ), time.kind.upper()

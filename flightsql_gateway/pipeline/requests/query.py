@@ -14,6 +14,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
 
@@ -42,6 +43,8 @@ class Authorization:
     tables: tuple[str, ...]
     """The datasets and views that the statement names."""
     is_rewritten: bool = False
+    source: Statement | None = None
+    """If the statement was rewritten, the original without any EXPLAIN."""
     relations: tuple[Relation, ...] = ()
     """If the statement was rewritten, what the user sees of each table that it names."""
     has_barrier: bool = False
@@ -92,6 +95,18 @@ class Query(Struct, frozen=True, kw_only=True):
     translate_ms: float = 0.0
     authorization: Authorization | None = None
     """The result of the authorization stage. The planner requires it if the user is restricted."""
+    source: Statement | None = None
+    """The statement in `sql`, without any EXPLAIN, as the previous stage has left it."""
+
+    def statement(self, sql: str | None = None) -> Statement:
+        """Return the statement of this query, or the one that follows its EXPLAIN as `sql`."""
+        sql, source = sql or self.sql, self.source
+        return source if source is not None and source.text == sql else Statement(sql)
+
+    def with_statement(self, old: Statement, new: Statement, **changes: object) -> Query:
+        """Return a copy in which the statement `old` is replaced, and any EXPLAIN is kept."""
+        sql = self.sql.removesuffix(old.text) + new.text
+        return structs.replace(self, sql=sql, source=new, **changes)
 
     @property
     def is_rewritten(self) -> bool:
@@ -103,6 +118,12 @@ class Query(Struct, frozen=True, kw_only=True):
         """Whether the user is restricted, and the query was rewritten."""
         return self.principal.is_restricted and self.is_rewritten
 
+    def release(self) -> None:
+        """Free the trees of a query that has ended; see `Statement.release`."""
+        for statement in (self.source, self.authorization.source if self.authorization else None):
+            if statement is not None:
+                statement.release()
+
     def detached(self) -> Query:
         """Return a copy that can run in the background after the client's request has ended.
 
@@ -111,4 +132,6 @@ class Query(Struct, frozen=True, kw_only=True):
         That is safe, because a client reaches the copy's result only through the result cache, and
         only if authorizing the client's own query yields the same SQL.
         """
-        return structs.replace(self, options=DEFAULTS, transaction=None, verify=None, text="")
+        return structs.replace(
+            self, options=DEFAULTS, transaction=None, verify=None, text="", source=None
+        )

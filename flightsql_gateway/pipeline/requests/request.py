@@ -54,6 +54,7 @@ class Translation(Generic[D_co]):
     """A statement in DuckDB's SQL."""
 
     sql: str
+    """The statement. If it is composed SQL, later stages need not parse it."""
     description: D_co
     """The description of the result columns in the client's dialect."""
     catalog: CatalogFlavor | None = None
@@ -61,6 +62,8 @@ class Translation(Generic[D_co]):
     verify: Callable[[QueryPlan], None] | None = None
     reads_clock: bool = False
     """See `Query.reads_clock`."""
+    is_explained: bool = False
+    """Whether the client wants the plan of the statement instead of its rows."""
 
 
 class Dialect(Protocol[D_co]):

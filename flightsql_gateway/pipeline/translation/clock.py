@@ -5,18 +5,16 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable
 
-from msgspec import structs
-
 from accel_dask.errors import QueryCancelled, QueryError
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
-from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.rewrites.clock import (
+    CLOCK_STEMS,
     ClockTemplate,
     clock_template,
     may_be_column,
-    may_read_clock,
 )
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
@@ -36,17 +34,19 @@ def with_clock(
     If the calls cannot be replaced, return `query` unchanged. The executor then reads the clock,
     and the result is not cached.
     """
-    if query.constants is not None or query.catalog or not may_read_clock(query.sql):
+    if query.constants is not None or query.catalog:
+        return query
+    statement = query.statement(explained(query.sql))
+    fingerprint = statement.fingerprint
+    if not fingerprint.mentions(CLOCK_STEMS):
         return query
     tenant = query.principal.tenant
     cache = planner.caches[tenant]
     try:
-        statement = explained(query.sql) or query.sql
-        fingerprint = DUCKDB.fingerprint(statement)
         if (template := cache.get(ClockTemplate, (), fingerprint)) is None:
-            parsed = planner.statement(structs.replace(query, sql=statement), is_cancelled)
+            parsed = planner.statement(query, is_cancelled, statement)
             template = clock_template(parsed, fingerprint.literals)
-            size = 4 * len(statement) + 4096 * len(template.times)
+            size = 4 * len(statement.text) + 4096 * len(template.times)
             cache.put(template, (), fingerprint, parsed.fixed, size)
     except QueryCancelled:
         raise
@@ -57,10 +57,16 @@ def with_clock(
         template.words and _may_read_column(template, tenant, planner.routing.current())
     ):
         return query
-    sql = template.fill(fingerprint.literals, query.now or now())
+    time = query.now or now()
+    sql = template.fill(fingerprint.literals, time)
     if sql is None:
         return query
-    return structs.replace(query, sql=query.sql.removesuffix(statement) + sql, reads_clock=True)
+
+    def composed() -> str:
+        quota = planner.routing.current().quota_of(tenant)
+        return template.composed(statement.parsed(tenant, quota), fingerprint.literals, time)
+
+    return query.with_statement(statement, Statement(sql, composed), reads_clock=True)
 
 
 def _may_read_column(template: ClockTemplate, tenant: TenantId, table: RoutingTable) -> bool:

@@ -95,7 +95,7 @@ class MySqlDialect(NamedTuple):
             query["query"], session, self.values, limit, context.compile_lock
         )
         if query["explain"]:
-            rows = Relation(f"EXPLAIN {rows.sql}", _PLAN)
+            rows = Relation(rows.sql, _PLAN)
         description = Description(len(self.values), rows.columns)
         varies = tables.has_read_session or "connection_id" in text.lower()
         if rows.constants is not None:
@@ -106,6 +106,7 @@ class MySqlDialect(NamedTuple):
             description,
             tables.catalog(),
             verify=tables.check_unchanged,
+            is_explained=bool(query["explain"]),
             reads_clock=varies,
         )
 

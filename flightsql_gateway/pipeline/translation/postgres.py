@@ -44,7 +44,7 @@ class PostgresDialect(NamedTuple):
         result = context.translators.postgres.translate(text, session, context.compile_lock)
         varies = "pg_backend_pid" in text.lower()
         if self.explain:
-            return Translation(f"EXPLAIN {result.sql}", _PLAN, reads_clock=varies)
+            return Translation(result.sql, _PLAN, reads_clock=varies, is_explained=True)
         if result.row is not None:
             values = [pa.array([value], pa.string()) for value in result.row]
             row = pa.record_batch(values, [column.name for column in result.columns])

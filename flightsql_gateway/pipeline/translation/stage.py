@@ -11,6 +11,7 @@ from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
@@ -70,8 +71,10 @@ class TranslationStage:
         )
         now = self.now()
         translation = request.dialect.translate(text, context._replace(now=lambda: now))
+        source = Statement(translation.sql)
         query = Query(
-            sql=translation.sql,
+            sql=f"EXPLAIN {source.text}" if translation.is_explained else source.text,
+            source=source,
             principal=principal,
             parameters=request.parameters,
             parameter_count=request.parameter_count,

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pyarrow as pa
-from msgspec import structs
 
 from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql import types
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.rewrites.session_zone import in_zone, mentions_zones, not_in_zone
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
@@ -42,12 +42,12 @@ def with_zone(
                 "A catalog query that involves timestamps or time zone settings", zone
             )
         return query
-    statement = explained(query.sql) or query.sql
-    parsed = planner.statement(structs.replace(query, sql=statement), is_cancelled)
+    statement = query.statement(explained(query.sql))
+    parsed = planner.statement(query, is_cancelled, statement)
     names = sorted({table.table for table in parsed.tables})
     columns = _columns(names, context)
     with context.compile_lock:
-        sql = query.sql.removesuffix(statement) + in_zone(parsed, zone, columns, parameters)
+        sql = in_zone(parsed, zone, columns, parameters)
 
     def verify(_: QueryPlan) -> None:
         if [(c.name, c.type) for c in _columns(names, context)] != [
@@ -55,7 +55,7 @@ def with_zone(
         ]:
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")
 
-    return structs.replace(query, sql=sql, verify=verify)
+    return query.with_statement(statement, Statement(sql), verify=verify)
 
 
 def _columns(names: list[str], context: TranslationContext) -> list[Column]:

@@ -43,11 +43,10 @@ def describe(handle: StatementHandle, call: FlightCall) -> tuple[QueryPlan, pa.S
 
 def annotated_schema(handle: StatementHandle, call: FlightCall) -> pa.Schema:
     """Return the result's schema, with column metadata copied from the datasets."""
-    _, schema = describe(handle, call)
     query, _ = call.pipeline.translate(_request(handle, call), call.is_cancelled)
-    return annotated(
-        schema, call.pipeline.planner.lineage(query, call.visible_table, call.is_cancelled)
-    )
+    # The lineage comes first, because a query frees its tree when it has run.
+    lineage = call.pipeline.planner.lineage(query, call.visible_table, call.is_cancelled)
+    return annotated(call.pipeline.describe(query, call.is_cancelled)[1], lineage)
 
 
 def run(handle: StatementHandle, call: FlightCall) -> QueryResult:

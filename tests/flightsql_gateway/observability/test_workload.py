@@ -20,7 +20,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, UsedDataset, Verdict
 from accel_dask.sql.cache import CacheBudget, StatementCache
-from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from flightsql_gateway.observability.workload import BURST_SECONDS, CPU_SHARE, WorkloadSampler
 
 ACME, RIVAL = (DatasetId(TenantId(tenant), "sales") for tenant in ("acme", "rival"))
@@ -47,7 +47,7 @@ def plan(
         rollup=rollup,
     )  # fmt: skip
     context = PlanContext(tenant=dataset.tenant, routing=ROUTING)
-    statement = compiled(sql, DUCKDB.fingerprint(sql), context, CACHE)[0].names
+    statement = compiled(Statement(sql), context, CACHE)[0].names
     if is_new:
         COPIES.append(statement := copy(statement))
     verdict = Verdict(shape="", scan_rows=rows, scan_bytes=1, result_rows=1)

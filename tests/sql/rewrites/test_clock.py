@@ -16,7 +16,7 @@ from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.lexer.fingerprint import DUCKDB
-from accel_dask.sql.rewrites.clock import ClockTemplate, clock_template, may_read_clock
+from accel_dask.sql.rewrites.clock import CLOCK_STEMS, ClockTemplate, clock_template
 
 EVENTS = """
 SELECT i AS k, DATE '2026-01-01' + i::INT AS d, TIMESTAMP '2026-01-01' + to_days(i::INT) AS ts,
@@ -57,8 +57,9 @@ def site() -> Iterator[Site]:
 
 
 def as_of(site: Site, sql: str, now: dt.datetime = NOW) -> str | None:
-    assert may_read_clock(sql)
+
     template = compiled(site, sql)
+    assert template.sql is None or DUCKDB.fingerprint(sql).mentions(CLOCK_STEMS)
     return template.fill(DUCKDB.fingerprint(sql).literals, now) if template.is_reusable else None
 
 

@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 from accel_dask.errors import AccelError
@@ -28,6 +29,7 @@ from accel_dask.sql.cache import (
     CacheBudget,
     LockProvider,
 )
+from accel_dask.sql.compose import Deferred, Sql, excerpt, joined
 from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon, LiteralValue
@@ -45,6 +47,8 @@ _ENTRY_BYTES: Final = 2048
 _CLAUSE_BYTES: Final = 16 * 1024
 _TREE_BYTES: Final = 100
 """The estimated size of a syntax tree for each character of SQL."""
+_PART_BYTES: Final = 30
+"""The estimated size of composed SQL for each of its characters."""
 
 
 class NotSeparable(Exception):
@@ -98,6 +102,8 @@ class _Clause(NamedTuple):
 
     condition: int
     scope: Any
+    length: int
+    """The length of the marker."""
     following: str
     """The SQL up to the next condition."""
     compiled: dict[Predicate, list[tuple[Compiled, Reads]]]
@@ -106,8 +112,10 @@ class _Clause(NamedTuple):
 class _Translation(NamedTuple):
     inputs: Hashable
     reads: Reads
-    start: str | None
-    """The SQL before the first condition, or None if the conditions cannot be separated."""
+    sql: str | None
+    """The composed SQL with its markers, or None if the conditions cannot be separated."""
+    start: str
+    """The SQL before the first condition."""
     clauses: Sequence[_Clause]
     result: Any
     size: int
@@ -308,19 +316,47 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             if not is_locked:
                 raise _NeedsLock
             known = self._add_translation(query, context, inputs, len(bound))
-        if (sql := known.start) is None:
+        if known.sql is None:
             raise NotSeparable
-        for clause in known.clauses:
-            tests = []
+        if not known.clauses:
+            return known.sql, known.result
+        pieces, translated = [known.start], {}
+        for number, clause in enumerate(known.clauses):
+            tests: list[str] = []
             for predicate, values in bound[clause.condition]:
                 for compiled, reads in clause.compiled.get(predicate, ()):
                     if (not reads or are_unchanged(reads, context)) and (test := compiled(values)):
                         break
                 else:
                     test = self._by_rules(predicate, clause, context, values)
+                    translated[number, len(tests)] = test
                 tests.append(test)
-            sql += (f"({' AND '.join(tests)})" if len(tests) > 1 else tests[0]) + clause.following
-        return sql, known.result
+            pieces += f"({' AND '.join(tests)})" if len(tests) > 1 else tests[0], clause.following
+        sql = "".join(pieces)
+        parts = partial(self._parts, sql, known, bound, context, translated)
+        return Deferred(sql, parts), known.result
+
+    def _parts(
+        self,
+        sql: str,
+        known: _Translation,
+        bound: Bound,
+        context: _C,
+        translated: Mapping[tuple[int, int], str],
+    ) -> Sequence[str]:
+        """Return the parts of `sql`. A compiled predicate has none, so the rules translate it."""
+        replacements, position = [], len(known.start)
+        for number, clause in enumerate(known.clauses):
+            tests = [
+                translated.get((number, index))
+                or self._translate_predicate(predicate.tree, clause.scope, context, values)
+                for index, (predicate, values) in enumerate(bound[clause.condition])
+            ]
+            condition = Sql("({})", joined(" AND ", tests)) if len(tests) > 1 else tests[0]
+            replacements.append((position, position := position + clause.length, condition))
+            position += len(clause.following)
+        composed = excerpt(known.sql or "", 0, position, replacements)
+        return composed.parts if composed == sql else [sql]
 
     def _by_rules(self, predicate: Predicate, clause: _Clause, context: _C, values: Values) -> str:
         """Translate a predicate, and try to compile it unless it is new to this clause."""
@@ -360,11 +396,15 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         template = SqlTemplate.parse(sql) if count else SqlTemplate((sql,), ())
         start, *pieces = template.pieces[::2]
         pairs = zip(template.slots, pieces, strict=True)
-        clauses = [_Clause(*deferred[number], following, {}) for number, following in pairs]
+        clauses = [_Clause(*deferred[n], len(marker(n)), following, {}) for n, following in pairs]
         # The translation can omit a condition, whose errors must still be reported.
         is_complete = len({clause.condition for clause in clauses}) == count
-        size = _ENTRY_BYTES + _CLAUSE_BYTES * len(clauses) + 4 * len(sql) + len(str(inputs))
-        new = _Translation(inputs, log.reads, start if is_complete else None, clauses, result, size)
+        size = (
+            _ENTRY_BYTES + _CLAUSE_BYTES * len(clauses) + _PART_BYTES * len(sql) + len(str(inputs))
+        )
+        new = _Translation(
+            inputs, log.reads, sql if is_complete else None, start, clauses, result, size
+        )
         if log.is_repeatable:
             latest = (new, *query.translations)[:_MAX_VARIANTS]
             size = query.size + sum(one.size for one in latest)

@@ -187,7 +187,7 @@ class _Builder:
             return _leaf(value, start)
         parsed, node, offset = value.origin
         self.omitted.add(parsed.omitted)
-        return _copy(node, (), [start - offset], {})
+        return copied(node, (), [start - offset], {})
 
     def _print(self, sql: str) -> None:
         self.pieces.append(sql)
@@ -204,7 +204,7 @@ class _Builder:
         self._print(pattern.text[position:])
         self.omitted.add(pattern.omitted)
         given = {node: children[number] for node, number in pattern.nodes.items()}
-        return given.get(id(pattern.root)) or _copy(pattern.root, ends, shifts, given)
+        return given.get(id(pattern.root)) or copied(pattern.root, ends, shifts, given)
 
 
 def _leaf(atom: Atom, start: int) -> exp.Expr:
@@ -220,18 +220,19 @@ def _leaf(atom: Atom, start: int) -> exp.Expr:
     return node
 
 
-def _copy(
+def copied(
     node: exp.Expr, ends: Sequence[int], shifts: Sequence[int], given: Mapping[int, Any]
 ) -> exp.Expr:
     """Copy a tree, with the nodes in `given` instead of those that have their keys as IDs.
 
-    An offset moves by `shifts[n]` if `n` of the `ends` are at or before it.
+    An item of a list can be replaced with a list of nodes. An offset moves by `shifts[n]` if `n` of
+    the `ends` are at or before it.
     """
     new = type(node)()
     new.args = arguments = node.args.copy()
     for key, value in arguments.items():
         if isinstance(value, exp.Expr):
-            child = arguments[key] = given.get(id(value)) or _copy(value, ends, shifts, given)
+            child = arguments[key] = given.get(id(value)) or copied(value, ends, shifts, given)
             child.parent, child.arg_key = new, key
         elif type(value) is list:
             items = arguments[key] = []
@@ -239,7 +240,7 @@ def _copy(
                 if not isinstance(item, exp.Expr):
                     items.append(item)
                     continue
-                found = given.get(id(item)) or _copy(item, ends, shifts, given)
+                found = given[id(item)] if id(item) in given else copied(item, ends, shifts, given)
                 for child in found if type(found) is list else [found]:
                     child.parent, child.arg_key, child.index = new, key, len(items)
                     items.append(child)

@@ -11,29 +11,35 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import replace
-from itertools import accumulate
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
+from accel_dask.sql.compose import Composed
 from accel_dask.sql.constants import is_constant, is_whole_string, operands_of
+from accel_dask.sql.frontends.duckdb.assemble import copied
+from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.statement import nodes_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
-    KEYWORD,
     SPAN,
     WRITTEN,
     Edit,
     LiteralParameter,
+    ParameterMark,
     ParsedQuery,
+    TableReference,
     parameter_of,
     span_of,
 )
+
+_Located = TypeVar("_Located", Edit, ParameterMark, TableReference)
 
 _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Like, exp.ILike,
@@ -59,10 +65,11 @@ def parse_fingerprint(
     Raises:
         QueryError: If the gate rejects the statement.
     """
+    text = sql if isinstance(sql, Composed) else fingerprint.text
     try:
-        parsed = parse(fingerprint.text, tenant, quota)
+        parsed = parse(text, tenant, quota)
     except QueryError:
-        if fingerprint.text != sql:  # Report the line and column in the text with its comments.
+        if text != sql:  # Report the line and column in the text with its comments.
             parse(sql, tenant, quota)
         raise
     # The text of the tree can differ in its whitespace.
@@ -84,44 +91,43 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
     """Return `parsed` with a marker in place of each of `parsed.literals`, in the tree and text.
 
     No later pass can therefore depend on those values, or copy them into SQL that is reused for
-    another statement. The result takes over the tree, so `parsed` must not be used again.
+    another statement.
     """
     if not parsed.literals:
         return parsed
-    edits, removed = [], set[int]()
+    edits, given, shifts = [], dict[int, object](), [0]
     for literal in parsed.literals:
-        node, sql = literal.node, marker(literal.number)
-        if isinstance(node, exp.In):
-            first, *others = node.expressions
-            removed.update(map(id, others))
-            node.set("expressions", [first])
-            node = first
-            node.meta[SPAN] = literal.start, literal.end
-        elif isinstance(interval := node.parent, exp.Interval):
-            del node.meta[WRITTEN]
-            if is_whole_string(interval):  # the units are part of the value
-                interval.args = {"this": node}
-        node.set("this", DUCKDB.value(sql))
+        sql, start = marker(literal.number), literal.start + shifts[-1]
+        first, *others = literal.node.expressions or [literal.node]
+        node = given[id(first)] = exp.Literal(this=DUCKDB.value(sql), is_string=first.is_string)
+        node.meta.update({SPAN: (start, start + len(sql)), "start": start})
+        given.update({id(other): [] for other in others})
         edits.append(Edit(start=literal.start, end=literal.end, replacement=sql))
+        shifts.append(shifts[-1] + len(sql) - (literal.end - literal.start))
     ends = [edit.end for edit in edits]
-    shifts = [0, *accumulate(len(edit.replacement) - (edit.end - edit.start) for edit in edits)]
+    tree = copied(parsed.tree, ends, shifts, given)
+    nodes = nodes_of(tree)
+    kept = [id(one) for one in parsed.nodes if given.get(id(one)) != []]
+    copies: dict[int, Any] = dict(zip(kept, nodes, strict=True))
+    for literal in parsed.literals:
+        if isinstance(interval := literal.node.parent, exp.Interval) and is_whole_string(interval):
+            copies[id(interval)].args = {"this": given[id(literal.node)]}  # with the units
+    if parsed.find_all(exp.With):
+        find_ctes(tree)
 
-    def moved(offset: int) -> int:
-        return offset + shifts[bisect_right(ends, offset)]
+    def moved(one: _Located) -> _Located:
+        start, end = (at + shifts[bisect_right(ends, at)] for at in (one.start, one.end))
+        return replace(one, start=start, end=end)
 
-    nodes = tuple([node for node in parsed.nodes if id(node) not in removed])
-    for kept in nodes:
-        if span := kept.meta_get(SPAN):
-            kept.meta[SPAN] = moved(span[0]), moved(span[1])
-        if type(kept) is exp.Select and KEYWORD in kept.meta:
-            kept.meta[KEYWORD] = moved(kept.meta[KEYWORD])
     return replace(
         parsed,
         text=apply_edits(parsed.text, edits),
+        tree=tree,
         nodes=nodes,
-        tables=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.tables),
-        edits=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.edits),
-        marks=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.marks),
+        tables=tuple([replace(moved(x), node=copies[id(x.node)]) for x in parsed.tables]),
+        series=tuple([copies[id(call)] for call in parsed.series]),
+        edits=tuple(map(moved, parsed.edits)),
+        marks=tuple(map(moved, parsed.marks)),
         literals=(),
     )
 

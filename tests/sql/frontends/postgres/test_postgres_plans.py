@@ -12,6 +12,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
 from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.frontends.postgres.settings import initial_settings
 from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
@@ -92,7 +93,7 @@ def test_query_compiles_for_fallback_engine(world: SpreadWorld, sql: str) -> Non
 )
 def test_condition_prunes_shards(world: SpreadWorld, condition: str) -> None:
     (scan,) = shards_to_read(
-        translated(world, f"SELECT 1 FROM flights WHERE {condition}"), world.context
+        Statement(translated(world, f"SELECT 1 FROM flights WHERE {condition}")), world.context
     )
     assert len(scan.shards) < len(scan.route.shards)
 

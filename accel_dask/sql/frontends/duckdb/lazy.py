@@ -1,0 +1,86 @@
+"""A statement as the stages hand it to each other: its text, and its tree on demand."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from accel_dask.errors import QueryError
+from accel_dask.model.ids import TenantId
+from accel_dask.model.tenant import Quota
+from accel_dask.sql.compose import Composed, plain
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
+from accel_dask.sql.frontends.duckdb.statement import check_complexity
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.subtrees import Subtree
+from accel_dask.sql.tree import ParsedQuery
+
+
+class Statement:
+    """A statement in DuckDB's SQL, for one tenant.
+
+    A stage finds its cached work by the `fingerprint`, and asks for the tree only on a miss. The
+    text is parsed at most once, and not at all if an earlier stage has composed it.
+    """
+
+    __slots__ = ("_compose", "_fingerprint", "_parsed", "text")
+
+    def __init__(
+        self,
+        sql: str,
+        compose: Callable[[], str] | None = None,
+        fingerprint: Fingerprint | None = None,
+    ) -> None:
+        """Wrap `sql`. Unless it is composed SQL itself, `compose` can supply it with its parts."""
+        if isinstance(sql, Composed):
+            compose = sql.__str__
+        self.text: Final = plain(sql)
+        self._compose, self._fingerprint = compose, fingerprint
+        self._parsed: ParsedQuery | QueryError | None = None
+
+    @property
+    def fingerprint(self) -> Fingerprint:
+        if self._fingerprint is None:
+            self._fingerprint = DUCKDB.fingerprint(self.text)
+        return self._fingerprint
+
+    def parsed(self, tenant: TenantId, quota: Quota) -> ParsedQuery:
+        """Return the statement's tree, with all its literals.
+
+        Raises:
+            QueryError: If the gate rejects the statement.
+        """
+        parsed = self._parsed
+        if parsed is None:
+            sql = self._composed() or self.text
+            try:
+                parsed = parse_fingerprint(sql, self.fingerprint, tenant, quota)
+            except QueryError as error:
+                parsed = error
+            self._parsed = parsed
+        if isinstance(parsed, QueryError):
+            raise parsed
+        check_complexity(parsed.joins, parsed.set_operations, quota)
+        return parsed
+
+    def composed(self, tenant: TenantId, quota: Quota) -> str:
+        """Return the statement with its parts. It can differ from `text` in its whitespace.
+
+        Raises:
+            QueryError: If the statement must be parsed for this, and the gate rejects it.
+        """
+        sql = None if self._parsed else self._composed()
+        return sql or Subtree.of(self.parsed(tenant, quota))
+
+    def release(self) -> None:
+        """Free the tree and the parts. Receipts and caches keep a query long after it has run."""
+        self._compose = self._parsed = None
+
+    def _composed(self) -> str | None:
+        if (compose := self._compose) is None:
+            return None
+        sql = compose()
+        self._compose = sql.__str__
+        # The caches identify the statement by its text, so the parts must not differ from it.
+        is_same = sql == self.text or "".join(sql.split()) == "".join(self.fingerprint.text.split())
+        return sql if is_same and isinstance(sql, Composed) else None
