@@ -109,9 +109,9 @@ def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | No
         else:
             runs.append((number, number))
         filters.append((len(runs) - 1, separator, part))
-    tile = conjuncts.without(runs) if runs else None
-    if tile is None:
+    if not runs:
         return None
+    tile = conjuncts.without(runs)
     places = [place for place, number in enumerate(tile.literals) if number is None]
     return Split(
         tile, tuple((Place(places[run], gap), part) for run, gap, part in filters), count()

@@ -1,0 +1,153 @@
+"""Finds the operands of the WHERE clauses in a fingerprint, without a parser.
+
+The translators and the planner compile those operands separately. As with a fingerprint, they must
+confirm with their parser that each part is what it seems to be.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from accel_dask.sql.lexer.fingerprint import Lexicon
+from accel_dask.sql.lexer.rules import NAME_CHARACTER, WHITESPACE
+
+Span = tuple[int, int]
+
+_AMBIGUOUS: Final = frozenset(["'", '"', "`", "#", "$", ";", "--", "/*"])
+_OTHER_CLAUSES: Final = frozenset([
+    "select", "values", "group", "having", "window", "order", "limit", "offset", "fetch", "union",
+    "except", "intersect", "qualify",
+])  # fmt: skip
+_CONDITION_WORDS: Final = frozenset(["from", "where", "between", "and"])
+_CLOSERS: Final = {"(": ")", "[": "]", "{": "}", "case": "end"}
+_MAX_DEPTH: Final = 8
+
+
+@dataclass(slots=True)
+class Conditions:
+    """The conditions of a query. All offsets refer to `code`."""
+
+    code: str
+    """The fingerprint's key as one string, in which NUL characters enclose each literal's type."""
+    found: list[tuple[list[Span], bool]] = field(default_factory=list)
+    """The operands of each condition that has no subquery, and whether it is a whole WHERE clause.
+
+    AND connects the operands. A condition that is not a whole clause stands next to a subquery.
+    """
+    parameters: dict[int, int] = field(default_factory=dict)
+    """The zero-based number of each parameter, by its offset."""
+    groups: dict[Span, list[Span]] = field(default_factory=dict)
+    """The operands of each conjunction in parentheses, by the span of the parentheses."""
+    froms: list[int] = field(default_factory=list)
+    """The offset of each FROM clause."""
+    selects: int = 0
+
+    def conjuncts(self, operands: Sequence[Span]) -> Iterator[Span]:
+        """Yield `operands` without whitespace, and split those that are conjunctions themselves."""
+        for start, end in operands:
+            operand = self.code[start:end]
+            span = end - len(operand.lstrip(WHITESPACE)), start + len(operand.rstrip(WHITESPACE))
+            inner = [*self.conjuncts(self.groups.get(span, ()))]
+            yield from inner if len(inner) > 1 else [span]
+
+
+@dataclass(slots=True)
+class _Level:
+    """The state of the scan inside one pair of brackets, or between CASE and END."""
+
+    closer: str
+    is_eligible: bool
+    """Whether a query at this level can be divided."""
+    allows_subqueries: bool
+    """Whether a subquery at the current position can be divided."""
+    start: int | None = None
+    """The offset of the current operand of AND or OR, or None outside of a condition."""
+    operands: list[tuple[int, int]] = field(default_factory=list)
+    """The ranges of the finished operands that have no subquery."""
+    is_query: bool = False
+    has_or: bool = False
+    betweens: int = 0
+    last_subquery: int = -1
+    """The offset of the latest subquery in the current condition."""
+
+    def end_operand(self, end: int, following: int | None) -> None:
+        if self.start is not None and self.last_subquery < self.start:
+            self.operands.append((self.start, end))
+        self.start = following
+
+    def end_condition(self, end: int) -> list[tuple[list[tuple[int, int]], bool]]:
+        """Finish the current condition, and return the ranges and `is_clause` for each marker."""
+        if self.start is None:
+            return []
+        self.end_operand(end, None)
+        operands, self.operands = self.operands, []
+        if self.last_subquery >= 0:
+            return [([operand], False) for operand in operands]
+        whole = [(operands[0][0], end)] if self.has_or else operands
+        return [(whole, True)] if self.is_query else []
+
+
+class ConditionScanner:
+    """Finds the conditions in the queries of one dialect."""
+
+    def __init__(self, lexicon: Lexicon, disjunctions: Sequence[str]) -> None:
+        """Compile the rules. `disjunctions` are the connectives other than AND, in lower case."""
+        self._disjunctions = frozenset(disjunctions)
+        # A word after a dot or after AS is a name, even if it is spelled like a keyword.
+        self._token = re.compile(
+            rf"[0-9]++\.|(?:(?i:as\s|distinct\s++(?=from\b))\s*+|\.\s*+)?(?!\$){NAME_CHARACTER}++"
+            rf"|[()\[\]{{}}?;]|(?=['\"`$])(?:{lexicon.kept}|.)|--|/\*|#|\|\||&&",
+            re.DOTALL | re.ASCII,
+        )
+
+    def scan(self, key: Sequence[str]) -> Conditions | None:
+        """Return the conditions of a fingerprint's `key`, or None if its text is ambiguous."""
+        code = "\0".join(key)
+        result, end = Conditions(code), len(code.rstrip(f"{WHITESPACE};"))
+        found, parameters = result.found, result.parameters
+        level = _Level("", is_eligible=True, allows_subqueries=True)
+        outer: list[_Level] = []
+        for token in self._token.finditer(code, 0, end):
+            word = token[0].lower()
+            if word == level.closer:
+                operands, is_conjunction = level.operands, not (level.is_query or level.has_or)
+                found += level.end_condition(token.start())
+                if operands and is_conjunction and len(outer) <= _MAX_DEPTH:
+                    result.groups[operands[0][0] - 1, token.end()] = operands
+                level = outer.pop()
+            elif word in _AMBIGUOUS:
+                return None
+            elif word == "?" or (word[0] == "$" and word[1:].isdecimal() and len(word) < 7):
+                parameters[token.start()] = len(parameters) if word == "?" else int(word[1:]) - 1
+            elif word in _CLOSERS:
+                outer.append(level)
+                start = token.end() if word == "(" and level.start is not None else None
+                is_eligible = level.allows_subqueries
+                level = _Level(_CLOSERS[word], is_eligible, is_eligible, start)
+            elif word in _OTHER_CLAUSES:
+                found += level.end_condition(token.start())
+                level.is_query, level.allows_subqueries = True, False
+                result.selects += word == "select"
+                for one in outer:
+                    one.last_subquery = token.start()
+            elif word in _CONDITION_WORDS or word in self._disjunctions:
+                result.froms += [token.start()] * (word == "from" and level.is_query)
+                self._advance(level, word, token)
+        found += level.end_condition(end)
+        return None if outer else result
+
+    def _advance(self, level: _Level, word: str, token: re.Match[str]) -> None:
+        if word in ("from", "where") and level.is_query and level.is_eligible:
+            level.allows_subqueries = True
+            if word == "where":
+                level.start, level.last_subquery, level.has_or = token.end(), -1, False
+        elif word == "between":
+            level.betweens += 1
+        elif word == "and" and level.betweens:
+            level.betweens -= 1
+        elif (word == "and" or word in self._disjunctions) and level.start is not None:
+            level.has_or |= word != "and"
+            level.end_operand(token.start(), token.end())
