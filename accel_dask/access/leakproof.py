@@ -107,8 +107,10 @@ _DAYS: Final = {
     "year": 366, "quarter": 92, "month": 31, "week": 7, "day": 1,
     "hour": 1 / 24, "minute": 1 / 1440, "second": 1 / 86400,
 }  # fmt: skip
-_PART_DIGITS: Final = 18
-"""The number of digits in which the year or any other part of a date certainly fits."""
+_TRUNCATIONS: Final = frozenset([*_DAYS, "decade", "century"])
+_PART_FUNCTIONS: Final = frozenset(["date_part", "datepart", "extract", *_DAYS])
+_PART_DIGITS: Final = 7
+"""The number of digits in which the year or any other part of a date fits."""
 _zones = cache(available_timezones)
 
 
@@ -359,13 +361,11 @@ class Conditions:
             case exp.Paren():
                 return bool(self._type(node.this))
             case exp.Cast():
-                return _is_safe_cast(node.this, self._type(node.this), declared_type(node.to))
+                return _is_safe_cast(node, self._type(node.this))
             case exp.Coalesce():
                 return self._is_safe_choice([node.this, *node.expressions])
             case exp.Case() if has_only(node, "ifs", "default"):
                 branches, default = node.args["ifs"], node.args.get("default")
-                if default is None and all(map(self._converts_infinity, branches)):
-                    return True
                 return all(
                     self.is_leakproof(one.this) for one in branches
                 ) and self._is_safe_choice([*(one.args["true"] for one in branches), default])
@@ -385,18 +385,6 @@ class Conditions:
         kind = kinds.pop() if kinds else INTEGER
         are_small = all(_is_small(one.this if _is_integer_cast(one) else one) for one in constants)
         return are_small and all(self._is_comparable(kind, one) for one in constants)
-
-    def _converts_infinity(self, branch: exp.If) -> bool:
-        """Return whether a branch of a CASE converts a time to DOUBLE only if it is infinite.
-
-        The text of an infinite time is a valid DOUBLE, and truncation does not change such a time.
-        """
-        test, value = branch.this, branch.args["true"]
-        if called(test) != "isinf" or not (_casts(value, DOUBLE) and _casts(value.this, VARCHAR)):
-            return False
-        tested, time = _untruncated(test.this), _untruncated(value.this.this)
-        is_column = isinstance(time, exp.Column) and tested == time
-        return is_column and self._type(time) in _NATIVE_TIMES
 
     def _column(self, node: exp.Expr) -> OutputColumn | None:
         key = self._bindings.find(node)
@@ -533,18 +521,23 @@ def _literal(node: exp.Expr) -> Constant | None:
     return Constant("number", number[1]) if number else None
 
 
-def _is_safe_cast(value: exp.Expr, source: Type, target: Type) -> bool:
-    """Return whether every value of the expression `value` can be cast to `target`."""
+def _is_safe_cast(cast: exp.Cast, source: Type) -> bool:
+    """Return whether `cast` succeeds for every value of its operand, whose type is `source`."""
+    target, is_integer = declared_type(cast.to), source.name in INTEGERS
+    if target == VARCHAR:
+        return source.kind in {Kind.TEXT, Kind.ENUM} or source in _NATIVE_TIMES
     if source in _ALL_TIMES:
         return target in _NATIVE_TIMES
-    is_integer = source.name in INTEGERS
     if target == DOUBLE:
-        return is_integer or source.kind in {Kind.DECIMAL, Kind.FLOAT}
+        is_tried = source == VARCHAR and isinstance(cast, exp.TryCast)
+        return is_tried or is_integer or source.kind in {Kind.DECIMAL, Kind.FLOAT}
     if target == BIGINT:
         return source == BOOLEAN or (is_integer and source.name != "UBIGINT")
-    if target.kind is Kind.DECIMAL and called(value) == "date_part":
-        return is_integer and target.precision - target.scale >= _PART_DIGITS
-    return target == VARCHAR and source.kind in {Kind.TEXT, Kind.ENUM}
+    if target.kind is Kind.DECIMAL and is_integer:
+        is_part = called(cast.this.unnest()) in _PART_FUNCTIONS
+        digits = _PART_DIGITS if is_part else len(str(source.integers.stop))
+        return digits <= target.precision - target.scale
+    return False
 
 
 def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # noqa: PLR0911
@@ -556,21 +549,19 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
     if (row := FUNCTIONS.get(name)) is not None and row.leakproof and len(arguments) == 1:
         return arguments[0], row.leakproof
     match node, arguments:
-        case exp.Collate(), _:
+        case exp.Collate() | exp.Encode(), _:
             return node.this, [VARCHAR]
         case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if folded(part.name) in _DAYS:
             return time, [*_NATIVE_TIMES, _NANOSECONDS]
-        case exp.DateTrunc() | exp.TimestampTrunc(), _ if has_only(node, "this", "unit"):
-            return (node.this, _ALL_TIMES) if node.text("unit").lower() in _DAYS else None
-        case _, [part, time] if name == "date_part":
+        case exp.DateTrunc() | exp.TimestampTrunc(), _ if len(arguments) == 2:
+            return (node.this, _ALL_TIMES) if node.text("unit").lower() in _TRUNCATIONS else None
+        case _, [part, time] if name in {"date_part", "datepart"}:
             return (time, _NATIVE_TIMES) if part.is_string and folded(part.name) in _DAYS else None
         case (exp.AtTimeZone(), [time, zone]) | (exp.Anonymous(), [zone, time]) if name in {
             "",
             "timezone",
         }:
             return (time, [TIMESTAMP, TIMESTAMPTZ]) if _zone_days(zone) else None
-        case _, [exp.Encode() as encoded] if name == "octet_length":
-            return encoded.this, [VARCHAR]
         case _, [text, collator] if name == SORT_KEY:
             # DuckDB rejects an invalid collator before it reads a row. A key is longer than its
             # string, so nested calls could run out of memory on a hidden row.
@@ -583,16 +574,6 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
             return (text, [VARCHAR]) if len(new.name.encode()) <= len(old.name.encode()) else None
         case _:
             return None
-
-
-def _casts(node: exp.Expr, target: Type) -> bool:
-    return isinstance(node, exp.Cast) and declared_type(node.to) == target
-
-
-def _untruncated(time: exp.Expr) -> exp.Expr:
-    is_truncated = isinstance(time, exp.DateTrunc | exp.TimestampTrunc)
-    is_valid = time.text("unit").lower() in {*_DAYS, "decade", "century"}
-    return time.this if is_truncated and is_valid else time
 
 
 def _has_valid_escapes(node: exp.Escape) -> bool:

@@ -32,7 +32,7 @@ NUMBERS = {
 FAMILIES = {
     "numbers": (
         NUMBERS,
-        ["{}", "{}::DOUBLE", "{}::BIGINT", "coalesce({}, 9999::BIGINT)"],
+        ["{}", "{}::DOUBLE", "{}::BIGINT", "coalesce({}, 9999::BIGINT)", "{}::DECIMAL(20,1)"],
         [
             "-1", "9" * 19, f"{'9' * 19}.{'9' * 18}", f"-0.{'0' * 17}1", "0.5", "9999::SMALLINT",
             "0.5::DOUBLE", "'1'",
@@ -48,7 +48,8 @@ FAMILIES = {
             "{}", "{}::DATE", "{}::TIMESTAMP", "{}::TIMESTAMPTZ", "date_trunc('year', {})",
             "date_trunc('week', {})", "date_trunc('second', {})", "year({})",
             "extract(week FROM {})", "extract(hour FROM {})", "date({})",
-            "date_part('hour', {})", "timezone('Asia/Tokyo', {})",
+            "date_part('hour', {})", "timezone('Asia/Tokyo', {})", "date_trunc('century', {})",
+            "isinf({})", "TRY_CAST({}::VARCHAR AS DOUBLE)", "(year({}))::DECIMAL(7,0)",
         ],
         [
             "1", "'0001-01-01'", "'2200-12-31T23:59:59.999999999+14:59'", "DATE '9999-12-31'",
@@ -63,6 +64,7 @@ FAMILIES = {
             "{}", "lower({})", "upper({})", "trim({})", "{}::VARCHAR", "({} COLLATE NOACCENT)",
             "substring({}, 9999, 9999)", "right({}, 0)", "replace({}, '%', '')", "length({})",
             "strip_accents({})", "icu_sort_key({}, 'und-u-ks-level1')",
+            "octet_length(encode({}))", "TRY_CAST({} AS DOUBLE)",
         ],
         [
             "'x'", "'\\'", "'2026-01-01'", "lower('X')", "icu_sort_key('x', 'und-u-ks-level1')",

@@ -352,6 +352,8 @@ LEAKPROOF = [
     "customer IN (SELECT customer FROM customers WHERE name = 'c1')",
     "true GROUP BY region HAVING sum(code::INTEGER) > 5",
     "id = ?",
+    "CASE WHEN isfinite(day) THEN NULL ELSE TRY_CAST(day::VARCHAR AS DOUBLE) END > 0",
+    "(year(day))::DECIMAL(9, 0) = 2026 AND octet_length((encode(code))) = strlen(code)",
     "extract(day FROM day) = 1 AND day::TIMESTAMP > DATE '2026-01-01' ORDER BY day DESC NULLS LAST",
 ]
 MAY_FAIL = [
@@ -376,6 +378,8 @@ MAY_FAIL = [
     "substring(code, 99999999999) = 'x'",
     "left(code, id) = 'x'",
     "date(code) = day",
+    "TRY_CAST(code::INTEGER AS DOUBLE) = 1",
+    "year(day)::DECIMAL(4, 0) = 2026",
     "day = date('never')",
     "replace(code, 'a', 'aa') = 'x'",
     "CAST(id AS DECIMAL(18, 0)) = 1",

@@ -191,7 +191,7 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
         source,
     )
     divisor = f" / 1e{places}" if places else ""
-    infinity = f"CASE WHEN isinf({source}) THEN CAST(CAST({infinite} AS VARCHAR) AS DOUBLE) END"
+    infinity = f"CASE WHEN isinf({source}) THEN TRY_CAST(CAST({infinite} AS VARCHAR) AS DOUBLE) END"
     as_double = f"coalesce(CAST({count} AS DOUBLE){divisor}, {infinity})"
     return replace(
         _scaled(f"coalesce({count}, {failure})", places, value),
