@@ -19,6 +19,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from fractions import Fraction
 from typing import Final, Literal
 
 from sqlglot import exp
@@ -38,7 +39,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
 )
 from accel_dask.sql.tree import called
-from accel_dask.sql.types import BIGINT, DOUBLE
+from accel_dask.sql.types import BIGINT, DOUBLE, TIMESTAMP, TIMESTAMPTZ
 
 TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
 
@@ -107,7 +108,18 @@ class _Advancing:
     """If the value is a number, the length of its unit in microseconds."""
 
 
-_Value = _Constant | _Advancing | None
+@dataclass(frozen=True, slots=True)
+class _Congruent:
+    """An integer that differs from an advancing one by a multiple of `modulus`.
+
+    An example is `epoch_us(ts) % modulus`, which is negative before 1970.
+    """
+
+    modulus: int
+    lowest: int
+
+
+_Value = _Constant | _Advancing | _Congruent | None
 _CONSTANT: Final = _Constant()
 
 
@@ -159,11 +171,11 @@ class BucketProof:
                 return _CONSTANT
             case exp.Case() if has_only(node, "ifs", "default"):
                 return self._case(node)
-            case exp.Mod() if remainder := self._floor_modulo(node):
-                return remainder
         values = [self._of(child) for child in node.iter_expressions()]
         if all(isinstance(value, _Constant) for value in values):
             return self._folded(node)
+        if any(isinstance(value, _Congruent) for value in values):
+            return _congruence(node, *values)
         return None if None in values else self._apply(node)
 
     def _apply(self, node: exp.Expr) -> _Value:
@@ -175,7 +187,7 @@ class BucketProof:
                 return self._sum(node)
             case exp.Mul() | exp.Div() | exp.IntDiv() | exp.Mod():
                 return self._product(node)
-            case exp.Between() | exp.LT():
+            case exp.Between() | exp.LT() | exp.LTE() | exp.GT() | exp.GTE():
                 return self._range_test(node)
             case exp.Coalesce():
                 return self._coalesce(node)
@@ -284,12 +296,17 @@ class BucketProof:
         The result is then constant too. Its exact value matters in divisors and CASE conditions. It
         is unknown if it depends on a parameter, because the proof must hold for all values.
         """
-        first, *others = [self._number(one) for one in node.iter_expressions()] or [_CONSTANT]
-        if isinstance(node, exp.And | exp.Or) and first.number == 0:
-            return _Constant(0) if isinstance(node, exp.And) or others[0].number == 0 else _CONSTANT
+        numbers = [self._number(one).number for one in node.iter_expressions()]
+        if isinstance(node, exp.And | exp.Or):
+            truths = {None if number is None else bool(number) for number in numbers}
+            if (deciding := isinstance(node, exp.Or)) in truths:
+                return _Constant(int(deciding))
+            return _CONSTANT if None in truths else _Constant(int(not deciding))
+        if isinstance(node, exp.Not) and numbers[0] is not None:
+            return _Constant(int(not numbers[0]))
         is_cast = isinstance(node, exp.Cast) and node.to.this in {exp.DType.INT, exp.DType.BIGINT}
-        if is_cast and first.number in {0, 1}:  # such as the result of a comparison
-            return _Constant(first.number, is_integer=True)
+        if is_cast and numbers[0] in {0, 1}:  # such as the result of a comparison
+            return _Constant(numbers[0], is_integer=True)
         known = constant_of(node)
         if known is None or known.kind not in {"boolean", "integer", "decimal", "double"}:
             return _CONSTANT
@@ -315,9 +332,11 @@ class BucketProof:
             if shift.is_integer and shift.number is not None and self._is_multiple(shift.number):
                 return replace(left, range=_widened(left.range, abs(shift.number)))
         elif left.form == "time":
-            if isinstance(node, exp.Sub) and isinstance(operand, exp.TimestampTrunc):
-                is_of_time = getattr(self._of(operand.this), "form", "") == "time"
-                return _Advancing("interval", None) if is_of_time else None
+            if isinstance(node, exp.Sub) and self._names.type_of(operand) in {
+                TIMESTAMP,
+                TIMESTAMPTZ,
+            }:
+                return _Advancing("interval", None)
             return self._shifted(left, operand.unnest())
         return None
 
@@ -358,40 +377,33 @@ class BucketProof:
             return None
         if isinstance(node, exp.IntDiv):
             return _CONSTANT if is_positive else None
-        return _Advancing("integer", (0, factor.number)) if is_positive else None
-
-    def _floor_modulo(self, node: exp.Mod) -> _Value:
-        """Evaluate `(x % n + n) % n`, the idiom for a remainder that is never negative."""
-        total, step = node.this.unnest(), self._number(node.expression)
-        inner = total.this.unnest() if isinstance(total, exp.Add) else None
-        if not isinstance(inner, exp.Mod) or not step.is_integer or (step.number or 0) <= 0:
-            return None
-        assert step.number is not None
-        is_same = self._number(total.expression) == self._number(inner.expression) == step
-        is_integer = getattr(self._of(inner.this), "form", "") == "integer"
-        if is_same and is_integer and self._is_multiple(step.number):
-            return _Advancing("integer", (0, step.number))
-        return None
+        step = factor.number
+        return _Advancing("integer", (0, step)) if is_positive else _Congruent(step, -step)
 
     # Conditional expressions
 
-    def _range_test(self, node: exp.Between | exp.LT) -> _Value:
-        """Evaluate `x < 0` or `x BETWEEN a AND b`, where `x` is a number derived from the time.
+    def _range_test(self, node: exp.Expr) -> _Value:
+        """Evaluate a comparison such as `x < 0`, where `x` is a number derived from the time.
 
         Return None unless the shard statistics prove that the result is the same for all rows.
         """
-        value = self._of(node.this)
-        if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
+        if not has_only(node, "this", "expression", "low", "high"):
             return None
-        if value.range is None or not has_only(node, "this", "expression", "low", "high"):
+        if isinstance(node, exp.Between):
+            low, high = node.args["low"], node.args["high"]
+            outside = {self._is_less(node.this, low), self._is_less(high, node.this)}
+            return None if None in outside else _Constant(int(True not in outside))
+        sides = [node.this, node.expression]
+        is_less = self._is_less(*sides if isinstance(node, exp.LT | exp.GTE) else sides[::-1])
+        is_strict = isinstance(node, exp.LT | exp.GT)
+        return None if is_less is None else _Constant(int(is_less == is_strict))
+
+    def _is_less(self, left: exp.Expr, right: exp.Expr) -> bool | None:
+        """Return whether `left` is less than `right`, or None if that depends on the row."""
+        first, second = _bounds(self._of(left)), _bounds(self._of(right))
+        if first is None or second is None:
             return None
-        first, last = value.range
-        if isinstance(node, exp.LT):
-            return _Constant(0) if self._number(node.expression).number == 0 <= first else None
-        low, high = (self._number(node.args[name]).number for name in ("low", "high"))
-        if low is None or high is None:
-            return None
-        return _Constant(1) if low * value.unit < first and last < high * value.unit else None
+        return True if first[1] < second[0] else False if first[0] >= second[1] else None
 
     def _case(self, node: exp.Case) -> _Value:
         """Evaluate a CASE, ignoring the branches that apply only to infinite times."""
@@ -422,6 +434,31 @@ class BucketProof:
         if kind == DOUBLE:
             return replace(value, form="double")
         return value if kind == BIGINT and value.form == "integer" else None
+
+
+def _congruence(node: exp.Expr, *operands: _Value) -> _Value:
+    """Evaluate a sum or remainder that has a `_Congruent` operand."""
+    match node, operands:
+        case exp.Add(), [_Congruent() as value, _Constant(int(number), True)] | [
+            _Constant(int(number), True),
+            _Congruent() as value,
+        ] if number % value.modulus == 0:
+            return replace(value, lowest=value.lowest + number)
+        case exp.Mod(), [_Congruent(modulus, lowest), _Constant(number, True)] if number == modulus:
+            return _Advancing("integer", (0, modulus)) if lowest >= 0 else None
+        case _:
+            return None
+
+
+def _bounds(value: _Value) -> tuple[Fraction, Fraction] | None:
+    """Return the smallest and the largest value of a number, or None if they are unknown."""
+    match value:
+        case _Constant(int(number)):
+            return Fraction(number), Fraction(number)
+        case _Advancing("integer" | "double", (first, last), unit):
+            return Fraction(first, unit), Fraction(last, unit)
+        case _:
+            return None
 
 
 def _widened(times: TimeRange | None, by: int) -> TimeRange | None:

@@ -378,6 +378,10 @@ duckdb | 15 minutes | CAST($ + INTERVAL 330 MINUTE AS DATE)
 duckdb | hour | date_trunc('day', $ AT TIME ZONE 'Europe/Berlin')
 duckdb | 15 minutes | hour(timezone('Asia/Kathmandu', $))
 duckdb | 15 minutes | strftime(timezone('Australia/Lord_Howe', $), '%d %H')
+duckdb | hour | $ - ($ - (CAST(date_trunc('hour', $) AS TIMESTAMP)))
+duckdb | hour | CASE WHEN 5 >= epoch($) OR NOT epoch($) > 0 THEN $ ELSE date_trunc('hour', $) END
+duckdb | | CASE WHEN 5 <= epoch($) AND epoch($) > 0 THEN $ ELSE date_trunc('hour', $) END
+duckdb | | epoch_us($) % 3600000000 >= 60
 duckdb | | round(epoch($) / 3600)
 duckdb | | CAST(epoch($) / 3600 AS BIGINT)
 duckdb | | CAST(epoch($) AS BIGINT) // 3600
@@ -459,6 +463,7 @@ def test_bucket_uses_the_coarsest_grain_that_is_right(grains: SpreadWorld, case:
         ("hour(timezone('Europe/Berlin', tz))", "1880-01-01", "2026-01-01"),
         ("hour(timezone('Europe/Berlin', tz))", None, None),
         ("epoch_us(tz) // 3600000000", "1969-01-01", "2026-01-01"),
+        ("epoch_us(tz) - epoch_us(tz) % 3600000000", "1969-01-01", "2026-01-01"),
         ("floor(epoch(tz) / 3600)", "2025-01-01", "9999-01-01"),
     ],
 )
@@ -468,11 +473,27 @@ def test_bucket_depends_on_the_range_of_the_data(
     """Until 2011, Newfoundland changed its clocks at 00:01, which only a grain of minutes serves."""
     sql = f"SELECT {key} AS k, count(*) AS n FROM events GROUP BY 1"
     assert grains.plan(sql).datasets[0].rollup in {"r2", "r3"}
+    wider = _with_range(grains, lower, upper)
+    assert wider.plan(sql).datasets[0].rollup == ("r0" if "St_Johns" in key else "")
+
+
+@pytest.mark.parametrize(
+    ("remainder", "rollup"),
+    [("({r} + {n})", "r3"), ("(2 * {n} + ({r}))", "r3"), ("({r} + 5)", ""), ("({r})", "")],
+)
+def test_remainder_before_1970_needs_a_positive_dividend(
+    grains: SpreadWorld, remainder: str, rollup: str
+) -> None:
+    dividend = remainder.format(r="epoch_us(tz) % 3600000000", n="3600000000")
+    sql = f"SELECT epoch_us(tz) - {dividend} % 3600000000 AS k, count(*) FROM events GROUP BY 1"
+    assert _with_range(grains, "1969-01-01", "2026-01-01").plan(sql).datasets[0].rollup == rollup
+
+
+def _with_range(world: SpreadWorld, lower: str | None, upper: str | None) -> SpreadWorld:
     lower, upper = (day and f"{day} 00:00:00+00" for day in (lower, upper))
     stats = (ColumnStats(name="tz", lower=lower, upper=upper),)
-    shards = grains.context.routing.datasets[EVENTS].shards
-    wider = _with_route(grains, shards=(*shards[:-1], replace(shards[-1], stats=stats)))
-    assert wider.plan(sql).datasets[0].rollup == ("r0" if "St_Johns" in key else "")
+    shards = world.context.routing.datasets[EVENTS].shards
+    return _with_route(world, shards=(*shards[:-1], replace(shards[-1], stats=stats)))
 
 
 def test_short_period_reads_the_rollup_with_the_smaller_edges(
