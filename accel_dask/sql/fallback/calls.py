@@ -96,39 +96,6 @@ def _days_between(node: exp.Expr, read: Read) -> Node:
     return Node("days_between", BIGINT, (end, start), size=32)
 
 
-def only_handles_infinity(node: exp.Expr) -> bool:
-    """Return whether the `coalesce` call `node` exists only to handle infinite dates.
-
-    The translator from PostgreSQL's SQL to DuckDB's turns a date function `f(d)` into
-    `coalesce(f(d), CASE WHEN isinf(d) THEN ... END)`. For a finite date, the two expressions are
-    equal.
-    """
-    call = node.this.this if type(node.this) is exp.Cast else node.this
-    if isinstance(call, exp.DateDiff):
-        dates = [call.this, call.expression]
-    elif isinstance(call, exp.Anonymous) and call.name.lower() == "date_part":
-        dates = call.expressions[1:]
-    else:
-        return False
-    match node.expressions:
-        case [exp.Case(args={"ifs": [branch]}) as case] if not (
-            case.this or case.args.get("default")
-        ):
-            tests = branch.this.flatten() if isinstance(branch.this, exp.Or) else [branch.this]
-            return all(
-                isinstance(test, exp.IsInf) and _untruncated(test.this) in map(_untruncated, dates)
-                for test in tests
-            )
-        case _:
-            return False
-
-
-def _untruncated(node: exp.Expr) -> exp.Expr:
-    while isinstance(node, exp.TimestampTrunc | exp.DateTrunc):
-        node = node.this
-    return node
-
-
 def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
     """Return `value` shifted by a literal interval. The result is always a TIMESTAMP."""
     check_arguments(interval, "this", "unit")

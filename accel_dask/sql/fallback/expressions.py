@@ -15,8 +15,9 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.fallback import literals
-from accel_dask.sql.fallback.calls import CALLS, only_handles_infinity, portable_call, shift
+from accel_dask.sql.fallback.calls import CALLS, portable_call, shift
 from accel_dask.sql.fallback.coerce import adapted, cast, coerced, compared, unified
+from accel_dask.sql.fallback.infinity import for_finite_times
 from accel_dask.sql.fallback.names_in_scope import Scope
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import (
@@ -135,12 +136,12 @@ class Reader:
                 return self._whole_division(node)
             case exp.Cast():
                 return self._cast(node)
+            case exp.Case() | exp.Coalesce() if found := for_finite_times(node, self.read):
+                return found
             case exp.Case():
                 return self._case(node)
             case exp.If():
                 return self._if(node)
-            case exp.Coalesce() if only_handles_infinity(node):
-                return self.read(node.this)
             case exp.Coalesce():
                 check_arguments(node, "this", "expressions")
                 values = [self.read(expression) for expression in (node.this, *node.expressions)]

@@ -15,19 +15,15 @@ from accel_dask.sql.types import (
     DATE,
     DOUBLE,
     INTEGER,
-    MAX_DIGITS,
     NULL,
     TIMESTAMP,
     VARCHAR,
     Kind,
     Type,
-    decimal,
+    number_type,
 )
 
 _MAX_BITS: Final = 63
-_INTEGER: Final = re.compile(r"\d+")
-_DECIMAL: Final = re.compile(r"\d+\.\d+")
-_DOUBLE: Final = re.compile(r"\d+(\.\d+)?[eE][+-]?\d+")
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d)(:\d\d(?:\.\d{1,6})?)?)?")
 
@@ -62,15 +58,12 @@ def integer(value: int) -> Node:
 def number(spelling: str) -> Node:
     """Compile an unsigned numeric literal from its SQL text, `spelling`."""
     spelling = spelling.replace("_", "")
-    if _INTEGER.fullmatch(spelling):
+    kind = number_type(spelling)
+    if spelling.isdecimal():
         return integer(int(spelling))
-    if _DECIMAL.fullmatch(spelling):
-        whole, fraction = spelling.split(".")
-        width = len(whole) + len(fraction)
-        if width > MAX_DIGITS:
-            refuse(f"the number {spelling}", f"the value has more than {MAX_DIGITS} digits")
-        return Node("literal", decimal(width, len(fraction)), text=spelling, size=width)
-    if _DOUBLE.fullmatch(spelling):
+    if kind.kind is Kind.DECIMAL and spelling[0] != "." != spelling[-1]:
+        return Node("literal", kind, text=spelling, size=kind.precision)
+    if kind == DOUBLE:
         return double(float(spelling))
     return refuse(f"the number {spelling}")
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Final
 
 from sqlglot import exp
-from sqlglot.dialects.duckdb import DuckDB
-from sqlglot.errors import SqlglotError
 
+from accel_dask.errors import QueryError
+from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
+from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.result_columns import ordered_by
 from accel_dask.sql.fallback.coerce import coerced
 from accel_dask.sql.fallback.expressions import (
@@ -42,7 +44,7 @@ from accel_dask.sql.fallback.tree import (
     UnionBlock,
 )
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
-from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.types import NULL, Kind, common_type
 
@@ -110,16 +112,12 @@ class QueryReader:
         """Compile the row filter of a dataset, resolving its column names in `scope`."""
         if table.row_filter is None:
             return None
-        sql = f"SELECT 1 FROM t WHERE ({table.row_filter})"  # noqa: S608 - the SQL is only parsed
         try:
-            parsed = Parser(dialect="duckdb").parse(DuckDB().tokenize(sql), sql)[0] or exp.Null()
-        except SqlglotError as error:
-            return refuse(f"the row filter of {table.dataset}", str(error).splitlines()[0])
-        where = parsed.args.get("where")
-        if where is None or set(parsed.args) - {"expressions", "from_", "where"} - {
-            key for key, value in parsed.args.items() if not value
-        }:
-            return refuse(f"the row filter of {table.dataset}")
+            parsed = _parsed_filter(table.row_filter, table.dataset.tenant)
+        except QueryError as error:
+            return refuse(f"the row filter of {table.dataset}", str(error).rstrip("."))
+        check_arguments(parsed, "expressions", "from_", "where")
+        where = parsed.args["where"]
         condition = Reader(scope=scope, query_of=self._no_subquery).condition(where.this)
         return (
             refuse("an aggregate in a row filter") if contains_aggregate(condition) else condition
@@ -220,6 +218,11 @@ class QueryReader:
             node = Node("column", ours.type, text=f"{alias}.c{index}", size=full_size(ours.type))
             items.append(Item(f"c{index}", coerced(node, to.type)))
         return Block(Derived(alias, query), (), None, None, tuple(items), tuple(outputs))
+
+
+@lru_cache(maxsize=256)
+def _parsed_filter(row_filter: str, tenant: TenantId) -> exp.Expr:
+    return parse(f"FROM t WHERE ({row_filter})", tenant, Quota()).tree
 
 
 def _check_ctes(with_: exp.With | None) -> None:

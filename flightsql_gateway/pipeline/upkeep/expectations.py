@@ -18,9 +18,10 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import bare, count_of, has_only
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import plain_arguments, row_of
+from accel_dask.sql.compose import Sql, listed
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import ParsedQuery, called
+from accel_dask.sql.tree import Edit, ParsedQuery, called
 
 _OVER_ROWS: Final = names_where(lambda row: row.is_aggregate or row.is_window)
 """The functions that combine several rows."""
@@ -81,10 +82,11 @@ def expectation_of(bound: Names, names: list[str]) -> Expectation | None:
         for index in sorted(open_items)
         if end and (tolerance := _tolerance(bare(statement.items[index]), text))
     }
-    cut = end[1] if end else 0
+    extra = Sql(", {}", listed(tolerances.values()))
+    edits = [Edit(start=end[1], end=end[1], replacement=extra)] if end and tolerances else []
     limit = tree.args.get("limit")
     return Expectation(
-        sql=", ".join((parsed.text[:cut], *tolerances.values())) + parsed.text[cut:],
+        sql=SplicedText(parsed, edits).all(),
         approximate=tuple(tolerances),
         ignored=frozenset(open_items - tolerances.keys()),
         order=tuple(_order(statement, names)),
@@ -181,8 +183,8 @@ def _tolerance(node: exp.Expr, text: SplicedText) -> str:
     if row is not None and row.rounding_error:
         arguments = plain_arguments(node)
         span = arguments and not arguments[0].find(exp.Placeholder) and text.span(arguments[0])
-        size = span and f"abs(TRY_CAST({text.cut(*span)} AS DOUBLE))"
-        return row.rounding_error.format(size) if size else ""
+        size = span and Sql("abs(TRY_CAST({} AS DOUBLE))", text.cut(*span))
+        return Sql(row.rounding_error, size) if size else ""
     if not isinstance(inner, exp.Expr):
         return ""
     if isinstance(node, exp.Round) and has_only(
@@ -192,7 +194,7 @@ def _tolerance(node: exp.Expr, text: SplicedText) -> str:
         if not isinstance(digits, exp.Literal) or not digits.name.isdigit():
             return ""
         tolerance = _tolerance(inner, text)
-        return tolerance and f"{tolerance} + 1.01e-{min(int(digits.name), _MAX_DIGITS)}"
+        return tolerance and Sql("{} + 1.01e-{}", tolerance, min(int(digits.name), _MAX_DIGITS))
     keeps_value = (
         isinstance(node, exp.Paren)
         or (isinstance(node, exp.Cast) and node.to.is_type(exp.DType.DOUBLE))

@@ -36,3 +36,31 @@ def test_row_filter_can_call_a_function() -> None:
 def test_other_argument_types_are_not_sent(call: str) -> None:
     with pytest.raises(NotPortable):
         written(f"SELECT {call} AS v FROM t", "postgres")
+
+
+@pytest.mark.parametrize(
+    ("guarded", "plain"),
+    [
+        ("coalesce(extract(year FROM d), (CASE WHEN isinf(d) THEN 0 END), NULL)", "year(d)"),
+        ("CASE WHEN isinf(date_trunc('century', d)) THEN NULL ELSE -year(d) END", "-year(d)"),
+        ("CASE WHEN isinf(d) THEN 0 ELSE d - DATE '2020-01-01' END", "d - DATE '2020-01-01'"),
+    ],
+)
+def test_branch_for_infinite_times_is_removed(guarded: str, plain: str) -> None:
+    first, second = (written(f"SELECT {one} AS v FROM t", "postgres") for one in (guarded, plain))
+    assert first == second
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "coalesce(month(d), CASE WHEN isinf(d) THEN 0 END)",  # PostgreSQL's month is then NULL.
+        "coalesce(year(d), CASE WHEN isinf(d) THEN 0.5 END)",
+        "CASE WHEN isinf(d) THEN 0 ELSE year(DATE '2020-01-01') END",
+        "CASE WHEN isinf(d) THEN 0 ELSE if(s = '', year(d), 1) END",
+        "CASE WHEN isinf(d) OR s = '' THEN 0 ELSE year(d) END",
+    ],
+)
+def test_branch_that_could_affect_the_result_is_not_removed(value: str) -> None:
+    with pytest.raises(NotPortable, match="ISINF"):
+        written(f"SELECT {value} AS v FROM t", "postgres")
