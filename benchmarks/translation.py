@@ -25,8 +25,8 @@ import duckdb
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
-from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
+from accel_dask.sql.compose import identifier
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.strings import COLLATION
@@ -379,7 +379,7 @@ def translate(dialect: str, query: str, collation: str = COLLATION) -> str:
         )
         return PostgresTranslator().translate(query, context).sql
     outputs = tuple(
-        mysql_scope.Output(name, quoted(name), sql_type(kind))
+        mysql_scope.Output(name, identifier(name), sql_type(kind))
         for name, (kind, _) in COLUMNS.items()
     )
     session = mysql_scope.Context(

@@ -22,7 +22,7 @@ Replacement = tuple[int, int, str]
 """The start and end of a range of SQL, and the SQL that replaces it."""
 
 _FORMATTER: Final = Formatter()
-_NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?")
+_NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?(?:e[-+]?[0-9]+)?")
 
 
 class Composed(str):
@@ -132,7 +132,7 @@ class String(Atom):
 
 
 class Number(Atom):
-    """A number without a sign or an exponent."""
+    """A number without a sign."""
 
     __slots__ = ()
 

@@ -13,10 +13,11 @@ import pyarrow as pa
 from accel_dask.errors import InvalidQuery, StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.information_schema import (
     METADATA,
@@ -181,13 +182,11 @@ class Tables:
             return metadata_table(folded(name), self._dialect.session_rows(folded(name)), schema)
         if system := system_table(self._context.principal.tenant, folded(database), folded(name)):
             self._reads_metadata = True
-            return Relation(f"{SCHEMA}.{quoted(system.name)}", _outputs(system.columns))
+            return Relation(Sql("{}.{}", SCHEMA, identifier(system.name)), _outputs(system.columns))
         route = self.route(database, name)
         self._read[route.dataset_id] = route
-        return Relation(
-            f"{quoted(route.dataset_id.tenant)}.{quoted(route.dataset_id.name)}",
-            _outputs(route.columns),
-        )
+        sql = Sql("{}.{}", identifier(route.dataset_id.tenant), identifier(route.dataset_id.name))
+        return Relation(sql, _outputs(route.columns))
 
     def catalog(self) -> CatalogFlavor | None:
         """Return the MySQL system catalog if the statement must run in a catalog process.
@@ -218,7 +217,7 @@ def _outputs(columns: tuple[Column, ...]) -> tuple[Output, ...]:
 
 def _output(column: Column) -> Output:
     enum = column.type if Type.of(column.type).labels and not column.is_ordered else ""
-    return Output(column.name, quoted(column.name), sql_type(column.type), enum)
+    return Output(column.name, identifier(column.name), sql_type(column.type), enum)
 
 
 def _row(values: Sequence[Constant], columns: Sequence[Output]) -> pa.RecordBatch:

@@ -22,6 +22,7 @@ from accel_dask.errors import AccelError, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
+from accel_dask.sql.compose import identifier
 from accel_dask.sql.frontends.mysql import queries as mysql_queries
 from accel_dask.sql.frontends.mysql import scope
 from accel_dask.sql.frontends.mysql import translator as mysql_translator
@@ -128,7 +129,7 @@ def assert_same_in_postgres(
 
 def mysql_context(columns: dict[str, str] = MYSQL_COLUMNS, **changes: Any) -> scope.Context:
     outputs = tuple(
-        scope.Output(name, f'"{name}"', sql_type(kind)) for name, kind in columns.items()
+        scope.Output(name, identifier(name), sql_type(kind)) for name, kind in columns.items()
     )
     context = scope.Context(
         table=lambda _, name: scope.Relation(name, outputs),

@@ -95,6 +95,7 @@ _BEFORE_OPERAND: Final = _OPENING | {
 }  # fmt: skip
 _CONTINUING: Final = frozenset(["(", "[", ".", "filter", "ignore", "over", "respect", "within"])
 """The tokens that become part of the preceding call or name."""
+_CALL: Final = re.compile(r"\w\(")
 _TOUCHING: Final = re.compile(r"""[\w$'"]""")
 
 _PREDICATES: Final = (
@@ -134,15 +135,17 @@ def _compile(position: Position, syntax: Syntax) -> Pattern | frozenset[int]:
             samples.append((piece, len(text), len(text := text + _SAMPLES[piece][0])))
         else:
             text += piece
+    if (own := text[len(position.value) :]) != own.strip():
+        return frozenset()
     if rejected := frozenset(n for n, one in enumerate(samples) if not _fits(text, *one)):
         return rejected
-    own = text[len(position.value) :]
     try:
         source = Source(text)
         omitted = source.check()
-    except QueryError:
-        return frozenset()
-    if own != own.strip() or (root := _root(source, position)) is None:
+    except QueryError:  # A call can require more arguments than the one sample of a list.
+        lists_at = ((n, start) for n, (role, start, _) in enumerate(samples) if role is Role.LIST)
+        return frozenset(n for n, start in lists_at if _CALL.fullmatch(text, start - 2, start))
+    if (root := _root(source, position)) is None:
         return frozenset()
     starts = {one.start: at for one, at in zip(source.lexemes, source.starts, strict=True)}
     spans = [(at := starts.get(start, -1), at + end - start) for _, start, end in samples]

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, joined, listed
 from accel_dask.sql.frontends.mysql.coercions import (
     as_double,
     as_number,
@@ -49,9 +50,8 @@ class Rows(Struct, frozen=True):
 
     def call(self, name: str, kind: Type, *arguments: object) -> Value:
         distinct = "DISTINCT " if self.is_distinct else ""
-        return Value(
-            f"{name}({distinct}{', '.join(map(str, arguments))}){self.anchor}{self.over}", kind
-        )
+        items = joined(", ", map(str, arguments))
+        return kind.value("{}({}{}){}{}", name, distinct, items, self.anchor, self.over)
 
 
 def _count(rows: Rows, first: Value, *others: Value) -> Value:
@@ -59,8 +59,9 @@ def _count(rows: Rows, first: Value, *others: Value) -> Value:
     values = [(value.distinct_key if rows.is_distinct else value).sql for value in shown]
     if not others:
         return rows.call("count", INTEGER, values[0])
-    not_null = " AND ".join(f"{value} IS NOT NULL" for value in values)
-    return rows.call("count", INTEGER, f"CASE WHEN {not_null} THEN row({', '.join(values)}) END")
+    not_null = joined(" AND ", (Sql("{} IS NOT NULL", value) for value in values))
+    row = Sql("CASE WHEN {} THEN row({}) END", not_null, listed(values))
+    return rows.call("count", INTEGER, row)
 
 
 def _sum(rows: Rows, value: Value) -> Value:
@@ -107,7 +108,11 @@ def _offset_value(
     name: str, rows: Rows, value: Value, by: Value = _ONE, other: Value = NULL
 ) -> Value:
     (value, other), kind = unified([value, other])
-    return rows.call(name, kind, value, constant_integer(by, "a LAG or LEAD offset"), other)
+    return rows.call(name, kind, value, _constant(by, "a LAG or LEAD offset"), other)
+
+
+def _constant(value: Value, what: str) -> Value:
+    return literal(constant_integer(value, what))
 
 
 def _rank(name: str, kind: Type, rows: Rows) -> Value:
@@ -122,18 +127,16 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "CUME_DIST": partial(_rank, "cume_dist", DOUBLE),
     "DENSE_RANK": partial(_rank, "dense_rank", INTEGER),
     "FIRST_VALUE": partial(_pick, "first_value"),
-    "GROUPING": lambda _, x: Value(f"grouping({as_shown(x).distinct_key})", INTEGER),
+    "GROUPING": lambda _, x: INTEGER.value("grouping({})", as_shown(x).distinct_key),
     "LAG": partial(_offset_value, "lag"),
     "LAST_VALUE": partial(_pick, "last_value"),
     "LEAD": partial(_offset_value, "lead"),
     "MAX": partial(_extreme, "max"),
     "MIN": partial(_extreme, "min"),
     "NTH_VALUE": lambda rows, x, n: rows.call(
-        "nth_value", x.type, x, constant_integer(n, "an NTH_VALUE row number")
+        "nth_value", x.type, x, _constant(n, "an NTH_VALUE row number")
     ),
-    "NTILE": lambda rows, n: rows.call(
-        "ntile", INTEGER, constant_integer(n, "an NTILE bucket count")
-    ),
+    "NTILE": lambda rows, n: rows.call("ntile", INTEGER, _constant(n, "an NTILE bucket count")),
     "PERCENT_RANK": partial(_rank, "percent_rank", DOUBLE),
     "RANK": partial(_rank, "rank", INTEGER),
     "ROW_NUMBER": partial(_rank, "row_number", INTEGER),

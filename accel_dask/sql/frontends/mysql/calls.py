@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, partial, reduce
 from typing import Final
 
@@ -13,6 +13,7 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import did_you_mean
+from accel_dask.sql.compose import Sql, joined, listed, string
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.mysql import (
     aggregates,
@@ -43,6 +44,7 @@ from accel_dask.sql.frontends.mysql.values import (
     TEXT,
     Kind,
     Value,
+    clause,
     constant_integer,
     decimal,
     guarded,
@@ -57,24 +59,22 @@ def choice(conditions: list[Value], results: list[Value]) -> Value:
     """Return a CASE expression. The last of `results` is the ELSE branch."""
     (*branches, otherwise), kind = unified(results)
     pairs = zip(map(as_condition, conditions), branches, strict=True)
-    whens = " ".join(f"WHEN {condition} THEN {result}" for condition, result in pairs)
-    sql = f"CASE {whens} ELSE {otherwise} END"
-    # DuckDB does not recognize a GROUP BY key with a subquery inside another expression.
-    are_labels = (
-        kind.kind is Kind.TEXT and "SELECT" not in sql and all(x.is_constant for x in results)
-    )
+    whens = joined(" ", (Sql("WHEN {} THEN {}", condition, result) for condition, result in pairs))
+    value = kind.value("CASE {} ELSE {} END", whens, otherwise)
+    are_labels = kind.kind is Kind.TEXT and all(x.is_constant for x in results)
     is_exact = are_labels and collations.have_one_spelling(str(x.constant) for x in results)
-    return Value(sql, kind, has_one_spelling=is_exact)
+    # DuckDB does not recognize a GROUP BY key with a subquery inside another expression.
+    return replace(value, has_one_spelling=is_exact and not value.has_subquery)
 
 
 def compare(operator: str, left: Value, right: Value) -> Value:
     a, b = comparable(left, right, is_ordered=operator in ORDERINGS)
-    return Value(f"({a} {operator} {b})", BOOLEAN)
+    return BOOLEAN.value("({} {} {})", a, operator, b)
 
 
 def _coalesce(first: Value, *others: Value) -> Value:
     values, kind = unified([first, *others])
-    return Value(f"coalesce({', '.join(map(str, values))})", kind)
+    return kind.value("coalesce({})", listed(map(str, values)))
 
 
 def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
@@ -88,8 +88,8 @@ def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
     if comparable(*given, is_ordered=True) != given and first.kind is Kind.TEXT:
         return reduce(partial(_extreme_string, ">=" if name == "greatest" else "<="), given)
     values, kind = unified(given)
-    known = " AND ".join(f"{value} IS NOT NULL" for value in values)
-    return Value(f"CASE WHEN {known} THEN {name}({', '.join(map(str, values))}) END", kind)
+    known = joined(" AND ", (Sql("{} IS NOT NULL", value) for value in values))
+    return kind.value("CASE WHEN {} THEN {}({}) END", known, name, listed(map(str, values)))
 
 
 def _extreme_string(operator: str, left: Value, right: Value) -> Value:
@@ -98,24 +98,24 @@ def _extreme_string(operator: str, left: Value, right: Value) -> Value:
             "GREATEST or LEAST has too many string arguments. Put the values in rows, and use "
             "MAX or MIN instead."
         )
-    test = f" {operator} ".join(map(str, collations.collation_keys([left, right])))
-    return Value(f"CASE {test} WHEN TRUE THEN {left} WHEN FALSE THEN {right} END", TEXT)
+    test = joined(f" {operator} ", map(str, collations.collation_keys([left, right])))
+    return TEXT.value("CASE {} WHEN TRUE THEN {} WHEN FALSE THEN {} END", test, left, right)
 
 
 def _compare_strings(left: Value, right: Value) -> Value:
     a, b = comparable(as_text(left), as_text(right), is_ordered=True)
-    return Value(f"(CAST({a} > {b} AS BIGINT) - CAST({a} < {b} AS BIGINT))", INTEGER)
+    return INTEGER.value("(CAST({0} > {1} AS BIGINT) - CAST({0} < {1} AS BIGINT))", a, b)
 
 
 def _element(position: Value, first: Value, *others: Value) -> Value:
     branches = enumerate(map(as_text, (first, *others)), 1)
-    whens = " ".join(f"WHEN {n} THEN {text}" for n, text in branches)
-    return Value(f"CASE {as_integer(position)} {whens} END", TEXT)
+    whens = joined(" ", (Sql("WHEN {} THEN {}", n, text) for n, text in branches))
+    return TEXT.value("CASE {} {} END", as_integer(position), whens)
 
 
 def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
     parts = (as_text(part).sql for part in (separator, first, *others))
-    return Value(f"concat_ws({', '.join(parts)})", TEXT)
+    return TEXT.value("concat_ws({})", listed(parts))
 
 
 def _field(value: Value, first: Value, *others: Value) -> Value:
@@ -154,7 +154,7 @@ SCALARS: Final[dict[str, Callable[..., Value]]] = {
     "FIELD": _field,
     "IF": lambda test, yes, no: choice([test], [yes, no]),
     "IFNULL": _coalesce,
-    "ISNULL": lambda x: Value(f"({x} IS NULL)", BOOLEAN),
+    "ISNULL": lambda x: BOOLEAN.value("({} IS NULL)", x),
     "NULLIF": lambda x, y: choice([compare("=", x, y)], [NULL, x]),
 }
 _NOW: Final = frozenset(
@@ -253,7 +253,7 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
         candidates = list(scope.levels())[referenced[0] :: -1]
         owner = next((level for level in candidates if level.allows_aggregates), scope)
         if owner.columns:
-            anchor = f" FILTER (WHERE {owner.columns[0].value} IS NULL OR TRUE)"
+            anchor = Sql(" FILTER (WHERE {} IS NULL OR TRUE)", owner.columns[0].value)
         elif owner is not scope:
             raise refused(
                 "an aggregate in a subquery that has no FROM clause",
@@ -276,7 +276,7 @@ def _any_value(node: exp.Expr, scope: Scope) -> Value:
     own, *outer = scope.referenced_since(counts)
     if any(outer) and not own:
         return value
-    return Value(f"any_value({value}){_owner(scope, counts)[1]}", value.type)
+    return value.type.value("any_value({}){}", value, _owner(scope, counts)[1])
 
 
 def _aggregate(name: str, nodes: list[exp.Expr], scope: Scope, over: str) -> Value:
@@ -331,21 +331,22 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
         item = item if item.kind in NUMBERS else text.sort_key
         keys = [(item if key.sql == value.sort_key.sql else key, how) for key, how in keys]
         if item != text or not keys:
-            items = rows.call("array_agg", TEXT, f"{item}{_order_by(keys)}").sql
-            items = items if keys else f"list_sort({items})"  # MySQL removes duplicates by sorting
-            return Value(f"array_to_string({items}, {separator})", TEXT)
-    return rows.call("string_agg", TEXT, text, f"{separator}{_order_by(keys)}")
+            items = rows.call("array_agg", TEXT, item.sql + _order_by(keys)).sql
+            if not keys:  # MySQL removes duplicates by sorting
+                items = Sql("list_sort({})", items)
+            return TEXT.value("array_to_string({}, {})", items, separator)
+    return rows.call("string_agg", TEXT, text, separator.sql + _order_by(keys))
 
 
 def _distinct_strings(rows: aggregates.Rows, text: Value, separator: Value, how: str) -> Value:
     """Translate GROUP_CONCAT(DISTINCT text) where `text` has a case-insensitive collation."""
-    pairs = rows.call("array_agg", TEXT, f"struct_pack(k := {text.sort_key}, v := {text})")
-    ordered = f"{'list_reverse_sort' if how.startswith('DESC') else 'list_sort'}({pairs})"
-    items = f"list_transform({ordered}, lambda pair: struct_extract(pair, 'v'))"
+    pairs = rows.call("array_agg", TEXT, Sql("struct_pack(k := {}, v := {})", text.sort_key, text))
+    ordered = Sql("list_reverse_sort({})" if how.startswith("DESC") else "list_sort({})", pairs)
+    items = Sql("list_transform({}, lambda pair: struct_extract(pair, 'v'))", ordered)
     exact, ignoring_case = (rows.call("count", INTEGER, x) for x in (text, text.distinct_key))
     return guarded(
-        Value(f"array_to_string({items}, {separator})", TEXT),
-        f"{exact} <> {ignoring_case}",
+        TEXT.value("array_to_string({}, {})", items, separator),
+        Sql("{} <> {}", exact, ignoring_case),
         "GROUP_CONCAT(DISTINCT x) found strings that differ only in case or accents; use "
         "DISTINCT LOWER(x) COLLATE utf8mb4_bin",
     )
@@ -355,7 +356,7 @@ def direction(ordered: exp.Expr) -> str:
     """Return the sort direction of an ORDER BY item. MySQL sorts NULL as the smallest value."""
     only(ordered, "this", "desc", "nulls_first")
     nulls = "FIRST" if ordered.args.get("nulls_first") else "LAST"
-    return f"{'DESC' if ordered.args.get('desc') else 'ASC'} NULLS {nulls}"
+    return Sql("{} NULLS {}", "DESC" if ordered.args.get("desc") else "ASC", nulls)
 
 
 def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
@@ -372,11 +373,16 @@ def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
 
 
 def _order_by(keys: list[tuple[Value, str]]) -> str:
-    return f" ORDER BY {', '.join(f'{key} {how}' for key, how in keys)}" if keys else ""
+    return clause("ORDER BY", sorted_by(keys))
+
+
+def sorted_by(keys: Iterable[tuple[object, str]]) -> str:
+    """Return the items of an ORDER BY clause, given their expressions and directions."""
+    return listed(Sql("{} {}", key, how) for key, how in keys)
 
 
 _PEER_FRAME: Final = re.compile(
-    " RANGE BETWEEN (UNBOUNDED PRECEDING|CURRENT ROW) AND (CURRENT ROW|UNBOUNDED FOLLOWING)"
+    "RANGE BETWEEN (UNBOUNDED PRECEDING|CURRENT ROW) AND (CURRENT ROW|UNBOUNDED FOLLOWING)"
 )
 
 
@@ -395,36 +401,35 @@ def window(node: exp.Expr, scope: Scope) -> Value:
         named = scope.windows[node.alias.lower()]
         only(named, "this", "partition_by", "order", "spec")
         parts = named.args | parts
-    inner, over = replace(scope, windows={}), ""
-    if keys := parts.get("partition_by"):
-        over += (
-            f"PARTITION BY {', '.join(as_shown(inner.value(key)).distinct_key.sql for key in keys)}"
-        )
-    order, frame = parts.get("order"), _frame(parts.get("spec"), inner)
-    if order and not all(isinstance(key.this, exp.Null) for key in order.expressions):
-        over += _order_by(_sort_keys(order, inner)) + frame
+    inner, keys = replace(scope, windows={}), parts.get("partition_by") or ()
+    partition = listed(as_shown(inner.value(key)).distinct_key.sql for key in keys)
+    given, frame = parts.get("order"), _frame(parts.get("spec"), inner)
+    if given and not all(isinstance(key.this, exp.Null) for key in given.expressions):
+        order = sorted_by(_sort_keys(given, inner))
     else:
-        over += _unordered(name, frame, scope)
-    return _aggregate(name, node.this.expressions, inner, f" OVER ({over.strip()})")
+        order, frame = _unordered(name, frame, scope)
+    keyed = partition and "PARTITION BY " + partition, order and "ORDER BY " + order
+    over = Sql(" OVER ({})", joined(" ", filter(None, (*keyed, frame))))
+    return _aggregate(name, node.this.expressions, inner, over)
 
 
-def _unordered(name: str, frame: str, scope: Scope) -> str:
+def _unordered(name: str, frame: str, scope: Scope) -> tuple[str, str]:
     """Return the order and the frame for the function `name` over a window without ORDER BY.
 
     The function sees the rows in `scope.row_order`. All rows remain peers, so they have the same
     rank, and a RANGE frame contains all of them.
     """
-    if frame.startswith(" RANGE") and not _PEER_FRAME.fullmatch(frame):
+    if frame.startswith("RANGE") and not _PEER_FRAME.fullmatch(frame):
         raise InvalidQuery(
             "This RANGE frame needs an ORDER BY in its window, or bounds such as BETWEEN "
             "UNBOUNDED PRECEDING AND CURRENT ROW."
         )
     order = scope.row_order
-    if frame.startswith(" ROWS") and name not in aggregates.RANKS:
-        return order + frame
+    if frame.startswith("ROWS") and name not in aggregates.RANKS:
+        return order, frame
     if name in {"FIRST_VALUE", "LAST_VALUE", "NTH_VALUE"}:
-        return order and f"{order} ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
-    return order if name in {"LAG", "LEAD", "NTILE", "ROW_NUMBER"} else ""
+        return order, order and "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
+    return order if name in {"LAG", "LEAD", "NTILE", "ROW_NUMBER"} else "", ""
 
 
 def _frame(frame: exp.Expr | None, scope: Scope) -> str:
@@ -434,15 +439,17 @@ def _frame(frame: exp.Expr | None, scope: Scope) -> str:
     unit = frame.text("kind").upper()
     if unit not in {"ROWS", "RANGE"}:
         raise refused("this window frame unit", "use ROWS or RANGE")
-    return f" {unit} BETWEEN {_bound(frame, 'start', scope)} AND {_bound(frame, 'end', scope)}"
+    start, end = (_bound(frame, which, scope) for which in ("start", "end"))
+    return Sql("{} BETWEEN {} AND {}", unit, start, end)
 
 
 def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:
     bound = frame.args.get(which) or "CURRENT ROW"
-    side = "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
+    side = "FOLLOWING" if frame.text(Sql("{}_side", which)).upper() == "FOLLOWING" else "PRECEDING"
     if isinstance(bound, str):
         return f"UNBOUNDED {side}" if bound.upper() == "UNBOUNDED" else "CURRENT ROW"
     if isinstance(bound, exp.Interval):
         count = constant_integer(as_integer(scope.value(bound.this)), "a bound of a frame")
-        return f"INTERVAL '{count} {times.unit_of(bound.text('unit'))}' {side}"
-    return f"{constant_integer(scope.value(bound), 'a bound of a frame')} {side}"
+        length = f"{count} {times.unit_of(bound.text('unit'))}"
+        return Sql("INTERVAL {} {}", string(length), side)
+    return Sql("{} {}", literal(constant_integer(scope.value(bound), "a bound of a frame")), side)

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 from sqlglot import exp
 
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.mysql.coercions import (
     as_bytes,
     as_datetime,
@@ -33,6 +34,7 @@ from accel_dask.sql.frontends.mysql.values import (
     Value,
     datetime,
     decimal,
+    literal,
 )
 
 _EPOCH: Final = 719_528 * 86_400 * 10**6
@@ -49,7 +51,8 @@ def cast(value: Value, to: exp.Expr) -> Value:
     ):
         if value.kind is Kind.TEXT and (value.enum or value.type.engine != TEXT.engine):
             value = value.cast(TEXT)  # drops the order of an ENUM
-        return Value(f"left({as_text(value)}, {sizes[0]})", TEXT) if sizes else as_text(value)
+        text = as_text(value)
+        return TEXT.value("left({}, {})", text, literal(sizes[0])) if sizes else text
     if name == "BINARY" and not sizes:
         return as_bytes(value)
     if name == "DATE":
@@ -87,15 +90,15 @@ def _to_number(value: Value, to: Type) -> Value:
     number = as_number(value)
     if number.kind is Kind.DOUBLE and to.kind is Kind.DECIMAL:
         # MySQL rounds the printed digits, so 1.005 becomes 1.01. This matters only near a tie.
-        printed, shifted = number.cast(TEXT).cast(to), f"{number} * 1e{to.places}"
+        printed, shifted = number.cast(TEXT).cast(to), Sql("{} * 1e{}", number, to.places)
         if not number.is_repeatable or to.places > 9:
             return printed
-        is_small, more = f"abs({number}) < 1e{11 - to.places}", to.places + 1
-        is_clear = f"abs({shifted} - floor({shifted}) - 0.5) > 1e-3 AND {is_small}"
-        is_tie = f"round({number} * 1e{more}) / 1e{more} = {number} AND {is_small}"
-        tie = f"CAST(CAST({number} AS DECIMAL(18,{more})) AS {to.engine})"
-        cases = f"WHEN {is_clear} THEN {number.cast(to)} WHEN {is_tie} THEN {tie}"
-        return Value(f"CASE {cases} ELSE {printed} END", to)
+        is_small, more = Sql("abs({}) < 1e{}", number, 11 - to.places), to.places + 1
+        is_clear = Sql("abs({0} - floor({0}) - 0.5) > 1e-3 AND {1}", shifted, is_small)
+        is_tie = Sql("round({0} * 1e{1}) / 1e{1} = {0} AND {2}", number, more, is_small)
+        tie = Sql("CAST(CAST({} AS DECIMAL(18,{})) AS {})", number, more, to.engine)
+        cases = Sql("WHEN {} THEN {} WHEN {} THEN {}", is_clear, number.cast(to), is_tie, tie)
+        return to.value("CASE {} ELSE {} END", cases, printed)
     return number.cast(to)
 
 
@@ -104,8 +107,8 @@ def _to_time(time: Value, places: int) -> Value:
     if time.type.places <= places:
         return replace(time, type=kind)
     step = 10 ** (6 - places)
-    steps = f"((epoch_us({time}) + {step // 2}) // {step})"
-    return replace(duration(f"({steps} * {step})", places), group_key=steps)
+    steps = Sql("((epoch_us({}) + {}) // {})", time, step // 2, step)
+    return replace(duration(Sql("({} * {})", steps, step), places), group_key=steps)
 
 
 def _to_datetime(value: Value, places: int) -> Value:
@@ -113,5 +116,5 @@ def _to_datetime(value: Value, places: int) -> Value:
     if moment.type.places <= places:
         return replace(moment, type=kind)
     step = 10 ** (6 - places)
-    steps = f"((epoch_us({moment}) + {_EPOCH + step // 2}) // {step})"
-    return Value(f"make_timestamp({steps} * {step} - {_EPOCH})", kind, group_key=steps)
+    steps = Sql("((epoch_us({}) + {}) // {})", moment, _EPOCH + step // 2, step)
+    return Value(Sql("make_timestamp({} * {} - {})", steps, step, _EPOCH), kind, group_key=steps)

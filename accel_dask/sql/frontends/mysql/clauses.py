@@ -10,7 +10,8 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
-from accel_dask.sql.frontends.mysql.calls import direction
+from accel_dask.sql.compose import Sql, listed, number
+from accel_dask.sql.frontends.mysql.calls import direction, sorted_by
 from accel_dask.sql.frontends.mysql.coercions import as_condition, as_integer, as_shown, comparable
 from accel_dask.sql.frontends.mysql.parse import WRITTEN, only, refused
 from accel_dask.sql.frontends.mysql.rounding import (
@@ -19,7 +20,7 @@ from accel_dask.sql.frontends.mysql.rounding import (
     reads_only_aggregates,
 )
 from accel_dask.sql.frontends.mysql.scope import Named, Scope, Subqueries
-from accel_dask.sql.frontends.mysql.values import NULL, Kind, Value, constant_integer
+from accel_dask.sql.frontends.mysql.values import NULL, Kind, Value, clause, constant_integer
 
 MAX_COLUMNS: Final = 4096
 DEPTH: Final = "\0depth"
@@ -134,7 +135,7 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
     """
     for position, output in enumerate(outputs, 1):
         if output.value.sql == key.sql:
-            return str(position)
+            return number(position)
     return "CAST(0 AS INTEGER)" if key.is_constant else key.sql
 
 
@@ -144,7 +145,7 @@ def _repeatable(value: Value, key: Value) -> Value:
     Reject the query if `key` differs from `value` and contains RAND(). The two expressions would
     each call RAND(), and get different numbers.
     """
-    if key.sql != value.sql and "random()" in key.sql:
+    if key.sql != value.sql and key.random_calls:
         raise refused(
             "grouping or sorting by a string that depends on RAND()",
             "compute the string in a subquery",
@@ -186,15 +187,17 @@ def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[
     for column in scope.columns if keys else ():
         value, key = column.value, as_shown(column.value)
         if key != value and key in keys:
-            sql = f"min({value})"
+            sql = Sql("min({})", value)
             if node.args["group"].args.get("rollup"):
-                sql = f"CASE WHEN grouping({key}) = 0 THEN {sql} END"
+                sql = Sql("CASE WHEN grouping({}) = 0 THEN {} END", key, sql)
             found[value.sql] = Value(sql, value.type, shown=key.sql)
     return found
 
 
-def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
-    """Translate GROUP BY and HAVING.
+def grouping(
+    node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]
+) -> tuple[str, list[str], str]:
+    """Return the keys of GROUP BY, the conditions of HAVING, and the order that ROLLUP implies.
 
     A name in HAVING can match both a column and an alias. The name refers to the column if that
     column is in GROUP BY, and otherwise to the alias. `exact` contains the selected expressions
@@ -205,13 +208,13 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
     # DuckDB recognizes a key that contains a subquery only by its position in the select list.
     is_literal = any(key.group_key for key in keys) and count_calls(node, "GROUPING")
     distinct_keys = [_repeatable(key, key.distinct_key) for key in keys]
-    sql = ", ".join(
+    sql = listed(
         _reference(key, scope.aliases)
-        if is_literal or not key.group_key or "SELECT" in key.sql
+        if is_literal or not key.group_key or key.has_subquery
         else key.group_key
         for key in distinct_keys
     )
-    order, tests = "", []
+    order, tests = list[str](), []
     if rollup := group.args.get("rollup"):
         only(rollup[0])
         if len(keys) < len(group.expressions) or any(key.is_constant for key in keys):
@@ -219,14 +222,12 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
                 "WITH ROLLUP on a GROUP BY key that is constant or appears twice",
                 "remove the key from GROUP BY",
             )
-        sql = f"ROLLUP ({', '.join(map(str, distinct_keys))})"
+        sql = Sql("ROLLUP ({})", listed(map(str, distinct_keys)))
         tests.append("count(*) > 0")  # MySQL returns no total row for empty input
         if not node.args.get("order"):  # MySQL returns each total after its group
-            order = " ORDER BY " + ", ".join(
-                f"grouping({key.distinct_key}), "
-                f"{_per_group(Named('', '', key), scope).value.sort_key} NULLS FIRST"
-                for key in keys
-            )
+            for key in keys:
+                value = _per_group(Named("", "", key), scope).value.sort_key
+                order += Sql("grouping({})", key.distinct_key), Sql("{} NULLS FIRST", value)
     if having := node.args.get("having"):
         preferred = [column for column in scope.visible if as_shown(column.value) in keys]
         grouped = {folded(column.name) for column in preferred}
@@ -240,9 +241,7 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
             rounding = replace(rounding, stores_results=False)
         inner = replace(scope, preferred=preferred, rounding=rounding)
         tests.append(as_condition(inner.value(having.this)).sql)
-    return (
-        (sql and f" GROUP BY {sql}") + (f" HAVING {' AND '.join(tests)}" if tests else "") + order
-    )
+    return sql, tests, listed(order)
 
 
 def count_calls(node: exp.Expr, name: str) -> int:
@@ -265,7 +264,7 @@ def sort_keys(node: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
 
 
 def order_before_windows(node: exp.Expr, scope: Scope, keys: Sequence[tuple[Value, str]]) -> str:
-    """Return the ORDER BY clause for `keys` if it applies before the window functions, or "".
+    """Return the `ordering` of `keys` if it applies before the window functions, or "".
 
     SQL does not define the order of the rows in a window without ORDER BY. MySQL usually sorts
     first if no window needs a sort of its own, and users rely on this to number the rows of a
@@ -276,23 +275,22 @@ def order_before_windows(node: exp.Expr, scope: Scope, keys: Sequence[tuple[Valu
     windows = (window for window in node.find_all(exp.Window) if window.parent_select is node)
     if any(window.args.get("partition_by") or window.args.get("order") for window in windows):
         return ""
-    if any(word in key.sql for key, _ in keys for word in (" OVER (", "(SELECT ", "random(")):
+    if any(key.has_window or key.has_subquery or key.random_calls for key, _ in keys):
         return ""
     return ordering(keys, ())
 
 
 def ordering(keys: Sequence[tuple[Value, str]], outputs: Sequence[Named]) -> str:
-    """Return the ORDER BY clause for the result of `sort_keys`."""
-    items = [f"{_reference(_repeatable(key, key.sort_key), outputs)} {how}" for key, how in keys]
-    return f" ORDER BY {', '.join(items)}" if items else ""
+    """Return the items of ORDER BY for the result of `sort_keys`."""
+    return sorted_by((_reference(_repeatable(x, x.sort_key), outputs), how) for x, how in keys)
 
 
 def limit(node: exp.Expr, scope: Scope) -> str:
     sql = ""
     for word in ("limit", "offset"):
-        if clause := node.args.get(word):
-            only(clause, "expression")
-            count = scope.value(clause.expression)
+        if given := node.args.get(word):
+            only(given, "expression")
+            count = scope.value(given.expression)
             if count == NULL and scope.translator.context.parameters is None:
                 continue
             # MySQL users write the largest 64-bit number to mean no limit.
@@ -303,5 +301,5 @@ def limit(node: exp.Expr, scope: Scope) -> str:
                     constant_integer(as_integer(count), f"a value for {word.upper()}"), _ALL_ROWS
                 )
             if rows < _ALL_ROWS or word == "offset":
-                sql += f" {word.upper()} {rows}"
+                sql += clause(word.upper(), number(rows))
     return sql

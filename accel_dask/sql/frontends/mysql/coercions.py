@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.mysql.collations import collated
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.values import (
@@ -26,6 +26,7 @@ from accel_dask.sql.frontends.mysql.values import (
     NUMBERS,
     TEXT,
     Kind,
+    Reference,
     Type,
     Value,
     datetime,
@@ -48,7 +49,6 @@ _DATE_LITERALS: Final = (
     re.compile(r"(\d{4})(\d\d)(\d\d)(?:(\d\d)(\d\d)(\d\d)(?:\.(\d{1,6}))?)?", re.ASCII),
 )
 _ISO: Final = re.compile(r"\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):\d\d:\d\d)?", re.ASCII)
-_COLUMN: Final = re.compile(r"\w+\.c\d+")
 _ZERO_DATE: Final = re.compile(r"(?:0000-00-00(?: 00:00:00)?)?")
 _BEFORE_ALL_DATES: Final = Value("CAST('-infinity' AS DATE)", DATE)
 
@@ -86,34 +86,36 @@ def leading_number(text: Value, to: Type) -> Value:
     if text.formatted and text.example.isdigit():
         return text.cast(to)
     pattern = "[-+]?[0-9]+" if to.kind is Kind.INTEGER else _ANY_NUMBER
-    prefix = quoted_text(_PREFIX.format(pattern))
-    rest = (
-        f"WHEN regexp_matches({text}, {prefix}) THEN regexp_extract({text}, {prefix}, 1) "
-        f"WHEN {text} IS NOT NULL THEN '0' END"
+    prefix = string(_PREFIX.format(pattern))
+    rest = Sql(
+        "WHEN regexp_matches({0}, {1}) THEN regexp_extract({0}, {1}, 1) "
+        "WHEN {0} IS NOT NULL THEN '0' END",
+        text,
+        prefix,
     )
     if to.kind is not Kind.DOUBLE:
         plain = pattern if to.kind is Kind.INTEGER else "[0-9]+(?:[.][0-9]+)?"
-        return Value(
-            f"CASE WHEN regexp_full_match({text}, '{plain}') THEN {text} {rest}", TEXT
+        return TEXT.value(
+            "CASE WHEN regexp_full_match({0}, {1}) THEN {0} {2}", text, string(plain), rest
         ).cast(to)
     # Most strings need no regular expression. DuckDB would also accept 'nan' and '1_000'.
-    plain = f"CASE WHEN {text} BETWEEN '0' AND ':' AND NOT contains({text}, '_') THEN {text} END"
-    return Value(f"coalesce(TRY_CAST({plain} AS DOUBLE), CAST(CASE {rest} AS DOUBLE))", DOUBLE)
+    plain = Sql("CASE WHEN {0} BETWEEN '0' AND ':' AND NOT contains({0}, '_') THEN {0} END", text)
+    return DOUBLE.value("coalesce(TRY_CAST({} AS DOUBLE), CAST(CASE {} AS DOUBLE))", plain, rest)
 
 
 def _digits_of(value: Value) -> Value:
     """Convert a date or a time to the number that its digits form, such as 20260131."""
     if isinstance(value.constant, dt.date) and not value.type.places:
         return literal(int(re.sub("[- :]", "", str(value.constant))))
-    day = f"(year({value}) * 10000 + month({value}) * 100 + day({value}))"
+    day = Sql("(year({0}) * 10000 + month({0}) * 100 + day({0}))", value)
     if value.kind is Kind.DATE:
         return Value(day, INTEGER)
-    whole = f"hour({value}) * 10000 + minute({value}) * 100 + second({value})"
-    whole = f"({whole})" if value.kind is Kind.TIME else f"({day} * 1000000 + {whole})"
+    whole = Sql("hour({0}) * 10000 + minute({0}) * 100 + second({0})", value)
+    whole = Sql("({1})" if value.kind is Kind.TIME else "({0} * 1000000 + {1})", day, whole)
     if not value.type.places:
         return Value(whole, INTEGER)
-    fraction = f"CAST(microsecond({value}) % 1000000 AS DECIMAL(6,0)) * 0.000001"
-    return Value(f"({whole} + {fraction})", DOUBLE).cast(decimal(value.type.places))
+    fraction = Sql("CAST(microsecond({}) % 1000000 AS DECIMAL(6,0)) * 0.000001", value)
+    return DOUBLE.value("({} + {})", whole, fraction).cast(decimal(value.type.places))
 
 
 def as_number(value: Value) -> Value:
@@ -169,7 +171,7 @@ def as_condition(value: Value) -> Value:
             "a condition",
             "use a comparison. Note that || means OR; use CONCAT to join strings",
         )
-    return Value(f"({as_number(value)} <> 0)", BOOLEAN)
+    return BOOLEAN.value("({} <> 0)", as_number(value))
 
 
 def as_shown(value: Value) -> Value:
@@ -211,10 +213,10 @@ def as_text(value: Value) -> Value:
 def _moment_as_text(value: Value) -> Value:
     places, is_time = value.type.places, value.kind is Kind.TIME
     form = ("" if is_time else "%Y-%m-%d ") + "%H:%M:%S" + (".%f" if places else "")
-    moment = f"DATE '2000-01-01' + {value}" if is_time else value
-    text = f"strftime({moment}, '{form}')"
+    moment = Sql("DATE '2000-01-01' + {}", value) if is_time else value
+    text = Sql("strftime({}, {})", moment, string(form))
     return Value(
-        f"left({text}, {(9 if is_time else 20) + places})" if 0 < places < 6 else text, TEXT
+        Sql("left({}, {})", text, (9 if is_time else 20) + places) if 0 < places < 6 else text, TEXT
     )
 
 
@@ -222,17 +224,19 @@ def _double_as_text(value: Value) -> Value:
     """Print a floating-point number. The query fails if MySQL might print an exponent."""
     instead = "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
     form, largest = "regexp_replace(CAST({} AS VARCHAR), '[.]0$', '')", "999999999999999e0"
-    text = form.format(value)
+    text = Sql(form, value)
     if value.type.engine == FLOAT.engine:
         # MySQL prints six significant digits, but some expressions, such as IFNULL, print more.
         if not value.is_table_column and not value.sql.endswith("AS FLOAT)"):
             raise refused("this FLOAT expression where a string is expected", instead)
-        large = form.format(f"CAST(printf('%.6g', {value}) AS DOUBLE)")  # removes the exponent
-        text = f"CASE WHEN abs({value}) < 999999 THEN printf('%.6g', {value}) ELSE {large} END"
+        large = Sql(form, Sql("CAST(printf('%.6g', {}) AS DOUBLE)", value))  # removes the exponent
+        text = Sql(
+            "CASE WHEN abs({0}) < 999999 THEN printf('%.6g', {0}) ELSE {1} END", value, large
+        )
         largest = "1e11"
     return guarded(
         Value(text, TEXT),
-        f"abs({value}) NOT BETWEEN 1e-4 AND {largest} AND {value} <> 0",
+        Sql("abs({0}) NOT BETWEEN 1e-4 AND {1} AND {0} <> 0", value, largest),
         f"the number is too large or too small for a string; {instead}",
     )
 
@@ -241,7 +245,7 @@ def as_bytes(value: Value) -> Value:
     if value.kind is Kind.BYTES:
         return value
     text = as_text(value)
-    return Value(f"encode({text})", BYTES, decoded=text)
+    return Value(Sql("encode({})", text), BYTES, decoded=text)
 
 
 def has_date_format(value: Value) -> bool:
@@ -306,9 +310,10 @@ def read_moment(value: Value, *, is_strict: bool = False) -> Value:
     """
     if value.kind is Kind.INTEGER and not value.is_constant and not is_strict:
         return guarded(
-            Value(f"CAST(try_strptime({value.cast(TEXT)}, '%Y%m%d') AS DATE)", DATE),
-            f"{value} NOT BETWEEN 10000101 AND 99991231 OR {value} % 100 = 0 "
-            f"OR {value} % 10000 < 100",
+            DATE.value("CAST(try_strptime({}, '%Y%m%d') AS DATE)", value.cast(TEXT)),
+            Sql(
+                "{0} NOT BETWEEN 10000101 AND 99991231 OR {0} % 100 = 0 OR {0} % 10000 < 100", value
+            ),
             "an integer that is used as a date must have the form YYYYMMDD",
         )
     if value.kind is Kind.TEXT and not value.is_constant:
@@ -347,11 +352,12 @@ def checked(text: Value, pattern: str, *, is_strict: bool = True) -> Value:
     A matching string is unchanged. Any other string gets the prefix `malformed: `, which makes a
     later cast fail. Unless `is_strict` is set, a string without digits becomes NULL instead.
     """
-    otherwise = "ELSE" if is_strict else f"WHEN regexp_matches({text}, '[0-9]') THEN"
-    return Value(
-        f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
-        f"{otherwise} 'malformed: ' || {text} END",
-        TEXT,
+    otherwise = "ELSE" if is_strict else Sql("WHEN regexp_matches({}, '[0-9]') THEN", text)
+    return TEXT.value(
+        "CASE WHEN regexp_full_match({0}, {1}) THEN {0} {2} 'malformed: ' || {0} END",
+        text,
+        string(pattern),
+        otherwise,
     )
 
 
@@ -418,7 +424,7 @@ def _are_compared_as_digits(values: Sequence[Value]) -> bool:
         return fits
     # MySQL reads the constants as dates only for a column. This matters if the lengths differ.
     others = [value for value in values if not value.is_function_result]
-    if not fits and any(_COLUMN.fullmatch(value.sql) for value in others):
+    if not fits and any(isinstance(x.sql, Reference) and not x.is_table_column for x in others):
         # The result depends on whether MySQL merges the subquery into the outer query.
         raise refused(
             f"comparing a date or datetime column of a subquery with the integer {integers[0]}",

@@ -14,6 +14,7 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.mysql.values import TEXT, Collation, Constant, Value
 
 _NAME: Final = re.compile(
@@ -131,9 +132,9 @@ def as_matched(value: Value, pattern: Value, *, strips_accents: bool) -> Value:
     result = value.lowercase
     if result.is_constant:
         return result
-    sql = f"strip_accents({result})" if strips_accents else result.sql
+    sql = Sql("strip_accents({})", result) if strips_accents else result.sql
     letters = unicodedata.normalize("NFD", str(pattern.constant).lower())
     for variant, base in _BASE_LETTERS.items():
         if not pattern.is_constant or variant in letters or base in letters:
-            sql = f"replace({sql}, '{variant}', '{base}')"
+            sql = Sql("replace({}, {}, {})", sql, string(variant), string(base))
     return Value(sql, TEXT)

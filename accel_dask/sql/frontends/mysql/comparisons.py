@@ -16,6 +16,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import quoted_text
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
+from accel_dask.sql.compose import plain
 from accel_dask.sql.frontends.cache.translations import (
     Compiled,
     NotSeparable,
@@ -59,7 +60,7 @@ def compile_comparisons(
             samples[index] = (sample,) if is_list else sample
     if len(printers) < len(indexes):
         raise NotSeparable
-    sql = translate(samples)
+    sql = plain(translate(samples))
     for index, printer in printers.items():
         if sql.count(sample := printer(samples[index]) or "") != 1:
             raise NotSeparable
@@ -139,4 +140,4 @@ def _moment(to: exp.DataType | None, value: Any) -> str | None:
     moment = date_literal(value) if type(value) is str else literal(value)
     if moment and to:
         moment = cast(literal(value), to)
-    return moment.sql if moment and moment.kind in MOMENTS else None
+    return plain(moment.sql) if moment and moment.kind in MOMENTS else None

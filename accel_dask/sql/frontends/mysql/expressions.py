@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.sql.compose import Sql, joined, listed
 from accel_dask.sql.frontends.mysql import calls, collations, numbers, strings, times
 from accel_dask.sql.frontends.mysql.casts import cast
 from accel_dask.sql.frontends.mysql.coercions import (
@@ -98,7 +99,7 @@ def _is_between(node: exp.Expr) -> bool:
 
 
 def _negated(value: Value) -> Value:
-    return Value(f"(NOT {as_condition(value)})", BOOLEAN)
+    return BOOLEAN.value("(NOT {})", as_condition(value))
 
 
 def _column(node: exp.Expr, scope: Scope) -> Value:
@@ -158,11 +159,11 @@ def _collated(node: exp.Expr, scope: Scope) -> Value:
 
 def _connective(word: str, node: exp.Expr, scope: Scope) -> Value:
     operands = (as_condition(scope.value(operand)).sql for operand in node.flatten(unnest=False))
-    return Value(f"({f' {word} '.join(operands)})", BOOLEAN)
+    return BOOLEAN.value("({})", joined(f" {word} ", operands))
 
 
 def _xor(left: Value, right: Value) -> Value:
-    return Value(f"({as_condition(left)} <> {as_condition(right)})", BOOLEAN)
+    return BOOLEAN.value("({} <> {})", as_condition(left), as_condition(right))
 
 
 def _binary(function: Callable[[Value, Value], Value], node: exp.Expr, scope: Scope) -> Value:
@@ -204,7 +205,7 @@ def _one_column(node: exp.Expr, scope: Scope) -> Relation:
 def _scalar(node: exp.Expr, scope: Scope) -> Value:
     rows = _one_column(node, scope)
     column = rows.columns[0].value("")
-    return Value(f"({rows.sql})", column.type, collation=column.collation)
+    return Value(Sql("({})", rows.sql), column.type, collation=column.collation)
 
 
 def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
@@ -221,9 +222,8 @@ def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: S
         "the result of IN depends on whether MySQL rounds the quotients of the subquery; "
         "apply ROUND to both sides"
     )
-    return Value(
-        f"CASE WHEN {test} IS NOT DISTINCT FROM {rounded} THEN {test} ELSE {error} END",
-        BOOLEAN,
+    return BOOLEAN.value(
+        "CASE WHEN {0} IS NOT DISTINCT FROM {1} THEN {0} ELSE {2} END", test, rounded, error
     )
 
 
@@ -233,9 +233,9 @@ def _quantified(left: Value, operator: str, column: Value, rows: Relation) -> Va
     )
     if left.type.carried != right.type.carried:  # DuckDB would round to the smaller scale
         (left, right), _ = unified([left, right])
-    is_bare = right.sql == f"s.{rows.columns[0].engine_name}"
-    sql = rows.sql if is_bare else f"SELECT {right} FROM ({rows.sql}) AS s"
-    return Value(f"({left} {operator} ({sql}))", BOOLEAN)
+    is_bare = right.sql == rows.columns[0].value("s").sql
+    sql = rows.sql if is_bare else Sql("SELECT {} FROM ({}) AS s", right, rows.sql)
+    return BOOLEAN.value("({} {} ({}))", left, operator, sql)
 
 
 def _in(node: exp.Expr, scope: Scope) -> Value:
@@ -250,7 +250,7 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
     if literals := scope.translator.literals.get(id(node)):
         items = [exp.Literal(this=text, is_string=items[0].is_string) for text in literals]
     left, *others = comparable(*map(scope.value, [node.this, *items]))
-    return Value(f"({left} IN ({', '.join(map(str, others))}))", BOOLEAN)
+    return BOOLEAN.value("({} IN ({}))", left, listed(map(str, others)))
 
 
 def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
@@ -271,19 +271,18 @@ def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
             "(a, b) IN (SELECT ...) where the subquery returns the result of a division or AVG",
             "apply ROUND to both sides",
         )
-    test = " AND ".join(calls.compare("=", *pair).sql for pair in zip(values, columns, strict=True))
-    matches = f"EXISTS (SELECT 1 FROM ({rows.sql}) AS s WHERE"
+    pairs = zip(values, columns, strict=True)
+    test = joined(" AND ", (calls.compare("=", *pair).sql for pair in pairs))
+    matches = "EXISTS (SELECT 1 FROM ({}) AS s WHERE {})"
     parent = node.parent
     while isinstance(parent, exp.And | exp.Or | exp.Paren):
         parent = parent.parent
     if isinstance(parent, exp.Where | exp.Having) and not node.args.get(
         "negate"
     ):  # NULL acts as FALSE
-        return Value(f"({matches} {test}))", BOOLEAN)
-    unknown = f"{matches} ({test}) IS NULL)"
-    return Value(
-        f"CASE WHEN {matches} {test}) THEN TRUE WHEN {unknown} THEN NULL ELSE FALSE END", BOOLEAN
-    )
+        return BOOLEAN.value("({})", Sql(matches, rows.sql, test))
+    found, unknown = (Sql(matches, rows.sql, x) for x in (test, Sql("({}) IS NULL", test)))
+    return BOOLEAN.value("CASE WHEN {} THEN TRUE WHEN {} THEN NULL ELSE FALSE END", found, unknown)
 
 
 def _row_in(row: exp.Expr, others: list[exp.Expr], scope: Scope) -> Value:
@@ -293,24 +292,24 @@ def _row_in(row: exp.Expr, others: list[exp.Expr], scope: Scope) -> Value:
             raise InvalidQuery(f"Each row in the IN list must have {len(row.expressions)} values.")
         pairs = zip(row.expressions, other.expressions, strict=True)
         tests = (calls.compare("=", scope.value(a), scope.value(b)).sql for a, b in pairs)
-        alternatives.append(" AND ".join(tests))
-    return Value(f"({' OR '.join(alternatives)})", BOOLEAN)
+        alternatives.append(joined(" AND ", tests))
+    return BOOLEAN.value("({})", joined(" OR ", alternatives))
 
 
 def _between(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "low", "high")
     operands = (scope.value(node.args[key]) for key in ("this", "low", "high"))
     value, low, high = comparable(*operands, is_ordered=True)
-    return Value(f"({value} BETWEEN {low} AND {high})", BOOLEAN)
+    return BOOLEAN.value("({} BETWEEN {} AND {})", value, low, high)
 
 
 def _is(node: exp.Expr, scope: Scope) -> Value:
     value, wanted = scope.value(node.this), node.expression
     if isinstance(wanted, exp.Boolean):
-        return Value(f"({as_condition(value)} IS {'TRUE' if wanted.this else 'FALSE'})", BOOLEAN)
+        return BOOLEAN.value("({} IS {})", as_condition(value), "TRUE" if wanted.this else "FALSE")
     if not isinstance(wanted, exp.Null):
         raise InvalidQuery("Syntax error: IS must be followed by NULL, TRUE or FALSE.")
-    return Value(f"({value} IS NULL)", BOOLEAN)
+    return BOOLEAN.value("({} IS NULL)", value)
 
 
 def _escaped(node: exp.Expr, scope: Scope) -> Value:
@@ -344,7 +343,7 @@ def _extract(node: exp.Expr, scope: Scope) -> Value:
     if node.name.upper() != "YEAR_MONTH":
         return calls.call(times.unit_of(node.name), [node.expression], scope)
     day = times.date_of(scope.value(node.expression))
-    return Value(f"(year({day}) * 100 + month({day}))", INTEGER)
+    return INTEGER.value("({} * 100 + {})", Sql("year({})", day), Sql("month({})", day))
 
 
 def _trim(node: exp.Expr, scope: Scope) -> Value:
@@ -387,8 +386,8 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Date: _call_rule("DATE", "this"),
     exp.Div: partial(_binary, numbers.divide),
     exp.Escape: _escaped,
-    exp.Exists: lambda node, scope: Value(
-        f"(EXISTS ({scope.translator.query(node.this, scope, Use.STORED).sql}))", BOOLEAN
+    exp.Exists: lambda node, scope: BOOLEAN.value(
+        "(EXISTS ({}))", scope.translator.query(node.this, scope, Use.STORED).sql
     ),
     exp.Extract: _extract,
     exp.GroupConcat: calls.group_concat,

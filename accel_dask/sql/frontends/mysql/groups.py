@@ -12,18 +12,15 @@ Two kinds of expression need an aggregate in DuckDB, although they have none in 
 from __future__ import annotations
 
 import copy
-import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Composed, Items, Sql, concatenated, listed_parts, walk
 from accel_dask.sql.frontends.mysql.coercions import as_shown
-from accel_dask.sql.frontends.mysql.values import Value, guarded
-from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING
+from accel_dask.sql.frontends.mysql.values import Implicit, Reference, Value, guarded
 
-_TOKEN: Final = re.compile(rf"{STRING}|(?:(?P<table>t\d+)\.)?(?:{QUOTED_NAME}|\w+)|.", re.DOTALL)
-_TABLE: Final = re.compile(r"\bt\d+(?=\.)")
 _AMBIGUOUS: Final = (
     "a column that is not in GROUP BY has several values in one group; add it to GROUP BY, or use "
     "MIN or ANY_VALUE"
@@ -48,16 +45,16 @@ class Groups:
         """
         self._has_keys, self._is_rollup = bool(keys), is_rollup
         self.is_checked = True
-        self._tables = {name for column in columns for name in _TABLE.findall(column.sql)[:1]}
+        self._tables = {x.table for c in columns for x in walk(c.sql) if isinstance(x, Reference)}
         self._keys = {sql: sql for sql in available}
         for key in (key for key in keys if not key.is_constant):
             exact = key.distinct_key.sql
             self._keys |= {sql: sql for sql in (exact, key.group_key) if sql}
             if exact != key.sql:
-                shown = f"min({key})"
-                shown = f"CASE WHEN grouping({exact}) = 0 THEN {shown} END" if is_rollup else shown
+                shown = Sql("min({})", key)
+                if is_rollup:
+                    shown = Sql("CASE WHEN grouping({}) = 0 THEN {} END", exact, shown)
                 self._keys.setdefault(key.sql, shown)
-        self._lengths = sorted(set(map(len, self._keys)), reverse=True)
 
     def unchecked(self) -> Groups:
         """Return the same groups, in which a column that is not a key has its smallest value."""
@@ -72,21 +69,21 @@ class Groups:
         """Rewrite the per-row expression `value`, so that DuckDB accepts it in a grouped SELECT."""
         if value.is_constant or (self.is_key(value) and as_shown(value) != value):
             return value
-        sql, has_other_columns = self._substituted(value.sql)
-        if has_other_columns and not self.is_checked:
-            sql = f"min({value})"
-        elif has_other_columns:
+        others: list[str] = []
+        sql = self._substituted(value.sql, others)
+        if others and not self.is_checked:
+            sql = Sql("min({})", value)
+        elif others:
             if self._is_rollup:  # DuckDB rejects the column
                 return value
             single = _only_value(value).sql
             # Without GROUP BY, empty input gives one row, in which every column is NULL.
-            is_column = _TOKEN.fullmatch(value.sql) or value.enum
-            is_plain = self._has_keys or is_column
-            sql = (
-                single
-                if is_plain
-                else f"CASE WHEN count({self._anchor(value)}) = 0 THEN {sql} ELSE {single} END"
-            )
+            if self._has_keys or isinstance(value.sql, Reference) or value.enum:
+                sql = single
+            else:
+                sql = Sql(
+                    "CASE WHEN count({} IS NULL) = 0 THEN {} ELSE {} END", others[0], sql, single
+                )
         if sql == value.sql:
             return value
         return replace(
@@ -96,38 +93,28 @@ class Groups:
             collation=value.collation,
         )
 
-    def _anchor(self, value: Value) -> str:
-        """Return an expression that is never NULL and that refers to the rows of this SELECT."""
-        return next(
-            f"{t[0]} IS NULL" for t in _TOKEN.finditer(value.sql) if t["table"] in self._tables
-        )
-
-    def _substituted(self, sql: str) -> tuple[str, bool]:
+    def _substituted(self, sql: str, others: list[str]) -> str:
         """Rewrite `sql` so that it has one value for each group.
 
         Each GROUP BY key is replaced by the SQL that selects it. Any other column `c` becomes
-        `min(c)`. Return the new SQL, and whether `sql` contained a column that is not a key.
+        `min(c)`, and is added to `others`.
         """
-        tokens = list(_TOKEN.finditer(sql))
-        ends = {token.end() for token in tokens}
-        parts, done, has_other_columns = [], 0, False
-        for token in tokens:
-            if (start := token.start()) < done:
-                continue
-            spans = (sql[start : start + n] for n in self._lengths if start + n in ends)
-            if key := next((span for span in spans if span in self._keys), ""):
-                parts.append(self._keys[key])
-                done = start + len(key)
-            elif token["table"] in self._tables:
-                parts.append(f"min({token[0]})")
-                has_other_columns = True
-            else:
-                parts.append(token[0])
-        return "".join(parts), has_other_columns
+        if sql in self._keys and not isinstance(sql, Implicit):
+            return self._keys[sql]
+        if isinstance(sql, Reference) and sql.table in self._tables:
+            others.append(sql)
+            return Sql("min({})", sql)
+        if not isinstance(sql, Composed):
+            return sql
+        parts = [self._substituted(part, others) for part in sql.parts]
+        new = listed_parts(parts) if isinstance(sql, Items) else concatenated(*parts)
+        return sql if new == sql else new
 
 
 def _only_value(value: Value) -> Value:
     """Return the one value that `value` has in a group. The query fails if it has several."""
     key = value.distinct_key
-    varies = f"min({key}) <> max({key}) OR min({key}) IS NOT NULL AND bool_or({value} IS NULL)"
-    return guarded(Value(f"min({value})", value.type), varies, _AMBIGUOUS)
+    varies = Sql(
+        "min({0}) <> max({0}) OR min({0}) IS NOT NULL AND bool_or({1} IS NULL)", key, value
+    )
+    return guarded(value.type.value("min({})", value), varies, _AMBIGUOUS)

@@ -18,6 +18,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.sql.compose import identifier
 from accel_dask.sql.frontends.mysql.column_types import mysql_type
 from accel_dask.sql.frontends.mysql.scope import Output, Relation
 from accel_dask.sql.frontends.mysql.strings import COLLATION
@@ -68,7 +69,7 @@ _VIEW: Final[Row] = {"table_type": "VIEW", "table_comment": "VIEW"}
 @cache
 def _outputs(columns: str) -> tuple[Output, ...]:
     return tuple(
-        Output(name, quoted(name.lower()), _TYPES[mark])
+        Output(name, identifier(name.lower()), _TYPES[mark])
         for name, mark in re.findall(r"([^ #@]+)([#@]?)", columns)
     )
 

@@ -13,7 +13,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql import compose
 from accel_dask.sql import types as duckdb_types
+from accel_dask.sql.compose import Sql, excerpt
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.mysql.coercions import as_double, as_number, rounded_to
 from accel_dask.sql.frontends.mysql.parse import refused
@@ -23,6 +25,7 @@ from accel_dask.sql.frontends.mysql.values import (
     INTEGER,
     MAX_DIGITS,
     MOMENTS,
+    RANDOM,
     TEXT,
     Kind,
     Quotient,
@@ -62,11 +65,11 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
             common = kind
             if max(map(_whole_digits, (a, b))) + kind.carried <= BIGINT_DIGITS:
                 common = kind.narrow
-            remainder = Value(f"({a.cast(common)} % nullif({b.cast(common)}, 0))", kind)
+            remainder = kind.value("({} % nullif({}, 0))", a.cast(common), b.cast(common))
             if common == kind:
                 return remainder
             return replace(remainder.cast(kind), group_key=remainder.sql)
-    sql = f"({a} {operator} {f'nullif({b}, 0)' if operator == '%' else b})"
+    sql = Sql("({} {} {})", a, operator, Sql("nullif({}, 0)", b) if operator == "%" else b)
     if quotient:
         return _with_quotient(Value(sql, kind), quotient)
     keeps_groups = operator == "*" and kind.kind is Kind.DECIMAL and right.constant and not a.shown
@@ -98,7 +101,7 @@ def negative(value: Value) -> Value:
     if isinstance(number.constant, Decimal) and number.constant:
         return literal(number.constant.copy_negate())
     number = _wide(number)
-    return Value(f"(- {number})", number.type)
+    return number.type.value("(- {})", number)
 
 
 def divide(left: Value, right: Value) -> Value:
@@ -109,7 +112,7 @@ def divide(left: Value, right: Value) -> Value:
     """
     a, b = as_number(left), as_number(right)
     if Kind.DOUBLE in {a.kind, b.kind}:
-        return Value(f"({as_double(a)} / nullif({as_double(b)}, 0))", DOUBLE)
+        return DOUBLE.value("({} / nullif({}, 0))", as_double(a), as_double(b))
     upper, lower = a.type.carried, b.type.carried
     carried = max(_words(upper) + _words(lower), _words(upper + lower + DIV_PRECISION_INCREMENT))
     places = a.type.places + DIV_PRECISION_INCREMENT
@@ -117,10 +120,10 @@ def divide(left: Value, right: Value) -> Value:
     kind = decimal(places, carried)
     shift = 10 ** (carried - upper + lower)
     dividend, is_cheap = _unscaled(a), a.is_worth_repeating and b.is_worth_repeating
-    division = f"* {shift} // nullif({_unscaled(b)}, 0)"
-    digits = f"CAST({dividend} AS HUGEINT) {division}"
+    division = Sql("* {} // nullif({}, 0)", shift, _unscaled(b))
+    digits: str = Sql("CAST({} AS HUGEINT) {}", dividend, division)
     if is_cheap and shift <= 10**_WORD:  # a 128-bit division takes ten times as long
-        narrow = f"CAST({dividend} AS BIGINT) {division}"
+        narrow = Sql("CAST({} AS BIGINT) {}", dividend, division)
         digits = if_small(dividend, (2**63 - 1) // shift, narrow, digits)
     sql = scaled(digits, carried)
     ratio = None
@@ -131,8 +134,8 @@ def divide(left: Value, right: Value) -> Value:
         if divisor.numerator <= 10**carried and carried > places:
             ratio = dividend, divisor
     # Drop the outer parentheses, because the planner limits their nesting depth.
-    shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"
-    result = Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio)
+    shown = Sql("CAST({} AS {})", excerpt(sql, 1, len(sql) - 1), decimal(places).engine)
+    result = Value(sql, kind, unscaled=Sql("({})", digits), shown=shown, ratio=ratio)
     return _with_quotient(result, Quotient(a, b, carried)) if is_cheap else result
 
 
@@ -153,22 +156,22 @@ def _rounded_quotient(quotient: Quotient, places: int) -> Value | None:
     # MySQL's truncation cannot change the result if it leaves one more digit than the rounding.
     if kept >= quotient.carried or kept > _WORD + 1:
         return None
-    upper, lower = _unscaled(a), f"nullif({_unscaled(b)}, 0)"
+    upper, lower = _unscaled(a), Sql("nullif({}, 0)", _unscaled(b))
     exponent = kept - a.type.carried + b.type.carried
     factor, excess = 10 ** max(exponent, 0), 10 ** max(-exponent, 0)
     largest, limit = 10 ** (_whole_digits(a) + a.type.carried), 2**51 // factor
     is_narrow = largest * factor < 10**BIGINT_DIGITS
-    divisor = lower if excess == 1 else f"({lower} * {excess}e0)"
-    digits = f"CAST(round(CAST({upper} AS DOUBLE) * {factor} / {divisor}) AS BIGINT)"
+    divisor = lower if excess == 1 else Sql("({} * {}e0)", lower, excess)
+    digits: str = Sql("CAST(round(CAST({} AS DOUBLE) * {} / {}) AS BIGINT)", upper, factor, divisor)
     if largest > limit:
         width = "BIGINT" if is_narrow else "HUGEINT"
-        halves = f"CAST({upper} AS {width}) * {2 * factor} // {lower}"
-        halves += f" // {excess}" * (excess > 1)
-        digits = if_small(upper, limit, digits, f"{halves} - {halves} // 2")
+        halves: str = Sql("CAST({} AS {}) * {} // {}", upper, width, 2 * factor, lower)
+        halves += f" // {excess}" if excess > 1 else ""
+        digits = if_small(upper, limit, digits, Sql("{0} - {0} // 2", halves))
     kind = decimal(places)
     if is_narrow and places:
-        narrow = f"CAST({digits} AS DECIMAL({BIGINT_DIGITS},0)) * 0.{1:0{places}}"
-        sql = f"CAST({narrow} AS {kind.engine})"
+        narrow = Sql("CAST({} AS DECIMAL({},0)) * {}", digits, BIGINT_DIGITS, _unit(places))
+        sql: str = Sql("CAST({} AS {})", narrow, kind.engine)
     else:
         sql = scaled(digits, places)
     return Value(sql, kind, group_key=digits)
@@ -184,21 +187,22 @@ def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
         narrow, wide = (
             _rounded_ratio(
                 function,
-                f"CAST({dividend} AS {width}) * {divisor.denominator}",
+                Sql("CAST({} AS {}) * {}", dividend, width, compose.number(divisor.denominator)),
                 Fraction(divisor.numerator),
             )
             for width in ("BIGINT", "HUGEINT")
         )
         limit = 10**BIGINT_DIGITS // divisor.denominator
         return if_small(dividend, limit, narrow, wide)
-    remainder = f"{dividend} % {divisor.numerator}"
+    by, half = map(compose.number, (divisor.numerator, (divisor.numerator + 1) // 2))
+    remainder = Sql("{} % {}", dividend, by)
     correction = {
         "trunc": "",
-        "floor": f" - CAST({remainder} < 0 AS INTEGER)",
-        "ceil": f" + CAST({remainder} > 0 AS INTEGER)",
-        "round": f" + {remainder} // {(divisor.numerator + 1) // 2}",
+        "floor": Sql(" - CAST({} < 0 AS INTEGER)", remainder),
+        "ceil": Sql(" + CAST({} > 0 AS INTEGER)", remainder),
+        "round": Sql(" + {} // {}", remainder, half),
     }[function]
-    return f"({dividend} // {divisor.numerator}{correction})"
+    return Sql("({} // {}{})", dividend, by, correction)
 
 
 def divide_whole(left: Value, right: Value) -> Value:
@@ -208,17 +212,21 @@ def divide_whole(left: Value, right: Value) -> Value:
         raise refused("DIV with a floating-point operand", "use TRUNCATE(x / y, 0)")
     upper = _unscaled(a)
     if isinstance(b.constant, int) and 0 < (divisor := b.constant * 10**a.type.carried) < 2**63:
-        return Value(f"CAST({upper} // {divisor} AS BIGINT)", INTEGER)
+        return INTEGER.value("CAST({} // {} AS BIGINT)", upper, literal(divisor))
     if b.type.carried:
-        upper = f"CAST({upper} AS HUGEINT) * {10**b.type.carried}"
+        upper = Sql("CAST({} AS HUGEINT) * {}", upper, 10**b.type.carried)
     whole = f" // {10**a.type.carried}" if a.type.carried else ""
-    return Value(f"CAST({upper} // nullif({_unscaled(b)}, 0){whole} AS BIGINT)", INTEGER)
+    return INTEGER.value("CAST({} // nullif({}, 0){} AS BIGINT)", upper, _unscaled(b), whole)
 
 
 def scaled(digits: str, places: int) -> str:
     """Return SQL that divides the integer expression `digits` by `10 ** places`, as a decimal."""
-    whole = f"CAST({digits} AS DECIMAL(38,0))"
-    return f"({whole} * 0.{1:0{places}})" if places else whole
+    whole = Sql("CAST({} AS DECIMAL(38,0))", digits)
+    return Sql("({} * {})", whole, _unit(places)) if places else whole
+
+
+def _unit(places: int) -> str:
+    return f"0.{1:0{places}}"
 
 
 def _unscaled(number: Value) -> str:
@@ -226,15 +234,17 @@ def _unscaled(number: Value) -> str:
         return number.unscaled or number.sql
     wide = number.cast(decimal(0, number.type.carried))
     if number.type.carried > _WORD:  # multiplying would need twice as many digits
-        return f"CAST(replace({wide.cast(TEXT)}, '.', '') AS HUGEINT)"
+        return Sql("CAST(replace({}, '.', '') AS HUGEINT)", wide.cast(TEXT))
     scale = number.type.carried
     if not _is_narrow(number):
-        return f"CAST({wide} * {10**scale} AS HUGEINT)"
-    product = f"CAST({number} * {10**scale} AS BIGINT)"
+        return Sql("CAST({} * {} AS HUGEINT)", wide, 10**scale)
+    product = Sql("CAST({} * {} AS BIGINT)", number, 10**scale)
     if _precision(number) + scale <= BIGINT_DIGITS:
         return product
-    fits = f"abs({number}) < {10 ** (BIGINT_DIGITS - 2 * scale)}"
-    return f"CASE WHEN {fits} THEN {product} ELSE CAST({wide} * {10**scale} AS BIGINT) END"
+    fits = Sql("abs({}) < {}", number, 10 ** (BIGINT_DIGITS - 2 * scale))
+    return Sql(
+        "CASE WHEN {} THEN {} ELSE CAST({} * {} AS BIGINT) END", fits, product, wide, 10**scale
+    )
 
 
 def _precision(number: Value) -> int:
@@ -267,11 +277,11 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
         raise refused(f"rounding to {places} decimal places", "use at most 18 places")
     if number.kind is Kind.DOUBLE:
         scale_operator, unscale_operator = "*/" if places >= 0 else "/*"
-        shifted = f"{number} {scale_operator} 1e{abs(places)}"
-        whole = f"round_even({shifted}, 0)" if name == "round" else f"trunc({shifted})"
+        shifted = Sql("{} {} 1e{}", number, scale_operator, abs(places))
+        whole: str = Sql("round_even({}, 0)" if name == "round" else "trunc({})", shifted)
         if name == "round" and not places and number.is_repeatable:
-            return Value(ROUND_TO_EVEN.format(number), DOUBLE)
-        return Value(f"({whole} {unscale_operator} 1e{abs(places)})", DOUBLE)
+            return DOUBLE.value(ROUND_TO_EVEN, number)
+        return DOUBLE.value("({} {} 1e{})", whole, unscale_operator, abs(places))
     if number.kind is Kind.INTEGER and places >= 0:
         return number.cast(INTEGER)
     wide = number.cast(decimal(0, number.type.carried))
@@ -289,7 +299,7 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
     if name == "round" and 0 <= places < number.type.carried:
         rounded = number.quotient and _rounded_quotient(number.quotient, places)
         return rounded or rounded_to(number, kind)
-    return Value(f"{name}({wide}, {places})", kind).cast(kind)
+    return kind.value("{}({}, {})", name, wide, places).cast(kind)
 
 
 def _to_integral(name: str, value: Value) -> Value:
@@ -299,13 +309,13 @@ def _to_integral(name: str, value: Value) -> Value:
     if number.ratio:
         return Value(_rounded_ratio(name, *number.ratio), INTEGER).cast(INTEGER)
     if number.kind is Kind.DOUBLE:
-        return Value(f"{name}({number})", DOUBLE)
-    return number.narrowly(lambda x: Value(f"{name}({x})", x.type).cast(INTEGER))
+        return DOUBLE.value("{}({})", name, number)
+    return number.narrowly(lambda x: x.type.value("{}({})", name, x).cast(INTEGER))
 
 
 def _absolute(value: Value) -> Value:
     number = _wide(as_number(value))
-    return Value(f"abs({number})", number.type)
+    return number.type.value("abs({})", number)
 
 
 def _unary_function(name: str, domain: str, value: Value) -> Value:
@@ -315,7 +325,8 @@ def _unary_function(name: str, domain: str, value: Value) -> Value:
     as in MySQL.
     """
     x = as_double(value)
-    return Value(f"{name}({f'CASE WHEN {x} {domain} THEN {x} END' if domain else x})", DOUBLE)
+    valid = Sql("CASE WHEN {0} {1} THEN {0} END", x, domain) if domain else x
+    return DOUBLE.value("{}({})", name, valid)
 
 
 def _logarithm(first: Value, second: Value | None = None) -> Value:
@@ -324,7 +335,7 @@ def _logarithm(first: Value, second: Value | None = None) -> Value:
 
 
 def _binary_function(name: str, x: Value, y: Value) -> Value:
-    return Value(f"{name}({as_double(x)}, {as_double(y)})", DOUBLE)
+    return DOUBLE.value("{}({}, {})", name, as_double(x), as_double(y))
 
 
 _DOMAINS: Final = {
@@ -348,8 +359,8 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "PI": lambda: Value("pi()", DOUBLE),
     "POW": partial(_binary_function, "pow"),
     "POWER": partial(_binary_function, "pow"),
-    "RAND": lambda: Value("random()", DOUBLE),
+    "RAND": lambda: Value(RANDOM, DOUBLE),
     "ROUND": partial(_rounded, "round"),
-    "SIGN": lambda x: Value(f"sign({as_number(x)})", INTEGER),
+    "SIGN": lambda x: INTEGER.value("sign({})", as_number(x)),
     "TRUNCATE": partial(_rounded, "trunc"),
 }

@@ -14,6 +14,7 @@ from sqlglot import exp
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
 from accel_dask.sql import types as duckdb_types
+from accel_dask.sql.compose import Sql, concatenated, joined, listed, walk
 from accel_dask.sql.frontends.mysql import clauses, collations
 from accel_dask.sql.frontends.mysql.calls import compare
 from accel_dask.sql.frontends.mysql.coercions import MOMENT, as_number, as_shown, as_text, unified
@@ -38,6 +39,7 @@ from accel_dask.sql.frontends.mysql.values import (
     Kind,
     Type,
     Value,
+    clause,
     decimal,
     failure,
     literal,
@@ -132,8 +134,7 @@ class QueryTranslator:
             self.spend(sum(1 for _ in (node.parent or node).walk()))
             value = as_shown(value) if scope.rounding.stores(node) else value
         self.spend(len(value.sql) if len(value.sql) <= _MAX_EXPRESSION else _BUDGET + 1)
-        random_calls = value.sql.count("random()")
-        if random_calls > 1 and random_calls > clauses.count_calls(node, "RAND"):
+        if value.random_calls > 1 and value.random_calls > clauses.count_calls(node, "RAND"):
             raise refused(
                 "RAND() in this expression, because the translated query would draw several "
                 "random values instead of one",
@@ -160,7 +161,7 @@ class QueryTranslator:
         return value
 
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation:
-        prefix, scope = self._with(node, Scope(translator=self, outer=outer, ctes=outer.ctes))
+        ctes, scope = self._with(node, Scope(translator=self, outer=outer, ctes=outer.ctes))
         if isinstance(node, exp.Select):
             rows = self._select(node, scope, use)
         elif isinstance(node, exp.SetOperation):
@@ -172,51 +173,51 @@ class QueryTranslator:
         else:
             raise refused(f"{node.key.upper()} where a query is expected", "use a SELECT")
         self.spend(len(rows.sql))
-        return replace(rows, sql=prefix + rows.sql)
+        return replace(rows, sql=Sql("WITH {} {}", listed(ctes), rows.sql)) if ctes else rows
 
-    def _with(self, node: exp.Expr, scope: Scope) -> tuple[str, Scope]:
-        clause, parts = node.args.get("with_"), []
-        if clause is None:
-            return "", scope
-        only(clause, "expressions", "recursive")
+    def _with(self, node: exp.Expr, scope: Scope) -> tuple[list[str], Scope]:
+        with_, parts = node.args.get("with_"), list[str]()
+        if with_ is None:
+            return [], scope
+        only(with_, "expressions", "recursive")
         names: set[str] = set()
-        for cte in clause.expressions:
+        for cte in with_.expressions:
             only(cte, "this", "alias")
             if folded(cte.alias) in names:
                 raise InvalidQuery(
                     f"The name {cte.alias[:64]!r} is specified more than once in WITH."
                 )
             names.add(folded(cte.alias))
-            if clause.args.get("recursive") and _references(cte.this, cte.alias):
+            if with_.args.get("recursive") and _references(cte.this, cte.alias):
                 rows = self._recursive(cte, scope)
             else:
                 rows = _renamed(self.query(cte.this, scope, Use.TABLE), cte)
             name = f"w{next(self._numbers)}"
-            parts.append(f"{name} AS ({rows.sql})")
+            parts.append(Sql("{} AS ({})", name, rows.sql))
             scope = replace(
                 scope, ctes={**scope.ctes, folded(cte.alias): Relation(name, rows.columns)}
             )
-        return f"WITH {', '.join(parts)} ", scope
+        return parts, scope
 
     def _recursive(self, cte: exp.Expr, scope: Scope) -> Relation:
         """Translate a CTE that refers to itself. Its first SELECT determines the column types."""
         union, name = cte.this.unnest(), f"w{next(self._numbers)}"
         step, table = _recursive_step(union, cte.alias)
         first = _renamed(self.query(union.this, scope, Use.STORED), cte)
-        start = self._aliased(f"({first.sql})", first, "")
+        start = self._aliased(Sql("({})", first.sql), first, "")
         initial = [
             column._replace(value=_widened(column.value, constant))
             for column, constant in zip(
                 start.columns, first.constants or itertools.repeat(None), strict=False
             )
         ]
-        anchor = _projected([*initial, Named("", clauses.DEPTH, literal(0))], f" FROM {start.sql}")
+        anchor = _projected([*initial, Named("", clauses.DEPTH, literal(0))], " FROM ", start.sql)
         ctes = {**scope.ctes, folded(cte.alias): Relation(name, anchor.columns)}
         inner = Scope(translator=self, outer=scope.outer, ctes=ctes)
         rows = self._select(step, inner, Use.STORED, (table.alias_or_name, clauses.DEPTH))
         if len(rows.columns) != len(anchor.columns):
             raise InvalidQuery("The queries combined by UNION have different numbers of columns.")
-        source = self._aliased(f"({rows.sql})", rows, "")
+        source = self._aliased(Sql("({})", rows.sql), rows, "")
         *values, depth = (column.value for column in source.columns)
         following = [_assigned(value, to.value) for value, to in zip(values, initial, strict=True)]
         error = failure(
@@ -224,20 +225,20 @@ class QueryTranslator:
         )
         # UNION DISTINCT ends a cycle only if a repeated row also has the same depth.
         is_distinct = bool(union.args.get("distinct"))
-        next_depth = depth if is_distinct else Value(f"({depth} + 1)", INTEGER)
+        next_depth = depth if is_distinct else INTEGER.value("({} + 1)", depth)
         repeated = _projected(
             [Named("", "", value) for value in (*following, next_depth)],
-            f" FROM {source.sql} "
-            f"WHERE CASE WHEN {depth} < {_MAX_RECURSION} THEN TRUE ELSE {error} END",
+            clause("FROM", source.sql),
+            Sql(" WHERE CASE WHEN {} < {} THEN TRUE ELSE {} END", depth, _MAX_RECURSION, error),
         )
         result = self._aliased(name, Relation(name, anchor.columns[:-1]), "")
         final = (
             _grouped(result.columns, result.sql)
             if is_distinct
-            else _projected(result.columns, f" FROM {result.sql}")
+            else _projected(result.columns, " FROM ", result.sql)
         )
-        body = f"{anchor.sql} UNION {'' if is_distinct else 'ALL '}{repeated.sql}"
-        return replace(final, sql=f"WITH RECURSIVE {name} AS ({body}) {final.sql}")
+        body = Sql("{} UNION {}{}", anchor.sql, "" if is_distinct else "ALL ", repeated.sql)
+        return replace(final, sql=Sql("WITH RECURSIVE {} AS ({}) {}", name, body, final.sql))
 
     def _select(
         self, node: exp.Expr, scope: Scope, use: Use, extra: tuple[str, str] | None = None
@@ -270,19 +271,23 @@ class QueryTranslator:
             exact = clauses.selected(node, replace(scope, groups=groups, keys=unrounded), exact)
             scope = replace(scope, groups=groups)
         scope = replace(scope, aliases=_rounded(exact))
-        grouping = clauses.grouping(node, scope, keys, exact)
+        group_by, having, totals = clauses.grouping(node, scope, keys, exact)
         order = clauses.sort_keys(node, scope)
         if row_order := clauses.order_before_windows(node, scope, order):
             exact = clauses.selected(node, replace(scope, aliases=(), row_order=row_order))
-            if any(row_order.strip() in column.value.sql for column in exact):
+            if any(row_order in walk(column.value.sql) for column in exact):
                 # Rows that tie must be returned in the order in which the windows saw them.
-                order = [(Value(f"row_number() OVER ({row_order.strip()})", INTEGER), "ASC")]
-        # HAVING acts as WHERE
-        if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:
-            tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""
-        rest = source.sql and f" FROM {source.sql}"
-        rest += f" WHERE {' AND '.join(tests)}" if tests else ""
-        rest, limit = rest + grouping, clauses.limit(node, scope)
+                order = [(INTEGER.value("row_number() OVER (ORDER BY {})", row_order), "ASC")]
+        if not (group_by or scope.usage.has_aggregates):  # HAVING acts as WHERE
+            tests, having = [*tests, *having], []
+        rest = [
+            clause("FROM", source.sql),
+            clause("WHERE", joined(" AND ", tests)),
+            clause("GROUP BY", group_by),
+            clause("HAVING", joined(" AND ", having)),
+            clause("ORDER BY", totals),
+        ]
+        limit = clauses.limit(node, scope)
         outputs = _exported(node, exact, use, has_tables=bool(source.sql))
         if extra:
             outputs.append(Named("", "", scope.lookup(*extra)))
@@ -290,14 +295,15 @@ class QueryTranslator:
             only(distinct)
             if _has_spellings([output.value for output in outputs]):
                 return self._distinct(outputs, rest, order, limit)
-        rest += clauses.ordering(order, scope.aliases) + limit
-        rows = _projected(outputs, rest, "DISTINCT " if distinct else "")
-        if rest in {"", " LIMIT 1"} and all(output.value.is_constant for output in outputs):
+        rest.append(clause("ORDER BY", clauses.ordering(order, scope.aliases)))
+        rows = _projected(outputs, *rest, limit, is_distinct=bool(distinct))
+        is_one_row = not any(rest) and limit in {"", " LIMIT 1"}
+        if is_one_row and all(output.value.is_constant for output in outputs):
             return replace(rows, constants=tuple(output.value.constant for output in outputs))
         return rows
 
     def _distinct(
-        self, outputs: Sequence[Named], rest: str, order: Sequence[tuple[Value, str]], limit: str
+        self, outputs: list[Named], rest: list[str], order: Sequence[tuple[Value, str]], limit: str
     ) -> Relation:
         """Translate a SELECT DISTINCT that compares strings without regard to case.
 
@@ -305,14 +311,14 @@ class QueryTranslator:
         """
         selected = [output.value for output in outputs]
         hidden = [Named("", "", key) for key, _ in order if key not in selected]
-        rows = _projected([*outputs, *hidden], rest, "DISTINCT ")
-        source = self._aliased(f"({rows.sql})", rows, "")
+        rows = _projected([*outputs, *hidden], *rest, is_distinct=True)
+        source = self._aliased(Sql("({})", rows.sql), rows, "")
         values = [*selected, *(column.value for column in hidden)]
         keys = []
         for key, how in order:
             value = source.columns[values.index(key)].value
-            keys.append((replace(value, sql=f"min({value})"), how))
-        suffix = clauses.ordering(keys, ()) + limit
+            keys.append((replace(value, sql=Sql("min({})", value)), how))
+        suffix = clause("ORDER BY", clauses.ordering(keys, ())) + limit
         return _grouped(source.columns[: len(outputs)], source.sql, suffix)
 
     def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
@@ -326,19 +332,19 @@ class QueryTranslator:
             raise InvalidQuery(
                 f"The queries combined by {node.key.upper()} have different numbers of columns."
             )
-        sources = [self._aliased(f"({rows.sql})", rows, "") for rows in operands]
+        sources = [self._aliased(Sql("({})", rows.sql), rows, "") for rows in operands]
         common = [
             _stored([column.value for column in columns])
             for columns in zip(*(source.columns for source in sources), strict=True)
         ]
-        parts = []
+        parts: list[str] = []
         for index, (rows, source) in enumerate(zip(operands, sources, strict=True)):
             values = [converted[index] for converted, _ in common]
             if values == [column.value for column in source.columns]:
-                parts.append(f"({rows.sql})")
+                parts.append(Sql("({})", rows.sql))
             else:
                 outputs = [Named("", "", value) for value in values]
-                parts.append(_projected(outputs, f" FROM {source.sql}").sql)
+                parts.append(_projected(outputs, " FROM ", source.sql).sql)
         columns = tuple(
             Output(
                 column.name,
@@ -364,9 +370,9 @@ class QueryTranslator:
             is_chain = side is node.this and type(side) is type(
                 node
             )  # a chain needs no parentheses
-            sides.append(f"({sql})" if nested and not is_chain else sql)
+            sides.append(Sql("({})", sql) if nested and not is_chain else sql)
         is_distinct, is_union = node.args.get("distinct"), isinstance(node, exp.Union)
-        sql = f" {node.key.upper()}{'' if is_distinct else ' ALL'} ".join(sides)
+        sql = joined(f" {node.key.upper()}{'' if is_distinct else ' ALL'} ", sides)
         if not _has_spellings([column.value("") for column in columns]):
             return sql
         if is_union:
@@ -374,46 +380,44 @@ class QueryTranslator:
             is_repeated = isinstance(parent, exp.Union) and parent.args.get("distinct")
             if not is_distinct or is_repeated:
                 return sql
-            source = self._aliased(f"({sql})", Relation("", columns), "")
-            return f"({_grouped(source.columns, source.sql).sql})"
+            source = self._aliased(Sql("({})", sql), Relation("", columns), "")
+            return Sql("({})", _grouped(source.columns, source.sql).sql)
         if not is_distinct:
             raise refused(
                 f"{node.key.upper()} ALL of strings with a case-insensitive collation",
                 "omit ALL, or add COLLATE utf8mb4_bin to the strings",
             )
-        names = ", ".join(column.engine_name for column in columns)
-        sql = " UNION ALL ".join(
-            f"SELECT {names}, {n} AS side FROM ({side}) AS s" for n, side in enumerate(sides)
-        )
-        source = self._aliased(f"({sql})", Relation("", columns), "")
+        names = listed(column.engine_name for column in columns)
+        select = "SELECT {}, {} AS side FROM ({}) AS s"
+        sql = joined(" UNION ALL ", (Sql(select, names, *pair) for pair in enumerate(sides)))
+        source = self._aliased(Sql("({})", sql), Relation("", columns), "")
         test = "max(side) = 0" if isinstance(node, exp.Except) else "min(side) < max(side)"
         rows = _grouped(source.columns, source.sql, f" HAVING {test}", " FILTER (WHERE side = 0)")
-        return f"({rows.sql})"
+        return Sql("({})", rows.sql)
 
     def _modified(self, rows: Relation, node: exp.Expr, scope: Scope) -> Relation:
         """Apply the ORDER BY and LIMIT that follow a set operation or a parenthesized query."""
         if not any(node.args.get(name) for name in _MODIFIERS):
             return rows
-        source = self._aliased(f"({rows.sql})", rows, "")
+        source = self._aliased(Sql("({})", rows.sql), rows, "")
         scope = replace(scope, aliases=source.columns)
-        rest = clauses.ordering(clauses.sort_keys(node, scope), scope.aliases)
-        rest += clauses.limit(node, scope)
-        return _projected(source.columns, f" FROM {source.sql}{rest}")
+        order = clause("ORDER BY", clauses.ordering(clauses.sort_keys(node, scope), scope.aliases))
+        return _projected(source.columns, " FROM ", source.sql, order, clauses.limit(node, scope))
 
     def _from(self, node: exp.Expr, scope: Scope) -> _From:
-        clause, joins = node.args.get("from_"), node.args.get("joins") or ()
-        if clause is None or _is_dual(clause.this):
+        first, joins = node.args.get("from_"), node.args.get("joins") or ()
+        if first is None or _is_dual(first.this):
             if joins:
                 raise InvalidQuery("Syntax error: JOIN must follow a table.")
             return _From("", (), ())
-        groups = [self._table(clause.this, scope)]  # a comma has lower precedence than JOIN
+        groups = [self._table(first.this, scope)]  # a comma has lower precedence than JOIN
         for join in joins:
             if not _is_comma(join):
                 groups[-1] = self._join(groups[-1], join, scope)
             else:
                 groups.append(self._table(join.this, scope))
         return _From(
-            ", ".join(group.sql for group in groups),
+            joined(", ", (group.sql for group in groups)),
             [column for group in groups for column in group.columns],
             [column for group in groups for column in group.visible],
         )
@@ -428,7 +432,7 @@ class QueryTranslator:
             only(node, "this", "alias", "joins")
             if node.alias:
                 rows = _renamed(self.query(node.this, scope, Use.TABLE), node)
-                source = self._aliased(f"({rows.sql})", rows, node.alias)
+                source = self._aliased(Sql("({})", rows.sql), rows, node.alias)
             else:
                 source = self._table(node.this, scope)
         else:
@@ -442,7 +446,7 @@ class QueryTranslator:
             )
         for join in joins:
             source = self._join(source, join, scope)
-        return source._replace(sql=f"({source.sql})") if joins else source
+        return source._replace(sql=Sql("({})", source.sql)) if joins else source
 
     def _aliased(self, sql: str, rows: Relation, name: str) -> _From:
         alias, columns = f"t{next(self._numbers)}", []
@@ -455,9 +459,9 @@ class QueryTranslator:
             if value.kind is Kind.TEXT:
                 value = self._string_column(value, column)
             hidden = column.unrounded
-            unrounded = hidden and Value(f"{alias}.{hidden.engine_name}", hidden.type)
+            unrounded = hidden and hidden.value(alias)
             columns.append(Named(folded(name), column.name, value, column.subqueries, unrounded))
-        return _From(f"{sql} AS {alias}", columns, columns)
+        return _From(Sql("{} AS {}", sql, alias), columns, columns)
 
     def _string_column(self, value: Value, column: Output) -> Value:
         if column.collation is not None:
@@ -490,14 +494,13 @@ class QueryTranslator:
             first, second = (right, left) if join.side == "RIGHT" else (left, right)
             test, visible = _using(first, second, using, scope)
         elif on := join.args.get("on"):
-            test = " AND ".join(
-                clauses.conditions(on, replace(scope, columns=columns, visible=visible))
+            test = joined(
+                " AND ", clauses.conditions(on, replace(scope, columns=columns, visible=visible))
             )
         else:
             test = "TRUE"
-        return _From(
-            f"{left.sql} {join.side or 'INNER'} JOIN {right.sql} ON {test}", columns, visible
-        )
+        sql = Sql("{} {} JOIN {} ON {}", left.sql, join.side or "INNER", right.sql, test)
+        return _From(sql, columns, visible)
 
 
 def _rounded(outputs: Sequence[Named]) -> list[Named]:
@@ -564,14 +567,14 @@ def _grouped(
     If 'a' and 'A' count as equal, one of these spellings must be chosen for the result. `only_if`
     is an optional FILTER clause that limits the rows from which it is chosen.
     """
-    keys = ", ".join(column.value.distinct_key.sql for column in columns)
+    keys = listed(column.value.distinct_key.sql for column in columns)
     outputs = [
-        column._replace(value=replace(column.value, sql=f"min({column.value}){only_if}"))
+        column._replace(value=replace(column.value, sql=Sql("min({}){}", column.value, only_if)))
         if _has_spellings([column.value])
         else column
         for column in columns
     ]
-    return _projected(outputs, f" FROM {source} GROUP BY {keys}{suffix}")
+    return _projected(outputs, " FROM ", source, " GROUP BY ", keys, suffix)
 
 
 def _references(node: exp.Expr, name: str) -> list[exp.Table]:
@@ -587,7 +590,7 @@ def _recursive_step(union: exp.Expr, name: str) -> tuple[exp.Expr, exp.Table]:
         step is union
         or others
         or id(table.parent_select) != id(step)
-        or any(part.args.get(clause) for part in (union, step) for clause in _MODIFIERS)
+        or any(part.args.get(key) for part in (union, step) for key in _MODIFIERS)
         or step.args.get("group")
         or step.args.get("distinct")
         or has_aggregate(step)
@@ -670,25 +673,26 @@ def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[
         if a is None or b is None:
             raise InvalidQuery(f"Unknown column {name[:64]!r} in USING.")
         pairs[a] = b
-    test = " AND ".join(compare("=", a.value, b.value).sql for a, b in pairs.items())
+    test = joined(" AND ", (compare("=", a.value, b.value).sql for a, b in pairs.items()))
     merged = set(pairs.values())
     visible = sorted(first.visible, key=lambda column: column not in pairs)
     return test, [*visible, *(column for column in second.visible if column not in merged)]
 
 
-def _projected(outputs: Sequence[Named], rest: str, distinct: str = "") -> Relation:
+def _projected(outputs: Sequence[Named], *rest: str, is_distinct: bool = False) -> Relation:
     items, hidden_items, columns = [], [], []
     for n, (_, name, value, subqueries, unrounded, _) in enumerate(outputs, 1):
-        items.append(f"{value} AS c{n}")
+        items.append(Sql("{} AS c{}", value, n))
         hidden = Output(name, f"x{n}", unrounded.type) if unrounded else None
-        hidden_items += [f"{unrounded} AS x{n}"] if unrounded else []
+        hidden_items += [Sql("{} AS x{}", unrounded, n)] if unrounded else []
         example = value.example if re.fullmatch(MOMENT, value.example) else ""
         columns.append(
             Output(
                 name, f"c{n}", value.type, value.enum, subqueries, hidden, value.collation, example
             )
         )
-    return Relation(f"SELECT {distinct}{', '.join(items + hidden_items)}{rest}", tuple(columns))
+    keyword = "SELECT DISTINCT " if is_distinct else "SELECT "
+    return Relation(concatenated(keyword, listed(items + hidden_items), *rest), tuple(columns))
 
 
 def _renamed(rows: Relation, node: exp.Expr) -> Relation:

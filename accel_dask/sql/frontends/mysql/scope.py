@@ -15,7 +15,7 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.sql.frontends.mysql.groups import Groups
 from accel_dask.sql.frontends.mysql.rounding import Rounding, Use
-from accel_dask.sql.frontends.mysql.values import Collation, Constant, Type, Value
+from accel_dask.sql.frontends.mysql.values import Collation, Constant, Reference, Type, Value
 from accel_dask.sql.lexer.fingerprint import LiteralValue
 
 
@@ -60,7 +60,7 @@ class Output(NamedTuple):
 
     def value(self, table: str) -> Value:
         """Return a reference to this column of the query whose alias is `table`."""
-        sql = f"{table}.{self.engine_name}"
+        sql = Reference("{}.{}", table, self.engine_name)
         return Value(
             sql, self.type, example=self.example, collation=self.collation or Collation.DEFAULT
         )
@@ -173,7 +173,7 @@ class Scope(Struct, frozen=True, kw_only=True):
     by the string, this shortcut is invalid, because `d` is not in GROUP BY.
     """
     row_order: str = ""
-    """The ORDER BY clause that sorts the rows before the window functions see them, if any."""
+    """The keys that sort the rows before the window functions see them, if any."""
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
     """Whether the current clause allows aggregates over this SELECT's rows."""

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.sql import types as duckdb_types
+from accel_dask.sql.compose import Sql, joined, string
 from accel_dask.sql.frontends.mysql import collations
 from accel_dask.sql.frontends.mysql.coercions import (
     as_bytes,
@@ -82,9 +83,9 @@ def _matched(value: Value, pattern: Value) -> tuple[Value, Value]:
 def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
     value, pattern = _matched(value, pattern)
     is_plain = isinstance(pattern.constant, str) and escape not in pattern.constant
-    suffix = "" if is_plain else f" ESCAPE {literal(escape)}"  # faster in DuckDB without ESCAPE
+    suffix = "" if is_plain else " ESCAPE " + string(escape)  # faster in DuckDB without ESCAPE
     if not collations.ignores_case([value, pattern]):
-        return Value(f"({value} LIKE {pattern}{suffix})", BOOLEAN)
+        return BOOLEAN.value("({} LIKE {}{})", value, pattern, suffix)
     if escape.lower() != escape.upper():
         raise refused("a letter as the ESCAPE character", "use a character such as !")
 
@@ -93,16 +94,14 @@ def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
             collations.as_matched(x, pattern, strips_accents=strips_accents)
             for x in (value, pattern)
         )
-        return f"({text} LIKE {wanted}{suffix})"
+        return Sql("({} LIKE {}{})", text, wanted, suffix)
 
     if pattern.is_constant:
         is_latin_or_greek = collations.is_latin_or_greek(str(pattern.constant))
         return Value(test(strips_accents=is_latin_or_greek), BOOLEAN)
-    return Value(
-        f"CASE WHEN regexp_matches({pattern}, {literal(collations.HAS_OTHER_SCRIPT)}) "
-        f"THEN {test(strips_accents=False)} ELSE {test(strips_accents=True)} END",
-        BOOLEAN,
-    )
+    has_other_script = Sql("regexp_matches({}, {})", pattern, string(collations.HAS_OTHER_SCRIPT))
+    exact, stripped = test(strips_accents=False), test(strips_accents=True)
+    return BOOLEAN.value("CASE WHEN {} THEN {} ELSE {} END", has_other_script, exact, stripped)
 
 
 def _regular_expression(value: Value, pattern: Value) -> tuple[Value, Value]:
@@ -132,7 +131,7 @@ def _as_re2(piece: str) -> str:
 
 def regexp(value: Value, pattern: Value) -> Value:
     text, wanted = _regular_expression(value, pattern)
-    return Value(f"regexp_matches({text}, {wanted})", BOOLEAN)
+    return BOOLEAN.value("regexp_matches({}, {})", text, wanted)
 
 
 def _with_exact_end(result: Value, text: Value, pattern: Value) -> Value:
@@ -145,14 +144,14 @@ def _with_exact_end(result: Value, text: Value, pattern: Value) -> Value:
         return result
     return guarded(
         result,
-        f"regexp_matches({text}, '[{_LINE_ENDS}]$')",
+        Sql("regexp_matches({}, '[{}]$')", text, _LINE_ENDS),
         "a pattern with $ was applied to a string that ends in a line break; TRIM the line break",
     )
 
 
 def _regexp_substring(value: Value, pattern: Value) -> Value:
     text, wanted = _regular_expression(value, pattern)
-    sql = f"CASE WHEN regexp_matches({text}, {wanted}) THEN regexp_extract({text}, {wanted}) END"
+    sql = Sql("CASE WHEN regexp_matches({0}, {1}) THEN regexp_extract({0}, {1}) END", text, wanted)
     return _with_exact_end(Value(sql, TEXT), text, wanted)
 
 
@@ -164,10 +163,10 @@ def _regexp_replace(value: Value, pattern: Value, replacement: Value) -> Value:
             "this replacement in REGEXP_REPLACE", "use plain text, and $1 to $9 for groups"
         )
     new = literal(written.replace("$", "\\"))
-    result = Value(f"regexp_replace({text}, {wanted}, {new}, 'g')", TEXT)
+    result = TEXT.value("regexp_replace({}, {}, {}, 'g')", text, wanted, new)
     if written:  # unlike ICU, RE2 skips an empty match that follows another match
         message = "the pattern of REGEXP_REPLACE matches an empty string; use + instead of *"
-        result = guarded(result, f"regexp_matches('', {wanted})", message)
+        result = guarded(result, Sql("regexp_matches('', {})", wanted), message)
     return _with_exact_end(result, text, wanted)
 
 
@@ -175,12 +174,12 @@ def trim(side: str, value: Value, removed: Value = _SPACE) -> Value:
     text, piece = as_text(value), constant_text(removed, "a TRIM string")
     if len(piece) == 1:
         name = {"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim")
-        return Value(f"{name}({text}, {removed})", TEXT)
+        return TEXT.value("{}({}, {})", name, text, removed)
     if not piece or _overlaps_itself(piece):
         raise refused(f"removing the string {piece[:20]!r} with TRIM", "use REPLACE or SUBSTRING")
     run = "(?:" + "".join(rf"\x{{{ord(letter):x}}}" for letter in piece) + ")+"
     pattern = {"LEADING": f"^{run}", "TRAILING": f"{run}$"}.get(side, f"^{run}|{run}$")
-    return Value(f"regexp_replace({text}, '{pattern}', '', 'g')", TEXT)
+    return TEXT.value("regexp_replace({}, {}, '', 'g')", text, string(pattern))
 
 
 def _overlaps_itself(text: str) -> bool:
@@ -190,29 +189,29 @@ def _overlaps_itself(text: str) -> bool:
 
 def _repeat(value: Value, count: Value) -> Value:
     number, text = as_integer(count), as_text(value)
-    spaces = f"left(rpad('', {_MAX_REPEATS}, ' '), {_count(number)})"
-    result = Value(spaces if text.constant == " " else f"replace({spaces}, ' ', {text})", TEXT)
+    spaces = Sql("left(rpad('', {}, ' '), {})", _MAX_REPEATS, _count(number))
+    result = TEXT.value("{0}" if text.constant == " " else "replace({0}, ' ', {1})", spaces, text)
     message = f"REPEAT and SPACE are limited to {_MAX_REPEATS} repetitions; use a smaller count"
-    return guarded(result, f"{number} > {_MAX_REPEATS}", message)
+    return guarded(result, Sql("{} > {}", number, _MAX_REPEATS), message)
 
 
 def _reverse(value: Value) -> Value:
     text = as_text(value)
     # Outside ASCII, DuckDB's reverse() keeps combining characters with their base character.
-    characters = f"array_to_string(list_reverse(string_split({text}, '')), '')"
-    is_ascii = f"strlen({text}) = length({text})"
-    return Value(f"CASE WHEN {is_ascii} THEN reverse({text}) ELSE {characters} END", TEXT)
+    characters = Sql("array_to_string(list_reverse(string_split({}, '')), '')", text)
+    is_ascii = Sql("strlen({0}) = length({0})", text)
+    return TEXT.value("CASE WHEN {} THEN reverse({}) ELSE {} END", is_ascii, text, characters)
 
 
 def _find_in_set(value: Value, items: Value) -> Value:
     wanted, text = as_text(value), as_text(items)
-    parts = f"string_split(nullif({text}, ''), ',')"
+    parts = Sql("string_split(nullif({}, ''), ',')", text)
     if collations.ignores_case([wanted, text]):
-        parts = f"list_transform({parts}, lambda item: {Value('item', TEXT).collation_key})"
+        parts = Sql("list_transform({}, lambda item: {})", parts, Value("item", TEXT).collation_key)
         wanted = wanted.collation_key
-    position = f"coalesce(list_position({parts}, {wanted}), 0)"
-    return Value(
-        f"CASE WHEN {wanted} IS NOT NULL AND {text} IS NOT NULL THEN {position} END", INTEGER
+    position = Sql("coalesce(list_position({}, {}), 0)", parts, wanted)
+    return INTEGER.value(
+        "CASE WHEN {} IS NOT NULL AND {} IS NOT NULL THEN {} END", wanted, text, position
     )
 
 
@@ -222,30 +221,32 @@ def _format(value: Value, digits: Value) -> Value:
         as_number(value),
         max(constant_integer(digits, "a number of decimal places"), 0),
     )
+    style = string(f"{{:,.{places}f}}")
     if number.kind is Kind.DOUBLE:
         rounded = NUMERIC["ROUND"](number, literal(places))
-        return Value(f"format('{{:,.{places}f}}', {rounded})", TEXT, has_one_spelling=True)
+        return Value(Sql("format({}, {})", style, rounded), TEXT, has_one_spelling=True)
     if number.kind is Kind.INTEGER:
         zeros = literal(f"{0:.{decimal(places).places}f}"[1:])
-        return Value(f"(format('{{:,}}', {number}) || {zeros})", TEXT, has_one_spelling=True)
+        sql = Sql("(format('{{:,}}', {}) || {})", number, zeros)
+        return Value(sql, TEXT, has_one_spelling=True)
     exact = number.cast(decimal(places))
     # DuckDB formats a decimal as a double, which is exact up to 15 digits.
     size = duckdb_types.Type.of(number.type.engine)
     is_decimal = size.kind is duckdb_types.Kind.DECIMAL
     if is_decimal and size.precision - size.scale + places < 15 and size.scale <= places:
-        sql = f"format('{{:,.{places}f}}', CAST({number} AS DOUBLE))"
+        sql = Sql("format({}, CAST({} AS DOUBLE))", style, number)
         return Value(sql, TEXT, has_one_spelling=True)
-    sign = f"CASE WHEN {exact} < 0 THEN '-' ELSE '' END"
-    whole = f"format('{{:,}}', CAST(trunc(abs({exact})) AS BIGINT))"
-    fraction = f" || right({exact.cast(TEXT)}, {places + 1})" if places else ""
-    return Value(f"({sign} || {whole}{fraction})", TEXT, has_one_spelling=True)
+    sign = Sql("CASE WHEN {} < 0 THEN '-' ELSE '' END", exact)
+    whole = Sql("format('{{:,}}', CAST(trunc(abs({})) AS BIGINT))", exact)
+    fraction = Sql(" || right({}, {})", exact.cast(TEXT), places + 1) if places else ""
+    return Value(Sql("({} || {}{})", sign, whole, fraction), TEXT, has_one_spelling=True)
 
 
 def _first_byte(value: Value) -> Value:
-    sql = f"CAST('0x0' || left(hex({as_bytes(value)}), 2) AS BIGINT)"
+    sql = Sql("CAST('0x0' || left(hex({}), 2) AS BIGINT)", as_bytes(value))
     if value.kind is Kind.TEXT:
-        code = f"ascii({value.cast(TEXT)})"
-        sql = f"CASE WHEN {code} < 128 THEN {code} ELSE {sql} END"
+        code = Sql("ascii({})", value.cast(TEXT))
+        sql = Sql("CASE WHEN {0} < 128 THEN {0} ELSE {1} END", code, sql)
     return Value(sql, INTEGER)
 
 
@@ -255,7 +256,7 @@ def _concat(first: Value, *others: Value) -> Value:
         return literal("".join(str(part.constant) for part in parts))
     example = "".join(map(_example, (first, *others)))
     # The || operator is used because DuckDB's concat() skips NULL.
-    sql = f"({' || '.join(map(str, parts))})"
+    sql = Sql("({})", joined(" || ", map(str, parts)))
     formatted = _with_suffix(*parts)
     return Value(
         sql, TEXT, example=example[:100], formatted=formatted, has_one_spelling=bool(formatted)
@@ -288,17 +289,18 @@ def _count(value: Value) -> str:
     """
     count = as_integer(value)
     if isinstance(count.constant, int):
-        return str(max(count.constant, 0))
-    return f"CASE WHEN {count} < 0 THEN 0 ELSE {count} END"
+        return literal(max(count.constant, 0)).sql
+    return Sql("CASE WHEN {0} < 0 THEN 0 ELSE {0} END", count)
 
 
 def _substring(value: Value, position: Value, length: Value | None = None) -> Value:
     text, start = as_text(value), as_integer(position)
     first = start.sql
     if not (isinstance(start.constant, int) and start.constant > 0):
-        size = f"length({text})"
-        first = f"CASE WHEN {start} = 0 OR {start} + {size} < 0 THEN {size} + 1 ELSE {start} END"
-    return Value(f"substring({text}, {first}{f', {_count(length)}' if length else ''})", TEXT)
+        size = Sql("length({})", text)
+        first = Sql("CASE WHEN {0} = 0 OR {0} + {1} < 0 THEN {1} + 1 ELSE {0} END", start, size)
+    rest = Sql(", {}", _count(length)) if length else ""
+    return TEXT.value("substring({}, {}{})", text, first, rest)
 
 
 def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
@@ -308,15 +310,15 @@ def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
             f"SUBSTRING_INDEX with the delimiter {separator[:20]!r}",
             "REPLACE the delimiter with a single character first",
         )
-    pieces = f"string_split({as_text(value)}, {delimiter})"
+    pieces = Sql("string_split({}, {})", as_text(value), delimiter)
     first, last = (
-        f"array_to_string(list_slice({pieces}, {bounds}), {delimiter})"
-        for bounds in (f"1, {number}", f"{number}, -1")
+        Sql("array_to_string(list_slice({}, {}), {})", pieces, bounds, delimiter)
+        for bounds in (Sql("1, {}", number), Sql("{}, -1", number))
     )
     if isinstance(number.constant, int) and number.constant:
         return Value(first if number.constant > 0 else last, TEXT)
-    empty = f"WHEN {number} = 0 THEN left({as_text(value)}, 0)"
-    return Value(f"CASE {empty} WHEN {number} > 0 THEN {first} ELSE {last} END", TEXT)
+    empty = Sql("WHEN {} = 0 THEN left({}, 0)", number, as_text(value))
+    return TEXT.value("CASE {} WHEN {} > 0 THEN {} ELSE {} END", empty, number, first, last)
 
 
 def _position(value: Value, part: Value) -> Value:
@@ -324,7 +326,7 @@ def _position(value: Value, part: Value) -> Value:
     text, wanted = as_text(value), as_text(part)
     if collations.ignores_case([text, wanted]):
         text, wanted = text.lowercase, wanted.lowercase
-    return Value(f"strpos({text}, {wanted})", INTEGER)
+    return INTEGER.value("strpos({}, {})", text, wanted)
 
 
 def _locate(part: Value, value: Value, start: Value | None = None) -> Value:
@@ -333,13 +335,15 @@ def _locate(part: Value, value: Value, start: Value | None = None) -> Value:
     first, text = as_integer(start), as_text(value)
     rest = replace(_substring(text, first), collation=text.collation)
     found = _position(rest, part)
-    is_inside = f"{first} BETWEEN 1 AND length({text}) + 1"
-    skipped, wanted = f"{first} - 1", as_text(part)
+    is_inside = Sql("{} BETWEEN 1 AND length({}) + 1", first, text)
+    skipped, wanted = Sql("{} - 1", first), as_text(part)
     if not wanted.constant:
         # MySQL counts bytes, not characters, for the position of an empty string.
-        size = f"strlen({_substring(text, literal(1), Value(f'({skipped})', INTEGER))})"
-        skipped = f"CASE WHEN length({wanted}) = 0 THEN {size} ELSE {skipped} END"
-    return Value(f"(({found} + {skipped}) * CAST({found} > 0 AND {is_inside} AS BIGINT))", INTEGER)
+        size = Sql("strlen({})", _substring(text, literal(1), INTEGER.value("({})", skipped)))
+        skipped = Sql("CASE WHEN length({}) = 0 THEN {} ELSE {} END", wanted, size, skipped)
+    return INTEGER.value(
+        "(({0} + {1}) * CAST({0} > 0 AND {2} AS BIGINT))", found, skipped, is_inside
+    )
 
 
 def _sha2(value: Value, bits: Value) -> Value:
@@ -359,19 +363,17 @@ def _pad(form: str, value: Value, length: Value, filler: Value) -> Value:
     if width < 0:
         return null_of(value)
     text, full = as_text(value), literal((piece[:width] * width)[:width])
-    padding = f"left({full}, greatest({width} - length({text}), 0))"
-    return Value(f"left({form.format(text=text, padding=padding)}, {width})", TEXT)
+    padding = Sql("left({}, greatest({} - length({}), 0))", full, literal(width), text)
+    return TEXT.value("left({}, {})", Sql(form, text=text, padding=padding), literal(width))
 
 
 def _hexadecimal(value: Value) -> Value:
-    return Value(
-        f"hex({as_bytes(value) if value.kind in {Kind.TEXT, Kind.BYTES} else as_integer(value)})",
-        TEXT,
-    )
+    is_string = value.kind in {Kind.TEXT, Kind.BYTES}
+    return TEXT.value("hex({})", as_bytes(value) if is_string else as_integer(value))
 
 
 def _string_function(form: str, value: Value) -> Value:
-    return Value(form.format(as_text(value)), TEXT)
+    return TEXT.value(form, as_text(value))
 
 
 def _change_case(convert: Callable[[str], str], form: str, value: Value) -> Value:
@@ -383,10 +385,10 @@ def _change_case(convert: Callable[[str], str], form: str, value: Value) -> Valu
 
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **dict.fromkeys(
-        ["CHAR_LENGTH", "CHARACTER_LENGTH"], lambda x: Value(f"length({as_text(x)})", INTEGER)
+        ["CHAR_LENGTH", "CHARACTER_LENGTH"], lambda x: INTEGER.value("length({})", as_text(x))
     ),
     **dict.fromkeys(
-        ["LENGTH", "OCTET_LENGTH"], lambda x: Value(f"octet_length({as_bytes(x)})", INTEGER)
+        ["LENGTH", "OCTET_LENGTH"], lambda x: INTEGER.value("octet_length({})", as_bytes(x))
     ),
     **dict.fromkeys(["LOWER", "LCASE"], partial(_change_case, str.lower, "lower({})")),
     **dict.fromkeys(
@@ -399,7 +401,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "FORMAT": _format,
     "HEX": _hexadecimal,
     "INSTR": _position,
-    "LEFT": lambda x, n: Value(f"left({as_text(x)}, {_count(n)})", TEXT),
+    "LEFT": lambda x, n: TEXT.value("left({}, {})", as_text(x), _count(n)),
     "LOCATE": _locate,
     "LPAD": partial(_pad, "{padding} || {text}"),
     "LTRIM": lambda x: trim("LEADING", x),
@@ -410,8 +412,10 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "REPEAT": _repeat,
     "REVERSE": _reverse,
     "SPACE": partial(_repeat, _SPACE),
-    "REPLACE": lambda x, a, b: Value(f"replace({as_text(x)}, {as_text(a)}, {as_text(b)})", TEXT),
-    "RIGHT": lambda x, n: Value(f"right({as_text(x)}, {_count(n)})", TEXT),
+    "REPLACE": lambda x, a, b: TEXT.value(
+        "replace({}, {}, {})", as_text(x), as_text(a), as_text(b)
+    ),
+    "RIGHT": lambda x, n: TEXT.value("right({}, {})", as_text(x), _count(n)),
     "RPAD": partial(_pad, "{text} || {padding}"),
     "RTRIM": lambda x: trim("TRAILING", x),
     "SHA1": partial(_string_function, "sha1({})"),

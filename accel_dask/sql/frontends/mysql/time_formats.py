@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.mysql.coercions import as_text, checked, read_moment
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.times import from_unixtime, time_of, week, year_week
@@ -31,6 +32,10 @@ _STRFTIME: Final = {
     "%m": "%m", "%p": "%p", "%r": "%I:%M:%S %p", "%S": "%S", "%s": "%S", "%T": "%H:%M:%S",
     "%W": "%A", "%w": "%w", "%Y": "%Y", "%y": "%y", "%%": "%%",
 }  # fmt: skip
+_ORDINAL: Final = (
+    "{0} || CASE WHEN {0} IN (1, 21, 31) THEN 'st' WHEN {0} IN (2, 22) THEN 'nd' "
+    "WHEN {0} IN (3, 23) THEN 'rd' ELSE 'th' END"
+)
 _WEEK_MODES: Final = {"%U": 0, "%u": 1, "%V": 2, "%v": 3, "%X": 2, "%x": 3}
 _HALF_DAY_HOURS: Final = frozenset(["%h", "%I", "%l"])
 _TIME_SPECIFIERS: Final = _HALF_DAY_HOURS | {"%H", "%k", "%i", "%s", "%S", "%T", "%f", "%p", "%r"}
@@ -103,23 +108,19 @@ def _date_format(value: Value, form: Value) -> Value:
         return literal(moment.constant.strftime(_strftime(written)))
     for run in re.findall(r"%[DUuVvXx]|(?:[^%]|%[^DUuVvXx]|%\Z)+", written):
         if run == "%D":
-            day = f"day({moment})"
-            parts.append(
-                f"{day} || CASE WHEN {day} IN (1, 21, 31) THEN 'st' "
-                f"WHEN {day} IN (2, 22) THEN 'nd' WHEN {day} IN (3, 23) THEN 'rd' ELSE 'th' END"
-            )
+            parts.append(Sql(_ORDINAL, Sql("day({})", moment)))
         elif run not in _WEEK_MODES:
-            parts.append(f"strftime({moment}, {literal(_strftime(run))})")
+            parts.append(Sql("strftime({}, {})", moment, literal(_strftime(run))))
         elif run in {"%X", "%x"}:
             parts.append(
-                f"right('000' || ({year_week(moment, literal(_WEEK_MODES[run]))} // 100), 4)"
+                Sql("right('000' || ({} // 100), 4)", year_week(moment, literal(_WEEK_MODES[run])))
             )
         else:
-            parts.append(f"right('0' || {week(moment, literal(_WEEK_MODES[run]))}, 2)")
+            parts.append(Sql("right('0' || {}, 2)", week(moment, literal(_WEEK_MODES[run]))))
     example = dt.date(2001, 1, 1).strftime(_strftime(written)) if is_plain else ""
     if not parts:
         return null_of(value)
-    sql = f"({' || '.join(parts)})"
+    sql = Sql("({})", joined(" || ", parts))
     return Value(sql, TEXT, example=example, formatted=(moment, written), has_one_spelling=True)
 
 
@@ -129,7 +130,7 @@ def _time_format(value: Value, form: Value) -> Value:
             "this format string in TIME_FORMAT",
             "use only %H, %h, %i, %s, %f and %p, or use DATE_FORMAT",
         )
-    return _date_format(Value(f"(DATE '2000-01-01' + {time_of(value)})", datetime(6)), form)
+    return _date_format(datetime(6).value("(DATE '2000-01-01' + {})", time_of(value)), form)
 
 
 def _str_to_date(value: Value, form: Value) -> Value:
@@ -157,23 +158,23 @@ def _str_to_date(value: Value, form: Value) -> Value:
     if text.formatted and (unit := _TRUNCATIONS.get((text.formatted[1], written))):
         source = text.formatted[0]
         if source.type.engine != "TIMESTAMP_NS":  # date_trunc would round it to microseconds first
-            start = f"date_trunc('{unit}', {source})"
-            return Value(f"CAST({start} AS {kind.engine})", kind, group_key=start)
+            start = Sql("date_trunc('{}', {})", unit, source)
+            return Value(Sql("CAST({} AS {})", start, kind.engine), kind, group_key=start)
     pattern, duckdb_format = "".join(_READ_PATTERNS[piece] for piece in pieces), _strftime(written)
     if isinstance(text.constant, str) and len(pieces) < 16 and re.fullmatch(pattern, text.constant):
         with contextlib.suppress(ValueError, re.error):  # a constant lets the planner prune shards
             moment = dt.datetime.strptime(text.constant, duckdb_format)  # noqa: DTZ007
             return replace(literal(moment.date() if kind == DATE else moment), type=kind)
     text = checked(text, pattern, is_strict=False)
-    return Value(f"strptime({text}, {literal(duckdb_format)})", kind).cast(kind)
+    return kind.value("strptime({}, {})", text, literal(duckdb_format)).cast(kind)
 
 
 def _week_start(text: Value, weekday: str, january: int) -> Value:
     text = checked(text, f"[0-9]{{4}}(?:0[1-9]|[1-4][0-9]|5[0-3]) {weekday}")
-    number = f"CAST(left({text}, 6) AS INTEGER)"
-    day = f"make_date({number} // 100, 1, {january})"
-    passed = f"dayofweek({day})" if weekday == "Sunday" else f"(isodow({day}) - 1)"
-    return Value(f"({day} + CAST(({number} % 100 - 1) * 7 - {passed} AS INTEGER))", DATE)
+    number = Sql("CAST(left({}, 6) AS INTEGER)", text)
+    day = Sql("make_date({} // 100, 1, {})", number, january)
+    passed = Sql("dayofweek({})", day) if weekday == "Sunday" else Sql("(isodow({}) - 1)", day)
+    return DATE.value("({} + CAST(({} % 100 - 1) * 7 - {} AS INTEGER))", day, number, passed)
 
 
 def _from_unixtime(value: Value, form: Value | None = None) -> Value:

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.mysql.coercions import (
     CLOCK,
     as_datetime,
@@ -79,9 +80,11 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
             "SIGNED) if necessary",
         )
     if value.kind is Kind.TIME and unit in {"HOUR", "MINUTE", "SECOND"}:
-        length = f"({_microseconds(value)} {sign} {count.cast(INTEGER)} * {_MICROSECONDS[unit]})"
+        length = Sql(
+            "({} {} {} * {})", _microseconds(value), sign, count.cast(INTEGER), _MICROSECONDS[unit]
+        )
         return duration(
-            f"CASE WHEN abs({length}) <= {_MAX_DURATION} THEN {length} END", value.type.places
+            Sql("CASE WHEN abs({0}) <= {1} THEN {0} END", length, _MAX_DURATION), value.type.places
         )
     if value.kind is Kind.TEXT and not value.is_constant and not has_date_format(value):
         return _shifted_string(value, sign, amount, unit)
@@ -94,8 +97,8 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
         with contextlib.suppress(ValueError, OverflowError):
             steps = count.constant if sign == "+" else -count.constant
             return replace(literal(_add_units(start.constant, steps, unit)), type=kind)
-    interval = f"to_{unit.lower()}s({count})"
-    return Value(f"({start} {sign} {interval})", kind).cast(kind)
+    interval = Sql("to_{}s({})", unit.lower(), count)
+    return kind.value("({} {} {})", start, sign, interval).cast(kind)
 
 
 def _shifted_string(text: Value, sign: str, amount: Value, unit: str) -> Value:
@@ -103,9 +106,9 @@ def _shifted_string(text: Value, sign: str, amount: Value, unit: str) -> Value:
     if unit == "MICROSECOND":
         raise refused("adding microseconds to a string", "use CAST(x AS DATETIME(6))")
     written = as_text(shifted(read_moment(text), sign, amount, unit))
-    date = f"WHEN NOT contains({text}, ':') THEN 10 " if unit in _DATE_UNITS else ""
-    length = f"CASE {date}WHEN regexp_matches({text}, '[.]0*[1-9]') THEN 26 ELSE 19 END"
-    return Value(f"left({written}, {length})", TEXT)
+    date = Sql("WHEN NOT contains({}, ':') THEN 10 ", text) if unit in _DATE_UNITS else ""
+    length = Sql("CASE {}WHEN regexp_matches({}, '[.]0*[1-9]') THEN 26 ELSE 19 END", date, text)
+    return TEXT.value("left({}, {})", written, length)
 
 
 def _add_units(start: dt.date, count: int, unit: str) -> dt.date:
@@ -118,18 +121,18 @@ def _add_units(start: dt.date, count: int, unit: str) -> dt.date:
 def difference(unit: str, first: Value, last: Value) -> Value:
     """Translate TIMESTAMPDIFF, which counts the complete units between two datetimes."""
     if first.kind is last.kind is Kind.TIME:  # MySQL puts both times on the current date
-        first, last = (Value(f"(DATE '2000-01-01' + {x})", datetime(6)) for x in (first, last))
+        first, last = (datetime(6).value("(DATE '2000-01-01' + {})", x) for x in (first, last))
     a, b = as_datetime(read_moment(first)), as_datetime(read_moment(last))
     if unit in _MICROSECONDS:
-        return Value(f"((epoch_us({b}) - epoch_us({a})) // {_MICROSECONDS[unit]})", INTEGER)
+        return INTEGER.value("((epoch_us({}) - epoch_us({})) // {})", b, a, _MICROSECONDS[unit])
     # Count every month as 32 days, so that one division gives the number of whole months.
     month = 32 * _MICROSECONDS["DAY"]
 
     def place(x: Value) -> str:
-        within = f"epoch_us({x}) - epoch_us(date_trunc('month', {x}))"
-        return f"((year({x}) * 12 + month({x})) * {month} + {within})"
+        within = Sql("epoch_us({0}) - epoch_us(date_trunc('month', {0}))", x)
+        return Sql("((year({0}) * 12 + month({0})) * {1} + {2})", x, month, within)
 
-    return Value(f"(({place(b)} - {place(a)}) // {month * _MONTHS[unit]})", INTEGER)
+    return INTEGER.value("(({} - {}) // {})", place(b), place(a), month * _MONTHS[unit])
 
 
 def date_of(value: Value) -> Value:
@@ -166,31 +169,31 @@ def _deciding_day(day: Value, mode: int) -> str:
     A week can span two years. MySQL then uses the year of either the first or the fourth day of the
     week, depending on `mode`. `day` is any date in the week.
     """
-    passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
-    return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"
+    passed = Sql("isodow({}) - 1", day) if mode % 2 else Sql("dayofweek({})", day)
+    return Sql("({} - CAST({} AS INTEGER) + {})", day, passed, 3 if mode in {1, 3, 4, 6} else 0)
 
 
 def week(value: Value, mode: Value = _ZERO) -> Value:
     day, number = date_of(value), _week_mode(mode)
     deciding = _deciding_day(day, number)
     if number & 2:  # weeks 1 to 53 of the year to which the week belongs
-        return Value(f"((dayofyear({deciding}) + 6) // 7)", INTEGER)
-    return Value(f"(({deciding} - make_date(year({day}), 1, 1) + 7) // 7)", INTEGER)
+        return INTEGER.value("((dayofyear({}) + 6) // 7)", deciding)
+    return INTEGER.value("(({} - make_date(year({}), 1, 1) + 7) // 7)", deciding, day)
 
 
 def year_week(value: Value, mode: Value = _ZERO) -> Value:
     deciding = _deciding_day(date_of(value), _week_mode(mode))
-    sql = f"(year({deciding}) * 100 + (dayofyear({deciding}) + 6) // 7)"
+    sql = Sql("(year({0}) * 100 + (dayofyear({0}) + 6) // 7)", deciding)
     return Value(sql, INTEGER, group_key=deciding)
 
 
 def _unix_timestamp(value: Value) -> Value:
     moment = read_moment(value)
-    places, micros = moment.type.places, f"epoch_us({moment})"
+    places, micros = moment.type.places, Sql("epoch_us({})", moment)
     # MySQL returns 0 outside this range. A multiplication is cheaper than a CASE.
-    is_in_range = f"CAST({micros} BETWEEN 1000000 AND {_LAST_SECOND}999999 AS BIGINT)"
+    is_in_range = Sql("CAST({} BETWEEN 1000000 AND {}999999 AS BIGINT)", micros, _LAST_SECOND)
     division = f" // {10 ** (6 - places)}" if places < 6 else ""
-    digits = f"({micros} * {is_in_range}{division})"
+    digits = Sql("({} * {}{})", micros, is_in_range, division)
     if not places:
         return Value(digits, INTEGER)
     return Value(scaled(digits, places), decimal(places), unscaled=digits, group_key=digits)
@@ -204,40 +207,44 @@ def from_unixtime(value: Value) -> Value:
         return literal(dt.datetime.fromtimestamp(seconds.constant, dt.UTC).replace(tzinfo=None))
     places = 6 if seconds.kind is Kind.DOUBLE else min(seconds.type.places, 6)
     exact = seconds.cast(decimal(places) if places else INTEGER)
-    return Value(
-        f"CASE WHEN {seconds} >= 0 AND {seconds} < {_LAST_SECOND + 1} "
-        f"THEN make_timestamp(CAST({exact} * 1000000 AS BIGINT)) END",
-        datetime(places),
+    return datetime(places).value(
+        "CASE WHEN {0} >= 0 AND {0} < {1} THEN make_timestamp(CAST({2} * 1000000 AS BIGINT)) END",
+        seconds,
+        _LAST_SECOND + 1,
+        exact,
     )
 
 
 def _make_date(year: Value, day: Value) -> Value:
     y, n = as_integer(year), day if day.kind is Kind.INTEGER else as_integer(day)
-    century = f"CASE WHEN {y} < 70 THEN 2000 WHEN {y} < 100 THEN 1900 ELSE 0 END"
-    date = f"make_date({y} + {century}, 1, 1) - 1 + CAST({n} AS INTEGER)"
-    return Value(f"CASE WHEN {n} > 0 AND {y} BETWEEN 0 AND 9999 THEN {date} END", DATE)
+    century = Sql("CASE WHEN {0} < 70 THEN 2000 WHEN {0} < 100 THEN 1900 ELSE 0 END", y)
+    date = Sql("make_date({} + {}, 1, 1) - 1 + CAST({} AS INTEGER)", y, century, n)
+    return DATE.value("CASE WHEN {} > 0 AND {} BETWEEN 0 AND 9999 THEN {} END", n, y, date)
 
 
 def _from_days(value: Value) -> Value:
-    days = f"CAST({as_integer(value)} - 366 AS UINTEGER)"  # fails where MySQL returns 0000-00-00
-    return Value(f"(DATE '0001-01-01' + CAST({days} AS INTEGER))", DATE)
+    # The cast fails where MySQL returns 0000-00-00.
+    days = Sql("CAST({} - 366 AS UINTEGER)", as_integer(value))
+    return DATE.value("(DATE '0001-01-01' + CAST({} AS INTEGER))", days)
 
 
 def _period_difference(left: Value, right: Value) -> Value:
     """Translate PERIOD_DIFF, which subtracts two months that are written as YYYYMM."""
     a, b = (as_number(period).cast(INTEGER) for period in (left, right))
     # The notation counts 100 for a year, which is 88 more than its months.
-    months = Value(f"({a} - {b} - ({a} // 100 - {b} // 100) * 88)", INTEGER)
-    is_invalid = " OR ".join(f"{x} < 10000 OR {x} % 100 NOT BETWEEN 1 AND 12" for x in (a, b))
+    months = INTEGER.value("({0} - {1} - ({0} // 100 - {1} // 100) * 88)", a, b)
+    is_invalid = joined(
+        " OR ", (Sql("{0} < 10000 OR {0} % 100 NOT BETWEEN 1 AND 12", x) for x in (a, b))
+    )
     return guarded(months, is_invalid, "PERIOD_DIFF requires months in the form YYYYMM")
 
 
 def _seconds_of_day(value: Value) -> Value:
-    return Value(f"({_microseconds(value)} // 1000000)", INTEGER)
+    return INTEGER.value("({} // 1000000)", _microseconds(value))
 
 
 def _microseconds(value: Value) -> str:
-    return value.microseconds or f"epoch_us({time_of(value)})"
+    return value.microseconds or Sql("epoch_us({})", time_of(value))
 
 
 def duration(microseconds: str, places: int) -> Value:
@@ -247,15 +254,16 @@ def duration(microseconds: str, places: int) -> Value:
     value. Functions such as TIME_TO_SEC use the microseconds directly, and therefore support
     MySQL's whole range.
     """
-    time = Value(f"CAST(make_timestamp({microseconds}) AS TIME)", Type(Kind.TIME, "TIME", places))
+    time = Type(Kind.TIME, "TIME", places).value("CAST(make_timestamp({}) AS TIME)", microseconds)
     time = guarded(
         time,
-        f"{microseconds} NOT BETWEEN 0 AND {_MICROSECONDS['DAY'] - 1}",
+        Sql("{} NOT BETWEEN 0 AND {}", microseconds, _MICROSECONDS["DAY"] - 1),
         "a TIME must be between 00:00:00 and 23:59:59; use TIMESTAMPDIFF or TIME_TO_SEC",
     )
-    length = (
-        f"CASE WHEN abs({microseconds}) > {_MAX_DURATION} "
-        f"THEN CAST(sign({microseconds}) AS BIGINT) * {_MAX_DURATION} ELSE {microseconds} END"
+    length = Sql(
+        "CASE WHEN abs({0}) > {1} THEN CAST(sign({0}) AS BIGINT) * {1} ELSE {0} END",
+        microseconds,
+        _MAX_DURATION,
     )
     return replace(time, microseconds=length)
 
@@ -264,7 +272,7 @@ def _seconds_to_time(value: Value) -> Value:
     seconds = as_number(value)
     places = 6 if seconds.kind is Kind.DOUBLE else min(seconds.type.places, 6)
     exact = seconds.cast(decimal(places) if places else INTEGER)
-    return duration(f"CAST({exact} * 1000000 AS BIGINT)", places)
+    return duration(Sql("CAST({} * 1000000 AS BIGINT)", exact), places)
 
 
 def _minutes_east(zone: str) -> int | None:
@@ -285,12 +293,12 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
         return moment
     utc = shifted(moment, "-", literal(before), "MINUTE") if before else moment
     if after is None:
-        local = f"timezone({target}, timezone('UTC', {utc}))"
+        local: str = Sql("timezone({}, timezone('UTC', {}))", target, utc)
     else:
         local = shifted(utc, "+", literal(after), "MINUTE").sql
     # The planner needs this form to match a rollup.
-    inside = f"epoch({utc}) BETWEEN 1 AND {_LAST_SECOND}"
-    return Value(f"CASE WHEN {inside} THEN {local} ELSE {moment} END", moment.type)
+    inside = Sql("epoch({}) BETWEEN 1 AND {}", utc, _LAST_SECOND)
+    return moment.type.value("CASE WHEN {} THEN {} ELSE {} END", inside, local, moment)
 
 
 def _time_difference(left: Value, right: Value) -> Value:
@@ -308,7 +316,7 @@ def _time_difference(left: Value, right: Value) -> Value:
             f"TIMEDIFF of {a.kind} and {b.kind}",
             "instead of TIMEDIFF(a, b), use TIMESTAMPDIFF(SECOND, b, a) or DATEDIFF(a, b)",
         )
-    return duration(f"(epoch_us({a}) - epoch_us({b}))", max(a.type.places, b.type.places))
+    return duration(Sql("(epoch_us({}) - epoch_us({}))", a, b), max(a.type.places, b.type.places))
 
 
 def _add_time(sign: str, value: Value, amount: Value) -> Value:
@@ -316,10 +324,10 @@ def _add_time(sign: str, value: Value, amount: Value) -> Value:
     amount = as_time(amount)
     places, length = max(value.type.places, amount.type.places), _microseconds(amount)
     if value.kind is Kind.TIME:
-        return duration(f"({_microseconds(value)} {sign} {length})", places)
+        return duration(Sql("({} {} {})", _microseconds(value), sign, length), places)
     if value.kind not in MOMENTS:
         raise refused(f"adding a time to {value.kind}", "use CAST(x AS DATETIME) or TIME(x)")
-    return Value(f"({as_datetime(value)} {sign} to_microseconds({length}))", datetime(places))
+    return datetime(places).value("({} {} to_microseconds({}))", as_datetime(value), sign, length)
 
 
 def _timestamp(value: Value, time: Value | None = None) -> Value:
@@ -328,11 +336,11 @@ def _timestamp(value: Value, time: Value | None = None) -> Value:
 
 
 def _name_of(function: str, value: Value) -> Value:
-    return Value(f"{function}({read_moment(value)})", TEXT, has_one_spelling=True)
+    return Value(Sql("{}({})", function, read_moment(value)), TEXT, has_one_spelling=True)
 
 
 def _date_function(form: str, kind: Type, value: Value) -> Value:
-    return Value(form.format(read_moment(value)), kind)
+    return kind.value(form, read_moment(value))
 
 
 def _year(value: Value) -> Value:
@@ -341,8 +349,8 @@ def _year(value: Value) -> Value:
 
 def _time_function(form: str, of_duration: str, value: Value) -> Value:
     if value.microseconds:
-        return Value(f"(abs({value.microseconds}) {of_duration})", INTEGER)
-    return Value(form.format(value if value.kind is Kind.DATETIME else time_of(value)), INTEGER)
+        return INTEGER.value("(abs({}) {})", value.microseconds, of_duration)
+    return INTEGER.value(form, value if value.kind is Kind.DATETIME else time_of(value))
 
 
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
@@ -357,7 +365,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "SUBTIME": partial(_add_time, "-"),
     "CONVERT_TZ": _convert_zone,
     "DATE": date_of,
-    "DATEDIFF": lambda a, b: Value(f"({date_of(a)} - {date_of(b)})", INTEGER),
+    "DATEDIFF": lambda a, b: INTEGER.value("({} - {})", date_of(a), date_of(b)),
     "DAYNAME": partial(_name_of, "dayname"),
     "DAYOFWEEK": partial(_date_function, "(dayofweek({}) + 1)", INTEGER),
     "FROM_DAYS": _from_days,
@@ -371,7 +379,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "TIME_TO_SEC": _seconds_of_day,
     "TIMEDIFF": _time_difference,
     "TIMESTAMP": _timestamp,
-    "TO_DAYS": lambda x: Value(f"({date_of(x)} - DATE '0001-01-01' + 366)", INTEGER),
+    "TO_DAYS": lambda x: INTEGER.value("({} - DATE '0001-01-01' + 366)", date_of(x)),
     "UNIX_TIMESTAMP": _unix_timestamp,
     "WEEK": week,
     "WEEKDAY": partial(_date_function, "(isodow({}) - 1)", INTEGER),

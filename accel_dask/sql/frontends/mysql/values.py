@@ -15,11 +15,10 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.model.names import quoted_text
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
+from accel_dask.sql.compose import Name, Sql, has_syntax, joined, number, string, walk
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.raised_errors import failing_cast
-from accel_dask.sql.lexer.rules import QUOTED_NAME
 
 Constant = int | Decimal | float | str | bytes | dt.date | dt.time | None
 MAX_DIGITS: Final = 38
@@ -33,7 +32,26 @@ _QUOTE_SUBSTITUTES: Final = {"\u2018": "\u2039", "\u2019": "\u203a", "“": "«_
 Each substitute is a rare string that sorts in the right place. None has more bytes than its mark,
 because a longer replacement would need a barrier under a row policy.
 """
-_AGGREGATE: Final = re.compile(r"\b(?:count|sum|min|max)\(")
+_AGGREGATE: Final = re.compile(r"\b(?:count|sum|min|max)\b")
+_SUBQUERY: Final = re.compile("SELECT")
+_WINDOW: Final = re.compile(" OVER ")
+RANDOM: Final = Sql("random()")
+
+
+class Reference(Sql):
+    """A column, qualified with the alias of its table or subquery."""
+
+    __slots__ = ()
+
+    @property
+    def table(self) -> str:
+        return self.parts[1]
+
+
+class Implicit(Sql):
+    """A conversion that is not in the statement, and so is no occurrence of a GROUP BY key."""
+
+    __slots__ = ()
 
 
 class Kind(StrEnum):
@@ -91,6 +109,10 @@ class Type(Struct, frozen=True):
     def narrow(self) -> Type:
         """The decimal type of 64 bits that has the same number of decimal places."""
         return replace(self, engine=f"DECIMAL({BIGINT_DIGITS},{self.carried})")
+
+    def value(self, template: str, /, *arguments: object, **named: object) -> Value:
+        """Return the expression of this type that results from filling in `template`."""
+        return Value(Sql(template, *arguments, **named), self)
 
 
 BOOLEAN: Final = Type(Kind.BOOLEAN, "BOOLEAN")
@@ -218,7 +240,19 @@ class Value(Struct, frozen=True):
     @property
     def is_table_column(self) -> bool:
         """Whether the value is a column of a table, and not of a subquery or a CTE."""
-        return bool(re.fullmatch(rf"t\d+\.{QUOTED_NAME}", self.sql))
+        return isinstance(self.sql, Reference) and isinstance(self.sql.parts[-1], Name)
+
+    @property
+    def has_subquery(self) -> bool:
+        return has_syntax(self.sql, _SUBQUERY)
+
+    @property
+    def has_window(self) -> bool:
+        return has_syntax(self.sql, _WINDOW)
+
+    @property
+    def random_calls(self) -> int:
+        return list(walk(self.sql)).count(RANDOM) if RANDOM in self.sql else 0
 
     @property
     def is_repeatable(self) -> bool:
@@ -226,7 +260,7 @@ class Value(Struct, frozen=True):
 
         It must be short, and must not contain a subquery or `random()`.
         """
-        return len(self.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", self.sql)
+        return len(self.sql) <= _MAX_REPEATED and not (self.has_subquery or self.random_calls)
 
     @property
     def is_worth_repeating(self) -> bool:
@@ -234,7 +268,7 @@ class Value(Struct, frozen=True):
 
         An aggregate has only one value per group, so longer SQL would only take longer to plan.
         """
-        return self.is_repeatable and (" OVER (" in self.sql or not _AGGREGATE.search(self.sql))
+        return self.is_repeatable and (self.has_window or not has_syntax(self.sql, _AGGREGATE))
 
     def narrowly(self, rounding: Callable[[Value], Value]) -> Value:
         """Apply `rounding` to this decimal, with 64-bit arithmetic in the rows where it fits.
@@ -257,8 +291,7 @@ class Value(Struct, frozen=True):
         # Python and DuckDB differ for some letters outside ASCII.
         if isinstance(self.constant, str) and self.constant.isascii():
             return literal(self.constant.lower())
-        # The space keeps `Groups` from mistaking this call for a GROUP BY key `LOWER(x)`.
-        return Value(f"lower( {self._varchar})", TEXT)
+        return Value(Implicit("lower({})", self._varchar), TEXT)
 
     @property
     def collation_key(self) -> Value:
@@ -269,7 +302,7 @@ class Value(Struct, frozen=True):
             return literal(self.constant.translate(str.maketrans(_QUOTE_SUBSTITUTES))).root_key
         sql = self._varchar.sql
         for mark, substitute in _QUOTE_SUBSTITUTES.items():
-            sql = f"replace({sql}, '{mark}', '{substitute}')"
+            sql = Sql(f"replace({{}}, '{mark}', '{substitute}')", sql)
         return Value(sql, TEXT).root_key
 
     @property
@@ -279,7 +312,7 @@ class Value(Struct, frozen=True):
             return self
         # Rollups match constants exactly, so an ASCII constant is always written in lowercase.
         text = self.lowercase if self.lowercase.is_constant else self._varchar
-        return Value(f"{SORT_KEY}({text}, '{COLLATOR}')", TEXT)
+        return TEXT.value("{}({}, '{}')", SORT_KEY, text, COLLATOR)
 
     @property
     def _varchar(self) -> Value:
@@ -305,13 +338,13 @@ class Value(Struct, frozen=True):
     @property
     def sort_key(self) -> Value:
         return (
-            Value(f"CAST({self.sql} AS {self.enum})", self.type)
+            self.type.value("CAST({} AS {})", self.sql, self.enum)
             if self.enum
             else self.comparison_key
         )
 
     def cast(self, to: Type) -> Value:
-        return Value(f"CAST({self.sql} AS {to.engine})", to)
+        return to.value("CAST({} AS {})", self.sql, to.engine)
 
     def __str__(self) -> str:
         return self.sql
@@ -329,16 +362,17 @@ def literal(value: Constant) -> Value:
         case None:
             return NULL
         case str():
-            return Value(quoted_text(value), TEXT, value)
+            return Value(string(value), TEXT, value)
         case bytes():
-            return Value(f"unhex('{value.hex()}')", BYTES, value)
+            return Value(Sql("unhex({})", string(value.hex())), BYTES, value)
         case dt.datetime():
-            return Value(f"TIMESTAMP '{value}'", datetime(6 if value.microsecond else 0), value)
+            kind = datetime(6 if value.microsecond else 0)
+            return Value(Sql("TIMESTAMP {}", string(str(value))), kind, value)
         case dt.date():
-            return Value(f"DATE '{value}'", DATE, value)
+            return Value(Sql("DATE {}", string(str(value))), DATE, value)
         case dt.time():
             kind = Type(Kind.TIME, "TIME", 6 if value.microsecond else 0)
-            return Value(f"TIME '{value}'", kind, value)
+            return Value(Sql("TIME {}", string(str(value))), kind, value)
         case _:
             return _number(value)
 
@@ -347,16 +381,17 @@ def _number(value: int | Decimal | float) -> Value:
     if isinstance(value, float):
         if not math.isfinite(value):
             raise InvalidQuery(f"{value} is not a valid number in MySQL.")
-        return Value(repr(value) if "e" in repr(value) else f"{value!r}e0", DOUBLE, value)
+        return Value(number(value if "e" in repr(value) else f"{value!r}e0"), DOUBLE, value)
     if isinstance(value, int) and abs(value) < 2**63:
-        return Value(str(value), INTEGER, value)
+        return Value(number(value), INTEGER, value)
     text = f"{Decimal(value):f}"
     if sum(map(str.isdigit, text)) > MAX_DIGITS:
         raise refused(
             f"a number of more than {MAX_DIGITS} digits", "use scientific notation, as in 1.5e40"
         )
     kind = decimal(len(text.partition(".")[2]))
-    return Value(text if kind.places else f"CAST({text} AS {kind.engine})", kind, Decimal(value))
+    sql = number(text) if kind.places else Sql("CAST({} AS {})", number(text), kind.engine)
+    return Value(sql, kind, Decimal(value))
 
 
 def null_of(*operands: object) -> Value:
@@ -365,13 +400,19 @@ def null_of(*operands: object) -> Value:
     If an operand contains an aggregate, a plain NULL would remove that aggregate. The query could
     then return a different number of rows.
     """
-    tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
-    return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL
+    tests = [Sql("{} IS NULL", x) for x in operands if isinstance(x, Value) and not x.is_constant]
+    return NULL.type.value("CASE WHEN {} THEN NULL END", joined(" AND ", tests)) if tests else NULL
 
 
-def if_small(number: str, limit: int, small: str, large: str) -> str:
-    """Return SQL that is `small` if the magnitude of `number` is at most `limit`, else `large`."""
-    return f"CASE WHEN {number} BETWEEN -{limit} AND {limit} THEN {small} ELSE {large} END"
+def if_small(operand: str, limit: int, small: str, large: str) -> str:
+    """Return SQL that is `small` if the magnitude of `operand` is at most `limit`, else `large`."""
+    template = "CASE WHEN {0} BETWEEN -{1} AND {1} THEN {2} ELSE {3} END"
+    return Sql(template, operand, number(limit), small, large)
+
+
+def clause(keyword: str, body: str) -> str:
+    """Return a clause with a space before it, or the empty string if `body` is empty."""
+    return body and Sql(" {} {}", keyword, body)
 
 
 def failure(message: str) -> str:
@@ -381,8 +422,8 @@ def failure(message: str) -> str:
 
 def guarded(value: Value, is_invalid: str, message: str) -> Value:
     """Return `value`, but fail the query with `message` if the SQL `is_invalid` is true."""
-    fails = f"CASE WHEN {failure(message)} THEN NULL END"
-    return Value(f"CASE WHEN {is_invalid} THEN {fails} ELSE {value} END", value.type)
+    fails = Sql("CASE WHEN {} THEN NULL END", failure(message))
+    return value.type.value("CASE WHEN {} THEN {} ELSE {} END", is_invalid, fails, value)
 
 
 def constant_integer(value: Value, what: str) -> int:
