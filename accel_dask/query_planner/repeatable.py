@@ -10,16 +10,14 @@ one of the valid results.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.names import folded
 from accel_dask.sql.functions.table import CLOCK_WORDS, FUNCTIONS, REPEATABLE
 from accel_dask.sql.rewrites.clock import reads_clock
-from accel_dask.sql.tree import ParsedQuery, called
+from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import Type
 
 _TIMES_OF_DAY: Final = frozenset([exp.DType.TIME, exp.DType.TIMETZ])
@@ -37,9 +35,9 @@ def why_not_repeatable(parsed: ParsedQuery, reads: Callable[[Callable[[str], boo
         return f"it uses {name}" if name in CLOCK_WORDS else f"it calls {name}()"
     if parsed.find_all(exp.TableSample):
         return "it reads a random sample"
-    converts_zones = "timezone" in parsed.words or parsed.find_all(exp.AtTimeZone)
+    converts_zones = parsed.mentions("timezone") or parsed.find_all(exp.AtTimeZone)
     if converts_zones and (
-        "make_time" in parsed.words
+        parsed.mentions("make_time")
         or any(kind.this in _TIMES_OF_DAY for kind in parsed.find_all(exp.DataType))
         or reads(_has_time_of_day)
     ):
@@ -48,18 +46,13 @@ def why_not_repeatable(parsed: ParsedQuery, reads: Callable[[Callable[[str], boo
 
 
 def _varying_call(parsed: ParsedQuery) -> str:
-    """Return the name of the first function whose result can vary, or ''."""
-    suspects = [word for word in parsed.words if word in _VARYING]
-    # sqlglot drops the arguments that it does not expect. A word therefore counts as a call unless
-    # the tree shows that it is harmless.
-    harmless: Counter[str] = Counter()
-    for node in parsed.nodes if suspects else ():
-        is_function = node.arg_key == "this" and isinstance(node.parent, exp.Anonymous)
-        if isinstance(node, exp.Identifier) and not is_function:
-            harmless[folded(node.name)] += 1
-        elif called(node) == "age" and not reads_clock(node):
-            harmless["age"] += 1
-    return next((x for x in suspects if x in CLOCK_WORDS or parsed.words[x] != harmless[x]), "")
+    """Return the name of a function whose result can vary, or ''."""
+    for name, calls in parsed.calls.items():
+        if name in _VARYING and (name != "age" or any(map(reads_clock, calls))):
+            return name
+    # DuckDB reads the column `"current_date"` as a call if no table has that column.
+    suspects = CLOCK_WORDS.intersection(parsed.identifiers) | (_VARYING & parsed.omitted.words)
+    return min(suspects, default="")
 
 
 def _has_time_of_day(kind: str) -> bool:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final, NamedTuple, TypeVar
@@ -12,7 +11,6 @@ from typing import Final, NamedTuple, TypeVar
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 from accel_dask.sql.templates import marker_index
 
 _T = TypeVar("_T")
@@ -39,7 +37,10 @@ KEYWORD: Final = "keyword"
 
 The keyword there is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
 """
-_WORD: Final = re.compile(rf"{STRING}|({QUOTED_NAME})|([^\W\d][\w$]*+)|\d\w*+(?:\.\w*+)?")
+HAS_COMMA: Final = "has_comma"
+"""The `meta` key that marks the last FROM or JOIN node of a SELECT if a comma follows it."""
+
+_NEVER_CALLS: Final = frozenset([exp.Alias, exp.Column, exp.Identifier, exp.Literal])
 
 
 def span_of(node: exp.Expr | None) -> tuple[int, int] | None:
@@ -62,6 +63,11 @@ def called(node: object) -> str:
     if isinstance(node, exp.Anonymous):
         return node.name.lower()
     return node.meta_get(CALLED, "") if isinstance(node, exp.Expr) else ""
+
+
+def names_function(name: exp.Identifier) -> bool:
+    """Return whether `name` is the quoted name of a function, as in `"lower"(x)`."""
+    return type(name.parent) is exp.Anonymous and name.arg_key == "this"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,15 +121,19 @@ class LiteralParameter:
 
 
 class Omitted(NamedTuple):
-    """The words of a statement that are neither an identifier in its tree nor a function's name.
+    """The words of a statement that its tree does not have as an identifier or a function's name.
 
-    sqlglot takes some columns for keywords, and drops the arguments that it does not expect.
+    Most are keywords. However, sqlglot takes some columns for keywords, and drops some arguments
+    that it does not expect. An assembled statement can have more words here than in its text.
     """
 
     words: frozenset[str] = frozenset()
     """All such words, in lowercase."""
     operands: frozenset[str] = frozenset()
-    """The `words` that stand where a column could. `*` stands for an omitted `COLUMNS(...)`."""
+    """The words that stand where a column could, but are no identifiers, such as `current_date`.
+
+    `*` stands for an omitted `COLUMNS(...)`.
+    """
 
     def union(self, others: Collection[Omitted]) -> Omitted:
         return Omitted(
@@ -164,10 +174,23 @@ class ParsedQuery:
         return max((mark.number + 1 for mark in self.marks), default=0)
 
     @cached_property
-    def words(self) -> Counter[str]:
-        """The number of occurrences of each keyword or name, in lowercase."""
-        found = _WORD.findall(self.text)
-        return Counter([folded(word or unquoted(name)) for name, word in found if name or word])
+    def calls(self) -> Mapping[str, Sequence[exp.Expr]]:
+        """The calls in the tree, by the names that `called` returns."""
+        calls: dict[str, list[exp.Expr]] = {}
+        for node in self.nodes:
+            if type(node) not in _NEVER_CALLS and (name := called(node)):
+                calls.setdefault(name, []).append(node)
+        return calls
+
+    @cached_property
+    def identifiers(self) -> Counter[str]:
+        """The number of identifiers in the tree with each lowercase name, other than functions."""
+        nodes = self.find_all(exp.Identifier)
+        return Counter([folded(node.this) for node in nodes if not names_function(node)])
+
+    def mentions(self, name: str) -> bool:
+        """Return whether the statement might use the lowercase `name`, even outside its tree."""
+        return name in self.identifiers or name in self.calls or name in self.omitted.words
 
     def find_all(self, *kinds: type[_T]) -> list[_T]:
         """Return the `nodes` that are instances of one of `kinds`."""

@@ -96,7 +96,7 @@ class Merge:
             BlockKind.SOURCE: self._write_source,
         }[block.kind]()
         check_order(block, self._result_names)
-        for word in text.parsed.words:
+        for word in (*text.parsed.identifiers, *text.parsed.omitted.words):
             if word.partition(":")[0].rstrip("0123456789_") in _RESERVED:
                 raise NotMergeable(f"the query uses the name {word}, which is reserved")
         is_unordered = block.kind is BlockKind.ROWS and not self._order

@@ -91,7 +91,7 @@ class SpreadQuery:
         _check_gather_limits(compiled.exchanges, scans, assignments, context)
         run = run._replace(shards=[one.local for one in assignments])
         free_names = (
-            name for n in count() if (name := f"input_{n}") not in self._names.parsed.words
+            name for n in count() if not self._names.parsed.mentions(name := f"input_{n}")
         )
         inputs: dict[Hashable, PartInput] = {}
         unions, tables = [], set(compiled.sql.tables)

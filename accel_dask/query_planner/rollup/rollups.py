@@ -159,8 +159,8 @@ class RollupChooser:
         read = {
             column.name for measure, column in files.table.measures if measure in match.measures
         }
-        words = self._names.parsed.words
-        used = tuple(c for c in files.table.columns if c.name in read or folded(c.name) in words)
+        mentions = self._names.parsed.mentions
+        used = tuple(c for c in files.table.columns if c.name in read or mentions(folded(c.name)))
         return _Match(edits, used or files.table.columns, times)
 
 

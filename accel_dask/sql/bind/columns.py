@@ -58,8 +58,8 @@ class UsedColumns:
         columns, node = scan.route.columns, scan.reference.node
         if scan.route.table != DATA_TABLE:
             # A statement that reads a rollup names each column that it uses.
-            names = self._parsed.words
-            return tuple(column for column in columns if folded(column.name) in names) or columns
+            mentions = self._parsed.mentions
+            return tuple(column for column in columns if mentions(folded(column.name))) or columns
         is_row = _UNRESOLVED in self._references.get(folded(node.alias_or_name), ())
         if is_row or id(node) in self._bindings.whole or not self._bindings.is_complete:
             return columns
@@ -67,10 +67,12 @@ class UsedColumns:
         return used or (min(columns, key=lambda column: least_width(column.type)),)
 
     def _is_used(self, name: str, table: int) -> bool:
-        # A column is unused only if every occurrence of its name resolves to another table. The
-        # tree alone would not do: sqlglot takes some columns for keywords, such as `current_date`.
-        references = self._references.get(name, Counter[int]())
-        return self._parsed.words[name] > references.total() or references[table] > 0
+        # A column is unused only if every occurrence of its name resolves to another table. Not
+        # every occurrence is an identifier: sqlglot takes a column `current_date` for a call.
+        parsed, references = self._parsed, self._references.get(name, Counter[int]())
+        if references[table] or name in parsed.calls or name in parsed.omitted.words:
+            return True
+        return parsed.identifiers[name] > references.total()
 
 
 def may_read(names: Names, test: Callable[[str], bool]) -> bool:

@@ -19,7 +19,6 @@ from accel_dask.sql.tree import CATALOG, ParsedQuery, TableReference
 from accel_dask.sql.types import UNKNOWN
 
 _ROW_ID: Final = "rowid"
-_LAMBDA: Final = "lambda"
 
 
 def resolve(
@@ -49,9 +48,9 @@ def bound(
         for reference, route in zip(parsed.tables, routes, strict=True)
     )
     names = Names(parsed, scans, has_definitions=has_definitions)
-    if _ROW_ID in parsed.words:
+    if parsed.mentions(_ROW_ID):
         _check_row_ids(names.bindings)
-    if _LAMBDA in parsed.words:
+    if parsed.find_all(exp.Lambda):
         _check_lambdas(parsed.tree, names.bindings)
     return names
 

@@ -13,7 +13,6 @@ has different rules for some zones.
 from __future__ import annotations
 
 import datetime as dt
-from collections import Counter
 from collections.abc import Iterable, Set
 from functools import partial
 from typing import Final, NamedTuple
@@ -125,8 +124,7 @@ def is_clock_call(node: exp.Expr, names: Names) -> bool:
 
 def _has_clock_name(parsed: ParsedQuery) -> bool:
     """Return whether a keyword such as `current_date` occurs as anything other than a call."""
-    calls = Counter(map(called, parsed.nodes))
-    return any(parsed.words[word] != calls[word] for word in CLOCK_WORDS)
+    return any(word in parsed.identifiers or word in parsed.omitted.words for word in CLOCK_WORDS)
 
 
 def may_be_column(words: Set[str], columns: Iterable[Column]) -> bool:

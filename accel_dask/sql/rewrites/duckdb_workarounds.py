@@ -20,6 +20,7 @@ from accel_dask.model.duckdb_workarounds import date_part, date_trunc
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.constants import is_constant
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     check_field_names,
@@ -28,14 +29,13 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     name_preserving_edits,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, ParsedQuery, called, span_of
+from accel_dask.sql.tree import Edit, ParsedQuery, span_of
 from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
 
 _TIMES: Final = date_part.TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
 _COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
 _AVERAGES: Final = frozenset(["avg", "mean"])
-_OTHER_UNITS: Final = frozenset([*map(folded, date_part.TYPES), "make_timestamp_ns"])
-"""The types and functions that give a TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
+_OTHER_UNITS: Final = frozenset(exp.DType[name] for name in date_part.TYPES)
 
 _DATE_TRUNC_REASON: Final = (
     "date_trunc is hidden from DuckDB's optimizer, which mishandles it for dates"
@@ -66,42 +66,46 @@ def workaround_edits(names: Names) -> tuple[list[Edit], list[str]]:
 def _truncations(names: Names) -> Iterator[Edit]:
     parsed, example = names.parsed, "date_trunc('hour', x)"
     for call in _calls(parsed, date_trunc.NAMES):
-        unit, time, whole, after_comma = _two_arguments(call, parsed, example)
+        unit, time, whole, start = _two_arguments(call, example)
         word = folded(unit.name) if unit.is_string or isinstance(unit, exp.Var) else ""
         if word in date_trunc.DAY_OR_LONGER or is_constant(time):
             continue
         # For timestamp columns, DuckDB optimizes date_trunc correctly and uses it to skip row
         # groups, so leave those calls alone.
         if word == "era" or _column_name(time) not in names.bindings.names_of(_TIMES):
-            yield Edit(start=after_comma - 1, end=after_comma, replacement=", coalesce(")
+            # An insertion would belong to the argument, and be copied with it.
+            separator = parsed.text[start - 1 : start]
+            yield Edit(start=start - 1, end=start, replacement=f"{separator}coalesce(")
             yield Edit(start=whole[1] - 1, end=whole[1], replacement=", NULL))")
 
 
 def _parts(names: Names) -> Iterator[Edit]:
     parsed, example = names.parsed, "date_part('year', x)"
-    if date_part.NAMES.isdisjoint(parsed.words) or not (
-        _OTHER_UNITS & parsed.words.keys()
-        or any(x.is_type(*exp.DataType.TEMPORAL_TYPES) for x in _with_precision(parsed))
+    if date_part.NAMES.isdisjoint(parsed.calls) or not (
+        "make_timestamp_ns" in parsed.calls
+        or any(map(_may_have_other_unit, parsed.find_all(exp.DataType)))
         or may_read(names, lambda kind: any(name in kind for name in date_part.TYPES))
     ):
         return
     for call in _calls(parsed, date_part.NAMES):
         if not isinstance(call, exp.Extract | exp.Anonymous):
             continue  # sqlglot has its own node for the day of the week
-        part, _, whole, after_comma = _two_arguments(call, parsed, example)
+        part, _, whole, start = _two_arguments(call, example)
         if not (part.is_string or isinstance(part, exp.Var | exp.Array)):
             raise _unsupported(example)
         if function := date_part.GROWING_PARTS.get(folded(part.name)):
-            yield Edit(start=whole[0], end=after_comma, replacement=f"{function}(")
+            yield Edit(start=whole[0], end=start, replacement=f"{function}(")
 
 
-def _with_precision(parsed: ParsedQuery) -> Iterator[exp.DataType]:
-    return (kind for kind in parsed.find_all(exp.DataType) if kind.expressions)
+def _may_have_other_unit(kind: exp.DataType) -> bool:
+    """Return whether `kind` might be TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
+    has_precision = bool(kind.expressions) and kind.this in exp.DataType.TEMPORAL_TYPES
+    return has_precision or kind.this in _OTHER_UNITS
 
 
 def _averages(names: Names) -> Iterator[Edit]:
     parsed = names.parsed
-    if _AVERAGES.isdisjoint(parsed.words) or not may_read(names, lambda kind: "DATE" in kind):
+    if _AVERAGES.isdisjoint(parsed.calls) or not may_read(names, lambda kind: "DATE" in kind):
         return
     dates = names.bindings.names_of(frozenset(["DATE"]))
     for call in _calls(parsed, _AVERAGES):
@@ -133,14 +137,12 @@ def _instants(names: Names, others: Sequence[Edit]) -> Iterator[Edit]:
         if is_filter and rest and rest <= {DATE, TIMESTAMP} and len(spans) == len(instants):
             for start, end in filter(None, spans):
                 if not any(start <= edit.start < end for edit in others):
-                    cast = f"CAST({text.cut(start, end)} AS TIMESTAMP)"
+                    cast = Sql("CAST({} AS TIMESTAMP)", text.cut(start, end))
                     yield Edit(start=start, end=end, replacement=cast)
 
 
 def _calls(parsed: ParsedQuery, functions: Set[str]) -> list[exp.Expr]:
-    if functions.isdisjoint(parsed.words):
-        return []
-    return [node for node in parsed.nodes if called(node) in functions]
+    return [call for name, calls in parsed.calls.items() if name in functions for call in calls]
 
 
 def _arguments(call: exp.Expr) -> list[exp.Expr]:
@@ -149,15 +151,13 @@ def _arguments(call: exp.Expr) -> list[exp.Expr]:
     return call.expressions if isinstance(call, exp.Anonymous) else list(call.iter_expressions())
 
 
-def _two_arguments(
-    call: exp.Expr, parsed: ParsedQuery, example: str
-) -> tuple[exp.Expr, exp.Expr, tuple[int, int], int]:
-    """Return the two arguments of `call`, its span, and the end of the token between them."""
+def _two_arguments(call: exp.Expr, example: str) -> tuple[exp.Expr, exp.Expr, tuple[int, int], int]:
+    """Return the two arguments of `call`, its span, and the start of the second argument."""
     arguments, whole = _arguments(call), span_of(call)
     last = span_of(arguments[1]) if len(arguments) == 2 else None
-    if whole is None or last is None or parsed.text[last[1] : whole[1]].strip() != ")":
+    if whole is None or last is None:
         raise _unsupported(example)
-    return arguments[0], arguments[1], whole, len(parsed.text[: last[0]].rstrip())
+    return arguments[0], arguments[1], whole, last[0]
 
 
 def _column_name(node: exp.Expr) -> str:

@@ -24,7 +24,7 @@ from accel_dask.sql.tree import Edit
 def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
     """Return edits that replace words such as `current_user` with the session's values."""
     parsed = names.parsed
-    if SESSION_WORDS.isdisjoint(parsed.words):
+    if SESSION_WORDS.isdisjoint(parsed.identifiers):
         return []
     text = SplicedText(parsed, ())
     edits = []

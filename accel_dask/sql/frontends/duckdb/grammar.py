@@ -19,7 +19,7 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
 from accel_dask.sql.frontends.duckdb.spans import SpanParser
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import IS_PLUS, KEYWORD, WRITTEN
+from accel_dask.sql.tree import HAS_COMMA, IS_PLUS, KEYWORD, WRITTEN
 
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks the table `t` in `SUMMARIZE t`.
@@ -37,20 +37,30 @@ For `time_bucket`, this argument is really the origin of the buckets.
 """
 
 
-def _keeping_column(
-    build: Callable[[list[exp.Expr]], exp.Expr], position: int, arguments: list[exp.Expr]
+def _call(
+    name: str, build: Callable[..., exp.Expr], arguments: list[exp.Expr], **options: Any
 ) -> exp.Expr:
-    """Build the node of a call, and keep the argument at `position` even if it is a column.
+    """Build the node of a call with sqlglot's function `build`, without losing an argument.
 
     sqlglot reads `date_trunc(month, d)` as `date_trunc('month', d)`, but for DuckDB `month` is a
-    column. Parentheses around the column prevent this conversion.
+    column. Parentheses around the column prevent this conversion. sqlglot also drops the arguments
+    that it does not expect. Such a call becomes a generic call.
     """
-    return build(
-        [
-            exp.Paren(this=one) if at == position and isinstance(one, exp.Column) else one
-            for at, one in enumerate(arguments)
-        ]
-    )
+    unit = _UNIT_POSITIONS.get(name)
+    arguments = [
+        exp.Paren(this=one) if at == unit and isinstance(one, exp.Column) else one
+        for at, one in enumerate(arguments)
+    ]
+    node = build(arguments, **options)
+    is_detached = bool(arguments) and arguments[-1].parent is None
+    if is_detached and len(arguments) > len([*node.iter_expressions()]):
+        return exp.Anonymous(this=name.lower(), expressions=arguments)
+    return node
+
+
+def is_default_builder(build: object) -> bool:
+    """Return whether sqlglot's function `build` only puts the arguments into a node."""
+    return getattr(build, "__name__", "") == "from_arg_list"
 
 
 class Parser(SpanParser):
@@ -64,8 +74,8 @@ class Parser(SpanParser):
     # Parse the functions in `SIZED` as generic calls. The gate checks their arguments as written,
     # and sqlglot's dedicated nodes would add or drop some. The node for `decode` drops one too.
     FUNCTIONS: ClassVar = {
-        name: partial(_keeping_column, build, _UNIT_POSITIONS[name])
-        if name in _UNIT_POSITIONS
+        name: partial(_call, name, build)
+        if name in _UNIT_POSITIONS or not is_default_builder(build)
         else build
         for name, build in DuckDBParser.FUNCTIONS.items()
         if name.lower() not in {*SIZED, "decode"}
@@ -73,6 +83,8 @@ class Parser(SpanParser):
 
     _pivot_width = 1
     """The number of value combinations in the PIVOT that is being parsed."""
+    _last_source: exp.Expr | None = None
+    """The most recent FROM or JOIN node."""
 
     def _parse_plus(self) -> exp.Expr:
         """Parse a unary plus and keep it in the syntax tree.
@@ -91,10 +103,17 @@ class Parser(SpanParser):
         return node
 
     def _parse_from(self, *args: Any, **kwargs: Any) -> exp.From | None:
-        return self._with_span(self._index, super()._parse_from(*args, **kwargs))
+        node = self._with_span(self._index, super()._parse_from(*args, **kwargs))
+        self._last_source = node or self._last_source
+        return node
 
     def _parse_join(self, *args: Any, **kwargs: Any) -> exp.Join | None:
-        return self._with_span(self._index, super()._parse_join(*args, **kwargs))
+        first = self._index
+        node = self._with_span(first, super()._parse_join(*args, **kwargs))
+        if node is None and first < self._index and self._last_source is not None:
+            self._last_source.meta[HAS_COMMA] = True  # sqlglot skips a trailing comma.
+        self._last_source = node or self._last_source
+        return node
 
     def _parse_where(self, *args: Any, **kwargs: Any) -> exp.Where | None:
         return self._with_span(self._index, super()._parse_where(*args, **kwargs))

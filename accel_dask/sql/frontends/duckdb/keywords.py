@@ -37,6 +37,7 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
         "any",
         "as",
         "between",
+        "both",
         "by",
         "case",
         "columns",
@@ -57,6 +58,7 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
         "is",
         "join",
         "lateral",
+        "leading",
         "like",
         "limit",
         "materialized",
@@ -66,6 +68,7 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
         "or",
         "over",
         "pivot",
+        "placing",
         "qualify",
         "rename",
         "replace",
@@ -77,6 +80,7 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
         "tablesample",
         "then",
         "to",
+        "trailing",
         "union",
         "unpivot",
         "using",
@@ -95,13 +99,10 @@ of that function.
 KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
     [
         "glob",
-        "both",
         "date",
         "datetime",
         "interval",
-        "leading",
         "map",
-        "placing",
         "separator",
         "time",
         "timestamp",
@@ -109,7 +110,6 @@ KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
         "timestamp_ns",
         "timestamp_s",
         "timestamptz",
-        "trailing",
         "zone",
     ]
 )

@@ -68,6 +68,8 @@ _KEYWORDS_BEHIND: Final = {
     "next": ("fetch",),
     "nulls": ("include", "exclude"),
     "sample": ("using",),
+    "zone": ("time",),
+    **dict.fromkeys(["asymmetric", "symmetric"], ("between",)),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
 """Maps each context-dependent keyword to the words that must come before it.

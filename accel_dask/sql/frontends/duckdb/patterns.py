@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
-from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.duckdb.grammar import Parser, is_default_builder
 from accel_dask.sql.frontends.duckdb.source import Source
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.subtrees import INTERPRETED
@@ -236,7 +236,7 @@ def _has_default_builder(name: str) -> bool:
     if name in Parser.FUNCTION_PARSERS or name in Parser.FUNCTIONS_WITH_ALIASED_ARGS:
         return False
     builder = Parser.FUNCTIONS.get(name)
-    return builder is None or getattr(builder, "__name__", "") == "from_arg_list"
+    return builder is None or is_default_builder(builder)
 
 
 def _keys(node: exp.Expr) -> list[str]:

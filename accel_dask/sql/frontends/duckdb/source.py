@@ -14,13 +14,14 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.model.ids import TenantId
-from accel_dask.model.names import folded, quoted_text
+from accel_dask.model.names import folded
+from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.lexemes import check_calls, render, tokenize
 from accel_dask.sql.frontends.duckdb.names import RESERVED
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
 from accel_dask.sql.frontends.duckdb.statement import nodes_of, parse_statement
-from accel_dask.sql.functions.table import SIZED
+from accel_dask.sql.functions.table import CLOCK_WORDS, SIZED
 from accel_dask.sql.tree import CATALOG, SPAN, Edit, Omitted, ParameterMark, called
 
 SESSION_CALLS: Final = frozenset(
@@ -100,7 +101,7 @@ def session_value(word: str, tenant: str) -> str:
     The value is wrapped in a cast, because GROUP BY and ORDER BY reject a plain literal.
     """
     text = CATALOG if word in {"current_database", "current_catalog"} else tenant
-    return f"CAST({quoted_text(text)} AS VARCHAR)"
+    return Sql("CAST({} AS VARCHAR)", string(text))
 
 
 class Source(Tokens):
@@ -152,7 +153,17 @@ class Source(Tokens):
     def _omitted(self, expansions: int) -> Omitted:
         known = {name.meta.get("start") for name in self._names}
         tokens = ["", "", *[token.text.lower() for token in self._tokens], ""]
-        words, operands = set[str](), set[str]()
+        calls = {
+            node.meta_get(SPAN, (-1,))[0]: name for node in self.nodes if (name := called(node))
+        }
+        words = {
+            lexeme.word
+            for lexeme, start, end in zip(self.lexemes, self.starts, self.ends, strict=True)
+            if lexeme.word
+            and lexeme.start not in known
+            and not (calls.get(start) == lexeme.word and self._is_call(lexeme.word, end))
+        }
+        operands = set[str]()
         for at, token in enumerate(self._tokens):
             lexeme = self.lexemes[self._at[token.start]]
             if not lexeme.word or token.start in known:
@@ -161,7 +172,6 @@ class Source(Tokens):
             if after == "(":
                 expansions -= lexeme.word == "columns"
                 continue
-            words.add(lexeme.word)
             before = self.text[slice(*self._spans[at - 1])].lower() if at else ""
             is_keyword = (
                 lexeme.text.lower() in RESERVED
@@ -178,6 +188,10 @@ class Source(Tokens):
             if not is_keyword:
                 operands.add(lexeme.text.lower() if lexeme.text[0] == '"' else lexeme.word)
         return Omitted(frozenset(words), frozenset(operands | ({"*"} if expansions < 0 else set())))
+
+    def _is_call(self, word: str, end: int) -> bool:
+        # sqlglot also takes words for calls that are columns in DuckDB, such as `current_datetime`.
+        return word in CLOCK_WORDS or self.text.startswith(("(", " ("), end)
 
     def _check_table_name(self, table: exp.Table) -> None:
         parts = table.parts
