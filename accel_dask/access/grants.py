@@ -10,20 +10,24 @@ from accel_dask.access import holes
 from accel_dask.access.claim_types import claim_types
 from accel_dask.access.claims import claim_use
 from accel_dask.access.leakproof import NULL, Conditions
-from accel_dask.access.relations import CompiledGrant, Relation, names_of, parse_definition
+from accel_dask.access.relations import (
+    CompiledGrant,
+    Relation,
+    names_of,
+    parse_definition,
+    value_keywords,
+)
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.calls import is_aggregate
-from accel_dask.sql.frontends.duckdb.lexemes import tokenize
-from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
-from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
-from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders, table_edit
+from accel_dask.sql.frontends.duckdb.policies import with_claims_as_parameters
+from accel_dask.sql.printers.duckdb import SplicedText, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import EnumCasts, enum_casts
 from accel_dask.sql.tree import Edit, ParsedQuery, TableReference
-from accel_dask.sql.types import without_enums
+from accel_dask.sql.types import Type, without_enums
 
 Lookup = Callable[[TableReference], Relation]
 """A function that finds the relation for a table name, without applying any grants.
@@ -47,6 +51,7 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
     if not granted:
         raise InvalidQuery("The grant includes no column. List at least one.")
     columns = {name: holes.hole(holes.COLUMN, name) for name in granted}
+    expressions = []
     for mask in grant.masks:
         name = folded(mask.column)
         if name not in columns:
@@ -54,17 +59,19 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
                 f"The column {mask.column} has a mask, but is not granted. Add the column to "
                 "the grant, or remove the mask."
             )
-        columns[name] = _Expression(
-            mask.expression, without_enums(types[name]), table, lookup
-        ).mask()
+        expressions.append(_Expression(mask.expression, without_enums(types[name]), table, lookup))
+        columns[name] = expressions[-1].mask()
     policy = _Expression(grant.where, "BOOLEAN", table, lookup) if grant.where is not None else None
     conditions = tuple(policy.conjuncts()) if policy else ()
+    expressions += [policy] if policy else []
     return CompiledGrant(
         conditions=conditions,
         columns=columns,
         mappings=policy.mappings if policy else frozenset(),
         inner_names=policy.inner_names if policy else frozenset(),
         claims=holes.names_of("".join((*conditions, *columns.values())), holes.CLAIM),
+        keywords=frozenset[str]().union(*(one.keywords for one in expressions)),
+        lists_labels=any(one.lists_labels for one in expressions),
     )
 
 
@@ -76,31 +83,8 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
     Raises:
         QueryError: If `sql` is not a single expression, or uses SQL that is not allowed.
     """
-    lexemes, edits, claims, depth = tokenize(sql)[1], [], [], 0
-    for index, lexeme in enumerate(lexemes):
-        call = lexemes[index + 1 : index + 4]
-        depth += {"(": 1, ")": -1}.get(lexeme.text, 0)
-        if depth < 0:
-            raise InvalidQuery("The parentheses are not balanced. Write a single expression.")
-        if lexeme.text in {"?", "$"}:
-            raise InvalidQuery(
-                "Parameters are not allowed in a row policy or mask. For a value that depends on "
-                "the user, write claim('name')."
-            )
-        if lexeme.word in RANDOM_FUNCTIONS and call and call[0].text == "(":
-            raise InvalidQuery(
-                f"{lexeme.word}() is not allowed in a row policy or mask, because it returns a "
-                "different value on each call."
-            )
-        if lexeme.word != "claim" or not call or call[0].text != "(":
-            continue
-        if len(call) < 3 or call[1].kind is not LexemeKind.TEXT or call[2].text != ")":
-            raise InvalidQuery("The argument of claim() must be a string, as in claim('customer').")
-        claims.append(call[1].text[1:-1].replace("''", "'"))
-        edits.append(Edit(start=lexeme.start, end=call[2].end, replacement=f"${len(claims)}"))
-    if not lexemes:
-        raise InvalidQuery("The expression is empty.")
-    statement = f"FROM {quoted(table.name)} WHERE ({apply_edits(sql, edits)}\n)"
+    condition, claims = with_claims_as_parameters(sql)
+    statement = f"FROM {quoted(table.name)} WHERE ({condition}\n)"
     parsed = parse_definition(statement, table.tenant)
     if any(not edit.alias for edit in parsed.edits):
         raise InvalidQuery(
@@ -132,6 +116,7 @@ class _Expression:
             for reference, mapping in zip(parsed.tables[1:], mappings, strict=True)
         )
         casts = enum_casts(self._names)
+        self.keywords, self.lists_labels = value_keywords(parsed), bool(casts.types)
         operands = casts.added_to([*self._claim_edits(casts)])
         self._text = SplicedText(parsed, [*tables, *self._column_edits(), *operands])
 
@@ -226,6 +211,7 @@ class _Expression:
                 )
             is_list = isinstance(node.parent, exp.In) and node.arg_key == "expressions"
             types = found.types.union(filter(None, [casts.types.get((mark.start, mark.end))]))
+            self.lists_labels |= any(Type.of(kind).labels for kind in types)
             sql = holes.hole(holes.CLAIM, claim_use(name, types, is_list=is_list))
             if found.is_compared:
                 self._checked_claims.append(node)

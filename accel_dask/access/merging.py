@@ -8,7 +8,6 @@ in the SELECT is resolved and keeps its meaning.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -23,9 +22,9 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, identifier, joined
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
-from accel_dask.sql.frontends.duckdb.keywords import KEYWORDS_BEFORE_PARENTHESIS
+from accel_dask.sql.functions.table import CLOCK_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
-from accel_dask.sql.tree import Edit, TableReference
+from accel_dask.sql.tree import HAS_COMMA, Edit, TableReference, names_function, span_of
 
 _CLAUSES: Final = (
     "with_", "distinct", "expressions", "from_", "joins", "where", "group", "having", "qualify",
@@ -33,10 +32,6 @@ _CLAUSES: Final = (
 )  # fmt: skip
 _COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
 """The clauses in which a column takes precedence over an alias of the same name."""
-_VALUE_WORD: Final = re.compile(r"\b(?:current_\w+|localtime(?:stamp)?|session_user)\b")
-"""Matches a word such as `current_date`, which a column or alias of the same name would hide."""
-_LAST_WORD: Final = re.compile(r"(\w+)\s*$")
-_STRING: Final = re.compile(r"'[^']*'")
 
 
 class Table:
@@ -108,7 +103,7 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     if select is None or _where_offset(select, text) is None:
         return None
     alias = table.reference.node.alias_or_name
-    if _may_capture(table, select) or (selection.is_join and not _is_alone(table, select, text)):
+    if _may_capture(table, select) or (selection.is_join and not _is_alone(table, select)):
         return None
     values = [] if table.has_source_columns else _values(table, select, text)
     # A column's value may contain the row policy, including its subqueries.
@@ -162,15 +157,13 @@ def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> b
         name, span = folded(node.name), text.span(node)
         is_qualifier = isinstance(node.parent, exp.Column) and node.arg_key != "this"
         is_suspect = name in table.changed_names or (name == alias and not is_qualifier)
-        if not is_suspect or span is None or span in skipped or _names_function(node):
+        if not is_suspect or span is None or span in skipped or names_function(node):
             continue
         if not any(first <= span[0] < last for first, last in replaced):
             return True
-    return not parsed.omitted.words.isdisjoint([alias, *table.changed_names])
-
-
-def _names_function(name: exp.Identifier) -> bool:
-    return name.arg_key == "this" and isinstance(name.parent, exp.Anonymous)
+    # A column takes precedence over a keyword such as `current_date`.
+    words = parsed.omitted.words | CLOCK_WORDS.intersection(parsed.calls)
+    return not words.isdisjoint([alias, *table.changed_names])
 
 
 def _may_capture(table: Table, select: exp.Select) -> bool:
@@ -178,20 +171,18 @@ def _may_capture(table: Table, select: exp.Select) -> bool:
 
     A merge would then change the meaning of the table's definition.
     """
-    alias, selection = folded(table.reference.node.alias_or_name), table.selection
+    alias = folded(table.reference.node.alias_or_name)
     if any(alias in grant.inner_names for grant in table.relation.grants):
         return True
-    sql = " ".join((selection.source, *selection.conditions, *selection.values.values()))
-    scope = table.names.bindings.scopes[id(select)]
-    return any(map(scope.may_have, _VALUE_WORD.findall(folded(sql))))
+    return any(map(table.names.bindings.scopes[id(select)].may_have, table.relation.keywords))
 
 
-def _is_alone(table: Table, select: exp.Select, text: SplicedText) -> bool:
-    """Return whether FROM contains only the table's name and an optional alias."""
-    span = text.span(select.args["from_"])
-    assert span is not None
-    before = text.text[span[0] : table.reference.start]
-    return not select.args.get("joins") and folded(before.strip()) == "from"
+def _is_alone(table: Table, select: exp.Select) -> bool:
+    """Return whether FROM contains only the table's name, and optionally an alias after it."""
+    node = table.reference.node
+    alias = span_of(node.args["alias"].this) if table.reference.has_alias else None
+    is_first = alias is None or alias[0] > table.reference.start
+    return select.args["from_"].this is node and is_first and not select.args.get("joins")
 
 
 def _values(
@@ -217,7 +208,7 @@ def _values(
                 table.value_edit(node, text) if folded(node.name) in table.changed_names else None
             )
             if edit is not None and _can_replace(node, select, table.names):
-                if _looks_like_call(edit, text) or not _keeps_groups(edit, select, table.names):
+                if not _keeps_groups(node, select, table):
                     return None
                 values.append((node, edit))
                 continue
@@ -247,34 +238,34 @@ def _can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
     if len(clause) > 1 and all(isinstance(node, exp.Paren) for node in clause[1:]):
         return False  # The result column would lose its name.
+    if any(map(_follows_function_name, clause)):
+        return False
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True
     return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
 
 
-def _looks_like_call(edit: Edit, text: SplicedText) -> bool:
-    """Return whether the gate would mistake the edited SQL for a function call.
+def _follows_function_name(node: exp.Expr) -> bool:
+    """Return whether the gate would take a parenthesis at the start of `node` for a call.
 
-    For example, `AT TIME ZONE (a || b)` looks like a call of `ZONE`.
+    This applies after GLOB and in a window's frame, because `glob` and `range` are also functions.
     """
-    word = _LAST_WORD.search(text.text, max(edit.start - 20, 0), edit.start)
-    is_name = word is not None and folded(word[1]) not in KEYWORDS_BEFORE_PARENTHESIS
-    return is_name and edit.replacement.startswith("(")
+    is_pattern = isinstance(node.parent, exp.Glob) and node.arg_key == "expression"
+    return is_pattern or isinstance(node, exp.WindowSpec)
 
 
-def _keeps_groups(edit: Edit, select: exp.Select, names: Names) -> bool:
-    """Return whether `select` forms the same groups after `edit` has replaced a column."""
+def _keeps_groups(column: exp.Column, select: exp.Select, table: Table) -> bool:
+    """Return whether `select` forms the same groups after `column` is replaced with its SQL."""
     group = select.args.get("group")
     if group is not None and group.find(exp.Rollup, exp.Cube, exp.GroupingSets):
         # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
         return False
-    # The replacement reads a column, because a column's name is always qualified.
-    if '."' in _STRING.sub("", edit.replacement):
+    if folded(column.name) not in table.selection.constants:
         return True
     # The replacement is a constant, which GROUP BY ALL would skip. Also, an aggregate of only
     # constants and outer columns would belong to the outer query.
     is_by_all = group is not None and bool(group.args.get("all"))
-    return not is_by_all and names.bindings.scopes[id(select)].outer is None
+    return not is_by_all and table.names.bindings.scopes[id(select)].outer is None
 
 
 def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
@@ -316,11 +307,11 @@ def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | No
     if (where := select.args.get("where")) is not None:
         span = text.span(where)
         return (span[0] + len("WHERE"), span[1]) if span else None
-    last = text.span(select.args["joins"][-1]) if select.args.get("joins") else source
-    if last is None or text.start_of(select) in {None, source[0]}:  # FROM can precede SELECT.
+    last = (select.args.get("joins") or [select.args["from_"]])[-1]
+    span = text.span(last)
+    if span is None or text.start_of(select) in {None, source[0]}:  # FROM can precede SELECT.
         return None
-    has_trailing_comma = text.text[last[1] :].lstrip().startswith(",")
-    return None if has_trailing_comma else (last[1], last[1])
+    return None if last.meta_get(HAS_COMMA) else (span[1], span[1])
 
 
 def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText) -> list[Edit]:

@@ -20,7 +20,7 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, concatenated, identifier
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.functions.table import CLOCK_WORDS
+from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 
@@ -31,6 +31,7 @@ _ANY_SIZE: Final = Quota(max_joins=1000, max_set_operations=1000)
 The tenant's real limits are checked later, after the views and policies have been expanded into the
 user's statement.
 """
+_VALUE_KEYWORDS: Final = (CLOCK_WORDS | SESSION_WORDS) - {"user"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +50,8 @@ class Selection:
     names: tuple[str, ...]
     """The lowercase names that the source brings into scope, starting with its columns."""
     is_join: bool = False
+    constants: frozenset[str] = frozenset()
+    """The keys of the `values` that read no column."""
 
     @classmethod
     def of_all(cls, source: str, columns: Sequence[Column]) -> Selection:
@@ -83,6 +86,9 @@ class CompiledGrant:
     """
     claims: frozenset[str]
     """The uses of claims; see `claim_use`."""
+    keywords: frozenset[str]
+    lists_labels: bool
+    """See `Relation.keywords` and `Relation.lists_labels`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -111,6 +117,10 @@ class Relation:
     An ENUM type lists all its possible values, which would reveal values that the user must not
     see.
     """
+    keywords: frozenset[str] = frozenset()
+    """The result of `value_keywords` for the view and the grants."""
+    lists_labels: bool = False
+    """Whether the SQL of the view or of a grant depends on the labels of an ENUM column."""
 
     @property
     def is_plain(self) -> bool:
@@ -174,6 +184,8 @@ class Relation:
             grants=tuple(grants),
             hides_rows=hides_rows,
             cast=frozenset(cast),
+            keywords=self.keywords.union(*(grant.keywords for grant in grants)),
+            lists_labels=self.lists_labels or any(grant.lists_labels for grant in grants),
         )
 
     def selection(self, missing_claims: Set[str]) -> Selection:
@@ -195,6 +207,11 @@ class Relation:
             self.base,
             values={name: self._on_source(value) for name, value in values.items()},
             conditions=(*self.base.conditions, *map(self._on_source, conditions)),
+            constants=frozenset(
+                name
+                for name, value in values.items()
+                if holes.names_of(value, holes.COLUMN) <= self.base.constants
+            ),
         )
 
     def _value(self, column: Column, grants: Sequence[CompiledGrant]) -> str:
@@ -250,6 +267,11 @@ def parse_definition(sql: str, tenant: TenantId) -> ParsedQuery:
         QueryError: If the gate rejects the statement.
     """
     return parse(sql, tenant, _ANY_SIZE)
+
+
+def value_keywords(parsed: ParsedQuery) -> frozenset[str]:
+    """Return the keywords in `parsed` that a column or alias could hide, such as `current_date`."""
+    return frozenset(filter(parsed.mentions, _VALUE_KEYWORDS))
 
 
 def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:

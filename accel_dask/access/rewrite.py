@@ -75,6 +75,8 @@ class Rewritten:
     fixed: tuple[int, ...]
     """The indexes of the literals that the result depends on, such as a label that is cast."""
     assumptions: tuple[Assumption, ...]
+    lists_labels: bool
+    """Whether the statement depends on the labels of an ENUM column."""
     parts: str = ""
     """The one statement that was rewritten, as composed SQL with placeholders. It keeps that
     statement's tree in memory, so a cache must drop it.
@@ -195,9 +197,9 @@ class _Rewriter:
         parts = SplicedText(self._parsed, [one for one in edits if id(one) not in literals]).all()
         labels = self._parsed.literals if self._casts.depends_on_values else ()
         fixed = (*self._parsed.fixed, *(one.number for one in labels))
-        return Rewritten(
-            sql, has_barrier, fixed, tuple(self._conditions.assumptions.values()), parts
-        )
+        assumptions = tuple(self._conditions.assumptions.values())
+        lists_labels = bool(self._casts.types) or any(t.relation.lists_labels for t in self._tables)
+        return Rewritten(sql, has_barrier, fixed, assumptions, lists_labels, parts)
 
     def _is_safe(self, place: Place) -> bool:
         relation = self._relations[id(self._names.bindings.nodes[place.table])]

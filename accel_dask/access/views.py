@@ -15,6 +15,7 @@ from accel_dask.access.relations import (
     dataset_relation,
     names_of,
     parse_definition,
+    value_keywords,
 )
 from accel_dask.access.result_types import result_types
 from accel_dask.access.rewrite import rewrite
@@ -29,7 +30,6 @@ from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, concatenated
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
-from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery
@@ -62,7 +62,8 @@ def compile_view(
     """
     parsed = parse_view(view)
     tables = [lookup(reference) for reference in parsed.tables]
-    sql = rewrite(parsed, tables).sql
+    rewritten = rewrite(parsed, tables)
+    sql = rewritten.sql
     read = {name: datasets[name] or () for table in tables for name in table.datasets}
     described = result_types(sql, view.tenant, tuple(sorted(read.items())))
     if len({folded(name) for name, _ in described}) < len(described):
@@ -90,6 +91,8 @@ def compile_view(
         safe=frozenset(folded(column.name) for at, column in enumerate(columns) if at in copied),
         datasets=frozenset(read),
         is_view=True,
+        keywords=value_keywords(expanded),
+        lists_labels=rewritten.lists_labels,
     )
 
 
@@ -153,14 +156,15 @@ def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
     if len(values) != len(columns) or None in values or condition is None or end is None:
         return None
     table = names.parsed.tables[0]
+    reads = zip(columns, _read_columns(select, names), strict=True)
+    constants = frozenset(folded(column.name) for column, is_computed in reads if not is_computed)
     return Selection(
         source=qualified.cut(start, end[1]) if joins else text.cut(table.start, table.end),
         values={
             # A bare constant would be a position in GROUP BY, and a bare string has no type yet.
-            folded(column.name): value if is_computed else f"CAST({value} AS {column.type})"
-            for column, value, is_computed in zip(
-                columns, map(str, values), _read_columns(select, names), strict=True
-            )
+            name: f"CAST({value} AS {column.type})" if name in constants else value
+            for column, value in zip(columns, map(str, values), strict=True)
+            for name in [folded(column.name)]
         },
         conditions=(f"({qualified.cut(*condition)})",) if where is not None else (),
         names=(
@@ -168,6 +172,7 @@ def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
             *(source.name for source in scope.sources if joins),
         ),
         is_join=bool(joins),
+        constants=constants,
     )
 
 
@@ -185,7 +190,7 @@ def _is_row_wise(select: exp.Select, names: Names) -> bool:
             isinstance(node, _NOT_ROW_WISE) or is_aggregate(node) or is_unnamed_field(node)
             for node in names.parsed.nodes[1:]
         )
-        and not any(lexeme.word in RANDOM_FUNCTIONS for lexeme in tokenize(names.parsed.text)[1])
+        and not any(map(names.parsed.mentions, RANDOM_FUNCTIONS))
     )
 
 

@@ -172,7 +172,7 @@ class AuthorizationStage:
                 full.columns,
                 known.relations,
                 query.verify,
-                lists_labels="ENUM(" in rewritten.sql,
+                lists_labels=rewritten.lists_labels,
             ),
             authorization=Authorization(
                 statement=query.sql,

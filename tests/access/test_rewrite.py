@@ -277,7 +277,6 @@ def test_error_for_an_unknown_column_suggests_no_hidden_column(
         "extract(emails, day)",
         "date_trunc(orders, day)",
         "date_trunc(emails, day)",
-        "date_trunc('day', day, email || '')",
         "date_trunc('day', day, COLUMNS('Email'))",
         "date_trunc('day', day, (SELECT DISTINCT ON (1) email))",
         "decode('a'::BLOB, COLUMNS('Email'))",
@@ -291,13 +290,41 @@ def test_column_that_the_parser_drops_is_not_read_from_the_source(expression: st
 
 @pytest.mark.parametrize(
     "call",
-    ["date_trunc({}, day)", "date_diff({}, day, day)", "decode('a'::BLOB, {} || '')"],
+    [
+        "date_trunc({}, day)",
+        "date_diff({}, day, day)",
+        "decode('a'::BLOB, {} || '')",
+        "date_trunc('day', day, {} || '')",
+        "day AT TIME ZONE {}",
+    ],
 )
 @pytest.mark.parametrize("column", ["email", '"Email"'])
 def test_column_that_is_passed_as_a_unit_or_option_is_masked(call: str, column: str) -> None:
     statement = f"SELECT {call.format(column)} AS x FROM orders"
     sql = rewritten(statement, schema_for(on_orders(masks=NO_EMAIL)))
     assert call.format("CAST(NULL AS VARCHAR)") in sql
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT TIMESTAMP '2024-01-01' AT TIME ZONE email AS x FROM orders",
+        "SELECT trim(BOTH email FROM 'UTC+') AS x FROM orders",
+        "SELECT 'UTC' GLOB email || '*' AS x FROM orders",
+        "SELECT count(*) OVER (ROWS id PRECEDING) AS x FROM orders ORDER BY x",
+        "SELECT count(*) FROM orders,",
+        "SELECT count(*) FROM orders CROSS JOIN (SELECT 1 FROM range(2)), ORDER BY 1",
+    ],
+)
+def test_merged_statement_passes_the_gate(
+    statement: str, database: duckdb.DuckDBPyConnection
+) -> None:
+    masks = (Mask(column="email", expression="'UTC'"), Mask(column="id", expression="1"))
+    # With two grants, a value is a CASE expression in parentheses.
+    grants = (on_orders(where=EU, masks=masks), on_orders(where="false"))
+    sql = rewritten(statement, schema_for(*grants))
+    parse_definition(sql, ACME)
+    assert database.sql(sql).fetchall()
 
 
 def test_cte_cannot_read_a_column_of_the_select_that_uses_it(
