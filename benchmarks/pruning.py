@@ -14,7 +14,9 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import date, timedelta
+from functools import partial
 
 import sqlglot
 from sqlglot import exp
@@ -23,7 +25,6 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
 
 LIMIT_MS = 1.0
@@ -90,6 +91,12 @@ def times_ms(repeat: int, run: Callable[[], object]) -> list[float]:
     return sorted(found)
 
 
+def prune_new_epoch(tree: exp.Expr, tables: list[tuple[exp.Table, DatasetRoute]]) -> None:
+    """Prune with a copy of the route, whose bounds have not been parsed yet."""
+    route = replace(tables[0][1])
+    prune_shards(tree, [(node, route) for node, _ in tables])
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -104,10 +111,9 @@ def main() -> int:
     for name, sql in STATEMENTS.items():
         tree = sqlglot.parse_one(sql, dialect="duckdb")
         tables = [(node, route) for node in tree.find_all(exp.Table) if node.name == "flights"]
-        cache = BoundsCache()
-        remaining = prune_shards(tree, tables, cache)[0].shards
-        warm = times_ms(options.repeat, lambda: prune_shards(tree, tables, cache))  # noqa: B023 - run at once
-        cold = times_ms(10, lambda: prune_shards(tree, tables, BoundsCache()))  # noqa: B023 - run at once
+        remaining = prune_shards(tree, tables)[0].shards
+        warm = times_ms(options.repeat, lambda: prune_shards(tree, tables))  # noqa: B023 - run at once
+        cold = times_ms(10, partial(prune_new_epoch, tree, tables))
         p50, p99 = statistics.median(warm), warm[int(len(warm) * 0.99)]
         verdict = ""
         if name == LIMITED_STATEMENT:

@@ -8,14 +8,17 @@ chooses executors and prints their SQL.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
+from operator import attrgetter
 from typing import Final
 
+from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.rollup import rollup_name
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.binding import bound_statement
@@ -26,6 +29,7 @@ from accel_dask.query_planner.filters import Arguments, Filter, conjunct_paramet
 from accel_dask.query_planner.physical import shard_ids
 from accel_dask.query_planner.plan import (
     Assignment,
+    Notes,
     PlanContext,
     QueryPlan,
     UsedDataset,
@@ -48,6 +52,8 @@ from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
+_COLUMNS: Final = attrgetter("columns")
+_SHARD_ID: Final = attrgetter("shard_id")
 
 
 def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
@@ -75,7 +81,14 @@ class CompiledQuery:
         self.names: Final = names.with_edits(workarounds) if workarounds else names
         self._bound = names
         self._estimator = Estimator(names)
-        self._columns = [scan.route.columns for scan in names.scans.values()]
+        routes = [scan.route for scan in names.scans.values()]
+        self._table_names = [folded(one.dataset_id.name) for one in routes]
+        self._columns = [*map(_COLUMNS, routes)]
+        tables: dict[DatasetId, list[int]] = {}
+        for number, one in enumerate(routes):
+            tables.setdefault(one.dataset_id, []).append(number)
+        self._first_tables = [numbers[0] for numbers in tables.values()]
+        self._tables_by_dataset = [tables[dataset] for dataset in sorted(tables)]
         self._parameters = parameter_types(names) if names.parsed.marks else ()
         self._not_repeatable = why_not_repeatable(names.parsed, partial(may_read, names))
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
@@ -98,23 +111,28 @@ class CompiledQuery:
         Raises:
             QueryError, NotResident: If the statement would no longer compile.
         """
-        parsed = self.names.parsed
-        check_complexity(parsed.joins, parsed.set_operations, context.quota)
-        routes = resolve(parsed, context.tenant, context.routing)
-        columns = [one.columns for one in routes]
+        parsed, routing = self.names.parsed, context.routing
+        if parsed.joins or parsed.set_operations:
+            check_complexity(parsed.joins, parsed.set_operations, context.quota)
+        routes = tuple(map(routing.routes_of(context.tenant).by_name.get, self._table_names))
+        if routing.alike or not all(routes):
+            resolve(parsed, context.tenant, routing)  # It raises the error, if there is one.
+        columns = [*map(_COLUMNS, routes)]
         if columns != self._columns:
             return None
         # A new epoch has new objects for equal columns, and identical objects compare faster.
         self._columns = columns
-        return routes
+        return routes  # type: ignore[return-value]
 
     def scans(
         self, routes: Sequence[DatasetRoute], arguments: Arguments, context: PlanContext
-    ) -> tuple[list[Scan], list[str]]:
+    ) -> tuple[list[Scan], Sequence[str]]:
         """Return the shards that the statement must read, and notes for EXPLAIN; see `prune`."""
         tables = self.names.parsed.tables
-        filters = [(found.pruning, values) for _, found, values in arguments.filters]
-        return prune([(self._pruning, arguments.values), *filters], tables, routes, context.only)
+        conditions = [(self._pruning, arguments.values)]
+        for _, found, values in arguments.filters:
+            conditions.append((found.pruning, values))
+        return prune(conditions, tables, routes, context.only)
 
     def plan(
         self,
@@ -135,11 +153,13 @@ class CompiledQuery:
             NeedsWholeStatement: If `arguments` has filters, and the query must be distributed.
         """
         parsed, filtered = self.names.parsed, arguments.columns()
-        pruned, reasons = self.scans(routes, arguments, context)
+        pruned, why_pruned = self.scans(routes, arguments, context)
         chosen, why_not = self._rollups.choose(
             pruned, arguments.values, filtered, context, compile_lock
         )
-        scans = [chosen[n].scan if n in chosen else scan for n, scan in enumerate(pruned)]
+        scans = pruned.copy()
+        for number, choice in chosen.items():
+            scans[number] = choice.scan
         series = limited_series(parsed.series, scans, context) if parsed.series else ()
         verdict = self._estimator.verdict(scans, series)
         check_scan_limits(verdict, scans, context)
@@ -154,21 +174,26 @@ class CompiledQuery:
         except RewriteRejected as error:
             plan = self.plan(sql, arguments, routes, replace(context, use_rollups=False))
             return replace(plan, rollups=(f"none: the rewritten query was rejected: {error}",))
-        rollups = [*map(str, chosen.values())]
-        reasons += [*[f"rollup {one}" for one in rollups], *self._reasons, *assignment.reasons]
-        reasons += [source.because for source in fragment.inputs]
-        datasets = {one.dataset_id: one for one in routes}
+
+        def reasons() -> Iterator[str]:
+            yield from why_pruned
+            yield from (f"rollup {one}" for one in chosen.values())
+            yield from (*self._reasons, *assignment.reasons)
+            yield from (source.because for source in fragment.inputs)
+
         return QueryPlan(
             tenant=context.tenant,
             sql=sql,
-            datasets=_used(datasets, scans, assignment),
+            datasets=tuple(
+                [_used(own, routes, scans, assignment) for own in self._tables_by_dataset]
+            ),
             fragments=(fragment,),
             limits=context.quota,
             parameters=self._parameters,
             verdict=verdict,
-            reasons=tuple(reasons),
-            routes=tuple(datasets.values()),
-            rollups=tuple(dict.fromkeys([*rollups, *why_not])),
+            reasons=Notes(reasons),
+            routes=tuple(map(routes.__getitem__, self._first_tables)),
+            rollups=Notes(lambda: dict.fromkeys([*map(str, chosen.values()), *why_not])),
             not_repeatable=self._not_repeatable,
             statement=self._bound,
             filtered=frozenset([(n, name) for n, names in filtered.items() for name in names]),
@@ -185,25 +210,29 @@ class CompiledQuery:
 
 
 def _used(
-    datasets: Mapping[DatasetId, DatasetRoute], scans: Sequence[Scan], assignment: Assignment
-) -> tuple[UsedDataset, ...]:
-    reads, used = shard_reads(scans, assignment.cold), []
-    for dataset, source in sorted(datasets.items()):
-        own = [scan for scan in scans if scan.route.dataset_id == dataset]
-        shards = sorted({index for scan in own for index in scan.shards})
-        tables = {scan.route.table for scan in own} - {DATA_TABLE}
-        used.append(
-            UsedDataset(
-                dataset_id=dataset,
-                epoch=source.epoch,
-                same_rows_as=source.same_rows_as,
-                snapshot_id=source.snapshot_id,
-                shards=len(shards),
-                total_shards=len(source.shards),
-                rollup=", ".join(sorted(map(rollup_name, tables))),
-                cold_shards=sum([cold.dataset == dataset.name for cold in assignment.cold]),
-                reads=reads.get(dataset),
-                content=tuple([source.shards[index].shard_id for index in shards]),
-            )
-        )
-    return tuple(used)
+    tables: Sequence[int],
+    routes: Sequence[DatasetRoute],
+    scans: Sequence[Scan],
+    assignment: Assignment,
+) -> UsedDataset:
+    """Summarize what a run reads of one dataset, which the statement refers to as `tables`."""
+    source, own = routes[tables[0]], [*map(scans.__getitem__, tables)]
+    shards: set[int] = set()
+    rollups: set[str] = set()
+    for scan in own:
+        shards.update(scan.shards)
+        if scan.route.table != DATA_TABLE:
+            rollups.add(rollup_name(scan.route.table))
+    dataset, cold = source.dataset_id, assignment.cold
+    return UsedDataset(
+        dataset_id=dataset,
+        epoch=source.epoch,
+        same_rows_as=source.same_rows_as,
+        snapshot_id=source.snapshot_id,
+        shards=len(shards),
+        total_shards=len(source.shards),
+        rollup=", ".join(sorted(rollups)),
+        cold_shards=sum([one.dataset == dataset.name for one in cold]) if cold else 0,
+        reads=shard_reads(own, cold).get(dataset) if source.cold is ColdPolicy.ALLOW else None,
+        content=tuple(map(_SHARD_ID, map(source.shards.__getitem__, sorted(shards)))),
+    )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
@@ -11,6 +13,16 @@ from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.ticket import EpochToken, shard_relation
 from accel_dask.query_planner.plan import FragmentKind
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
+
+_NAME: Final = attrgetter("name")
+_SHARD_ID: Final = attrgetter("shard_id")
+
+
+class _RouteSql(NamedTuple):
+    """The SQL names of the columns and the shards of a route."""
+
+    columns: dict[str, str]
+    shards: dict[ShardId, str]
 
 
 def relation_of(
@@ -25,9 +37,22 @@ def relation_of(
     """
     if len(shards) == 1:
         return shard_relation(shards[0], route.table)
-    selected = ", ".join([quoted(column.name) for column in columns or route.columns])
-    selects = [f"SELECT {selected} FROM {shard_relation(one, route.table)}" for one in shards]  # noqa: S608 - quoted names
-    return f"({' UNION ALL '.join(selects) or _no_rows(columns or route.columns)})"
+    if not shards:
+        return f"({_no_rows(columns or route.columns)})"
+    names, relations = _sql_of(route)
+    selected = ", ".join(map(names.__getitem__, map(_NAME, columns or route.columns)))
+    select = f"SELECT {selected} FROM "  # noqa: S608 - quoted names
+    return f"({select}{f' UNION ALL {select}'.join(map(relations.__getitem__, shards))})"
+
+
+def _sql_of(route: DatasetRoute) -> _RouteSql:
+    found: _RouteSql | None = route.derived.get(_RouteSql)
+    if found is None:
+        found = route.derived[_RouteSql] = _RouteSql(
+            {column.name: quoted(column.name) for column in route.columns},
+            {one.shard_id: shard_relation(one.shard_id, route.table) for one in route.shards},
+        )
+    return found
 
 
 def scan_relation(
@@ -96,21 +121,16 @@ def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
 
 def shard_ids(scan: Scan) -> list[ShardId]:
     """Return the IDs of the shards that `scan` reads, including those of its edges."""
-    return [attachment.shard_id for attachment in scan.attachments]
+    return [*map(_SHARD_ID, scan.attachments)]
 
 
 def tokens_of(reads: Iterable[tuple[DatasetRoute, Iterable[ShardId]]]) -> tuple[EpochToken, ...]:
     """Return one `EpochToken` per dataset. Each token lists the epoch and the shards to read."""
-    shards: dict[DatasetId, set[ShardId]] = {}
-    routes: dict[DatasetId, DatasetRoute] = {}
+    tokens: dict[DatasetId, EpochToken] = {}
     for route, ids in reads:
-        routes[route.dataset_id] = route
-        shards.setdefault(route.dataset_id, set()).update(ids)
-    return tuple(
-        EpochToken(
-            dataset=dataset.name,
-            epoch=routes[dataset].epoch,
-            shards=tuple(sorted(shards[dataset])),
+        dataset = route.dataset_id
+        shards = {*ids, *tokens[dataset].shards} if dataset in tokens else ids
+        tokens[dataset] = EpochToken(
+            dataset=dataset.name, epoch=route.epoch, shards=tuple(sorted(shards))
         )
-        for dataset in sorted(shards)
-    )
+    return tuple(map(tokens.__getitem__, sorted(tokens)))

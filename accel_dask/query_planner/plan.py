@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Any
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import SnapshotId
@@ -46,6 +48,33 @@ class PlanContext:
     """Whether views or grants have been expanded into the statement; see `Names`."""
 
 
+class Notes(Sequence[str]):
+    """Explanations that are formatted only when they are read, which most never are."""
+
+    __slots__ = ("_write",)
+
+    def __init__(self, write: Callable[[], Iterable[str]]) -> None:
+        self._write = write
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._write())
+
+    def __getitem__(self, index: Any) -> Any:
+        return tuple(self._write())[index]
+
+    def __len__(self) -> int:
+        return len(tuple(self._write()))
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Notes | tuple) and tuple(self) == tuple(other)
+
+    def __hash__(self) -> int:
+        return hash(tuple(self))
+
+    def __repr__(self) -> str:
+        return repr(tuple(self))
+
+
 class FragmentKind(StrEnum):
     """Where a fragment runs."""
 
@@ -57,8 +86,7 @@ class FragmentKind(StrEnum):
     """The fragment runs in a fallback engine."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class Verdict(Struct, frozen=True, kw_only=True):
     """The estimated cost of a query before it runs. Every number is an upper bound."""
 
     shape: str
@@ -89,8 +117,7 @@ class Verdict:
         return f"not bounded, because {self.reason} ({self.clause}); {message}"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class UsedDataset:
+class UsedDataset(Struct, frozen=True, kw_only=True):
     """A dataset that a query reads, and the epoch on which the query is planned."""
 
     dataset_id: DatasetId
@@ -117,8 +144,7 @@ class UsedDataset:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class Part(Struct, frozen=True, kw_only=True):
     """The part of a distributed query that one executor runs on its own shards.
 
     The result is sent to the coordinator, which is the executor that computes the final result.
@@ -134,8 +160,7 @@ class Part:
     """The executors that can run the SQL, in order of preference."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartInput:
+class PartInput(Struct, frozen=True, kw_only=True):
     """A named table that a fragment reads, filled with query results from other executors."""
 
     name: str
@@ -159,8 +184,7 @@ class PartInput:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fragment:
+class Fragment(Struct, frozen=True, kw_only=True):
     """The SQL for one executor, and the queries on other executors that provide its inputs."""
 
     kind: FragmentKind
@@ -193,7 +217,7 @@ class QueryPlan:
     limits: Quota
     """The tenant's quota, lowered by any limits that the client set."""
     verdict: Verdict
-    reasons: tuple[str, ...]
+    reasons: Sequence[str]
     """The planner's decisions and their reasons, for EXPLAIN."""
     routes: tuple[DatasetRoute, ...]
     """The routing table's entries for the datasets that the plan reads.
@@ -202,7 +226,7 @@ class QueryPlan:
     """
     parameters: tuple[str, ...] = ()
     """The type of the column that each parameter is compared with, or '' where it is unknown."""
-    rollups: tuple[str, ...] = ()
+    rollups: Sequence[str] = ()
     """Notes that say which rollups are used, and why the other declared rollups are not."""
     not_repeatable: str = ""
     """The reason why two runs on the same data could give different results, or '' if none."""
@@ -226,8 +250,7 @@ class Series:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ShardGroup:
+class ShardGroup(Struct, frozen=True, kw_only=True):
     """A group of shards in a distributed query, and the executors that can read the group.
 
     These shards are not on the coordinator, which is the executor that computes the final result.
@@ -242,8 +265,7 @@ class ShardGroup:
     """
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SpreadRoute:
+class SpreadRoute(Struct, frozen=True, kw_only=True):
     """The assignment of shards to executors when no single executor has all of them."""
 
     coordinator: ExecutorRoute
@@ -256,7 +278,7 @@ class SpreadRoute:
     """
 
 
-class Assignment(NamedTuple):
+class Assignment(Struct, frozen=True):
     """The executors that run a query."""
 
     candidates: tuple[ExecutorRoute, ...] = ()
@@ -265,4 +287,4 @@ class Assignment(NamedTuple):
     """The assignment of shards to several executors. It is set only if `candidates` is empty."""
     cold: frozenset[Attachment] = frozenset()
     """The shards that are not in memory on any executor, and are read from the source files."""
-    reasons: tuple[str, ...] = ()
+    reasons: Sequence[str] = ()

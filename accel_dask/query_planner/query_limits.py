@@ -19,19 +19,21 @@ def check_scan_limits(verdict: Verdict, scans: Sequence[Scan], context: PlanCont
         ScanLimit: If the query would read more than the tenant's quota allows.
     """
     limits = context.quota
-    for unit, name, value, limit in (
-        ("rows", "max_scan_rows", verdict.scan_rows, limits.max_scan_rows),
-        ("bytes", "max_scan_bytes", verdict.scan_bytes, limits.max_scan_bytes),
-    ):
-        if value is not None and value > limit:
-            largest = max(scans, key=lambda scan: scan.source_bytes)
-            raise ScanLimit(
-                f"The query would read {value:,} {unit}, but "
-                f"{_limit_origin(name, limit, context)} is {limit:,} ({name}). The query reads "
-                f"the most data from {largest.reference.table} ({len(largest.shards)} of "
-                f"{len(largest.route.shards)} shards). Filter on a column that the table is "
-                "sorted by."
-            )
+    rows, size = verdict.scan_rows or 0, verdict.scan_bytes
+    if rows <= limits.max_scan_rows and size <= limits.max_scan_bytes:
+        return
+    unit, name, value, limit = (
+        ("rows", "max_scan_rows", rows, limits.max_scan_rows)
+        if rows > limits.max_scan_rows
+        else ("bytes", "max_scan_bytes", size, limits.max_scan_bytes)
+    )
+    largest = max(scans, key=lambda scan: scan.source_bytes)
+    raise ScanLimit(
+        f"The query would read {value:,} {unit}, but {_limit_origin(name, limit, context)} is "
+        f"{limit:,} ({name}). The query reads the most data from {largest.reference.table} "
+        f"({len(largest.shards)} of {len(largest.route.shards)} shards). Filter on a column that "
+        "the table is sorted by."
+    )
 
 
 def limited_series(

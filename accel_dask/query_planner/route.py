@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Sequence, Sized
-from dataclasses import dataclass, replace
+from itertools import islice
+from operator import attrgetter
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from accel_dask.errors import NotResident, ScanLimit
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.heat import ShardReads
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.plan import Assignment, PlanContext, ShardGroup, SpreadRoute
+from accel_dask.query_planner.plan import Assignment, Notes, PlanContext, ShardGroup, SpreadRoute
 from accel_dask.sql.bind.scans import Scan
 
 _MAX_GROUPS_PER_PEER: Final = 4
 _Shards = frozenset[Attachment]
 _NONE: Final[_Shards] = frozenset()
+_ATTACHMENTS: Final = attrgetter("attachments")
 
 
 def route(
@@ -41,25 +47,32 @@ def route(
         ScanLimit: If the cold read would exceed the tenant's limit.
     """
     executors = in_order(context.routing.routes_of(context.tenant).executors, seed)
-    if not (context.avoid or any(one.is_cold or one.is_unreachable for one in executors)):
-        required = {shard for scan in scans for shard in scan.attachments}
-        if capable := [one for one in executors if required <= one.attachments]:
-            return Assignment(tuple(capable), reasons=(_hot(scans, capable, executors, context),))
-    placement = _placement(scans, executors, context)
+    required = _NONE.union(*map(_ATTACHMENTS, scans))
+    capable = []
+    for one in executors:
+        if context.avoid or one.is_cold or one.is_unreachable:
+            break
+        if required <= one.attachments:
+            capable.append(one)
+    else:
+        if capable:
+            return Assignment(tuple(capable), reasons=_hot(scans, capable, executors, context))
+    placement = _placement(scans, required, executors, context)
     if not placement.hot and not placement.cold:
         message = "".join(f"; {_why_missing(dataset)}" for dataset in placement.routes.values())
         raise NotResident(f"Tenant {context.tenant} has no executor at the moment{message}.")
     capable = placement.capable(placement.hot)
     if capable:
         candidates = (*capable, *placement.cold_substitutes(placement.required))
-        return Assignment(candidates, reasons=(_hot(scans, capable, placement.hot, context),))
+        return Assignment(candidates, reasons=_hot(scans, capable, placement.hot, context))
     missing = placement.required - placement.hot_shards
     try:
-        _check_cold(placement, missing, context)
+        if missing:
+            _check_cold(placement, missing, context)
     except ScanLimit as error:
         error.reads = tuple(shard_reads(scans, missing).values())
         raise
-    reasons = tuple(_cold_reasons(placement, missing))
+    reasons = Notes(lambda: _cold_reasons(placement, missing))
     if missing == placement.required and (capable := placement.capable(placement.cold)):
         return Assignment(tuple(capable), cold=missing, reasons=reasons)
     # With a LIMIT, the query may find enough rows without the executors that just failed, so prefer
@@ -67,20 +80,23 @@ def route(
     failed = context.avoid | _unreachable(placement.hot)
     avoid = failed if failed and may_skip_parts() else frozenset()
     spread = _spread(placement, missing, avoid)
+    notes = Notes(lambda: [*reasons, _coordinated(scans, spread, context)])
+    return Assignment(spread=spread, cold=missing, reasons=notes)
+
+
+def _coordinated(scans: Sequence[Scan], spread: SpreadRoute, context: PlanContext) -> str:
     peers = len({group.executors[0].address for group in spread.groups})
-    reason = (
+    return (
         f"hot: no single executor of tenant {context.tenant} has all of {_named(scans)}; "
         f"{spread.coordinator.worker}/{spread.coordinator.generation} coordinates "
         f"{counted(peers, 'peer')}"
     )
-    return Assignment(spread=spread, cold=missing, reasons=(*reasons, reason))
 
 
-def _hot(scans: Sequence[Scan], capable: Sized, hot: Sized, context: PlanContext) -> str:
-    return (
-        f"hot: {_named(scans) or 'no table'} on {len(capable)} of {len(hot)} executors of tenant "
-        f"{context.tenant}"
-    )
+def _hot(scans: Sequence[Scan], capable: Sized, hot: Sized, context: PlanContext) -> Notes:
+    note = "hot: {} on {} of {} executors of tenant {}".format
+    tenant = context.tenant
+    return Notes(lambda: [note(_named(scans) or "no table", len(capable), len(hot), tenant)])
 
 
 def shard_reads(scans: Iterable[Scan], cold: _Shards) -> dict[DatasetId, ShardReads]:
@@ -105,16 +121,14 @@ def shard_reads(scans: Iterable[Scan], cold: _Shards) -> dict[DatasetId, ShardRe
     }
 
 
-@dataclass(frozen=True, slots=True)
-class _Placement:
+class _Placement(Struct, frozen=True):
     """The shards that a query reads and the executors that have them."""
 
     needed: dict[DatasetId, _Shards]
     """The required shards of each dataset."""
     required: _Shards
     routes: dict[DatasetId, DatasetRoute]
-    sizes: dict[Attachment, int]
-    """The size in bytes of each shard's source files."""
+    summaries: dict[Attachment, ShardSummary]
     hot: list[ExecutorRoute]
     """The executors that read from memory, in order of preference.
 
@@ -140,7 +154,7 @@ class _Placement:
         ]
 
     def bytes_of(self, shards: Iterable[Attachment]) -> int:
-        return sum(self.sizes[shard] for shard in shards)
+        return sum([self.summaries[shard].source_bytes for shard in shards])
 
     def cold_substitutes(self, shards: _Shards) -> tuple[ExecutorRoute, ...]:
         """Return the executors that can read all of `shards` from the source files.
@@ -155,34 +169,25 @@ class _Placement:
 
 
 def _placement(
-    scans: Sequence[Scan], ordered: list[ExecutorRoute], context: PlanContext
+    scans: Sequence[Scan], required: _Shards, ordered: list[ExecutorRoute], context: PlanContext
 ) -> _Placement:
-    routes = {scan.route.dataset_id: scan.route for scan in scans}
-    needed: dict[DatasetId, set[Attachment]] = {dataset: set() for dataset in routes}
-    sizes: dict[Attachment, int] = {}
-    hot_only: set[Attachment] = set()
+    placement = _Placement({}, required, {}, {}, [], [], {}, context.quota.max_cold_scan_bytes)
+    rollup_files: set[Attachment] = set()
     for scan in scans:
-        found = {attached: shard.source_bytes for attached, shard in scan.attachments.items()}
-        sizes |= {shard: max(size, sizes.get(shard, 0)) for shard, size in found.items()}
-        needed[scan.route.dataset_id].update(found)
-        if scan.route.table != DATA_TABLE:  # cold executors have no rollup files
-            hot_only.update(replace(scan, edges=None).attachments)
-    required = frozenset(sizes)
-    attached = {
-        executor.address: (executor.attachments & required)
-        - (hot_only if executor.is_cold else _NONE)
-        for executor in ordered
-    }
-    placement = _Placement(
-        needed={dataset: frozenset(found) for dataset, found in needed.items()},
-        required=required,
-        routes=routes,
-        sizes=sizes,
-        hot=[executor for executor in ordered if not executor.is_cold],
-        cold=[executor for executor in ordered if executor.is_cold],
-        attached=attached,
-        max_cold_bytes=context.quota.max_cold_scan_bytes,
-    )
+        dataset = scan.route.dataset_id
+        placement.routes[dataset] = scan.route
+        placement.needed[dataset] = placement.needed.get(dataset, _NONE).union(scan.attachments)
+        placement.summaries.update(scan.attachments)
+        if scan.route.table != DATA_TABLE:  # The shards of the edges come last.
+            rollup_files.update(islice(scan.attachments, len(scan.shards)))
+    for executor in ordered:
+        attached = executor.attachments & required
+        if executor.is_cold:
+            placement.cold.append(executor)
+            attached -= rollup_files
+        else:
+            placement.hot.append(executor)
+        placement.attached[executor.address] = attached
     for avoid in (_unreachable(ordered), context.avoid):
         placement = _without(placement, avoid) if avoid else placement
     return placement
@@ -308,32 +313,28 @@ def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> S
     executors = (
         placement.hot if missing != placement.required else [*placement.cold, *placement.hot]
     )
-    best: tuple[tuple[bool, int, int], ExecutorRoute, list[ExecutorRoute]] | None = None
-    for coordinator in executors:
-        lacking = placement.required - placement.attached[coordinator.address]
-        peers = [
-            *_cover(lacking - missing, placement.attached, _excluding(placement.hot, coordinator)),
-            *_cover(lacking & missing, placement.attached, _excluding(placement.cold, coordinator)),
-        ]
-        rank = (coordinator.address in avoid, len(peers), len(lacking))
-        if best is None or rank < best[0]:
-            best = (rank, coordinator, peers)
+    required, attached = placement.required, placement.attached
+    best: tuple[ExecutorRoute, list[ExecutorRoute]] | None = None
+    preferred = [one for one in executors if one.address not in avoid] or executors
+    most = max(map(len, attached.values()))
+    for coordinator in sorted(preferred, key=lambda one: -len(attached[one.address])):
+        lacking = required - attached[coordinator.address]
+        if best is not None and len(lacking) > (len(best[1]) - 1) * most:
+            break  # Fewer peers cannot have that many shards.
+        peers = _cover(lacking - missing, attached, placement.hot)
+        peers += _cover(lacking & missing, attached, placement.cold)
+        if best is None or len(peers) < len(best[1]):
+            best = coordinator, peers
     assert best is not None
-    _, coordinator, peers = best
+    coordinator, peers = best
     everywhere = _everywhere(placement, missing, coordinator, peers)
     whole = _NONE.union(*(placement.needed[dataset] for dataset in everywhere))
     lacking = placement.required - placement.attached[coordinator.address]
     return SpreadRoute(
         coordinator=coordinator,
-        groups=_all_groups(
-            placement, lacking, missing, whole, _excluding(peers, coordinator), coordinator
-        ),
+        groups=_all_groups(placement, lacking, missing, whole, peers, coordinator),
         everywhere=everywhere,
     )
-
-
-def _excluding(executors: list[ExecutorRoute], excluded: ExecutorRoute) -> list[ExecutorRoute]:
-    return [other for other in executors if other is not excluded]
 
 
 def _cover(
@@ -357,19 +358,20 @@ def _everywhere(
     read its own copy of the dataset from the source files. The dataset is omitted if these extra
     reads would exceed `max_cold_scan_bytes`.
     """
-    common = [
-        dataset
-        for dataset, shards in placement.needed.items()
-        if all(shards <= placement.attached[peer.address] for peer in (coordinator, *peers))
-    ]
-    cold_peers = sum(peer.is_cold for peer in peers)
+    shared = placement.attached[coordinator.address].intersection(
+        *[placement.attached[peer.address] for peer in peers]
+    )
+    common = [dataset for dataset, shards in placement.needed.items() if shards <= shared]
+    cold_peers = sum(peer.is_cold for peer in peers) if missing else 0
+    if not cold_peers:
+        return frozenset(common)
     left = placement.max_cold_bytes - placement.bytes_of(missing)
     chosen = []
     for dataset in sorted(
         common, key=lambda dataset: placement.bytes_of(placement.needed[dataset])
     ):
         left -= cold_peers * placement.bytes_of(placement.needed[dataset])
-        if not cold_peers or left >= 0:
+        if left >= 0:
             chosen.append(dataset)
     return frozenset(chosen)
 
@@ -390,33 +392,32 @@ def _all_groups(
     shards in `whole`.
     """
     attached = placement.attached
-    hot_capable = [
-        executor
-        for executor in _excluding(placement.hot, coordinator)
-        if whole <= attached[executor.address]
-    ]
-    cold_capable = [
-        executor
-        for executor in _excluding(placement.cold, coordinator)
-        if whole <= attached[executor.address]
-    ]
-    hot_peers = [peer for peer in peers if not peer.is_cold]
-    cold_peers = [peer for peer in peers if peer.is_cold]
-    hot = _groups(lacking - missing, attached, hot_peers, hot_capable)
+
+    def groups(shards: _Shards, executors: list[ExecutorRoute]) -> tuple[ShardGroup, ...]:
+        others = {
+            one.address: one
+            for one in executors
+            if one is not coordinator and whole <= attached[one.address]
+        }
+        return _groups(shards, attached, [one for one in peers if one.address in others], others)
+
+    hot = groups(lacking - missing, placement.hot)
+    if not placement.cold:
+        return hot
     with_substitutes = (
         replace(
             group, executors=(*group.executors, *placement.cold_substitutes(group.shards | whole))
         )
         for group in hot
     )
-    return (*with_substitutes, *_groups(lacking & missing, attached, cold_peers, cold_capable))
+    return (*with_substitutes, *groups(lacking & missing, placement.cold))
 
 
 def _groups(
     missing: _Shards,
     attached: dict[str, _Shards],
     peers: list[ExecutorRoute],
-    capable: list[ExecutorRoute],
+    capable: dict[str, ExecutorRoute],
 ) -> tuple[ShardGroup, ...]:
     """Assign the `missing` shards to the executors in `peers`, with one `ShardGroup` per group.
 
@@ -427,20 +428,22 @@ def _groups(
     for peer in peers:
         peer_shards = missing & attached[peer.address]
         missing -= peer_shards
-        by_holders: dict[tuple[str, ...], set[Attachment]] = {}
-        for shard in peer_shards:
-            holders = tuple(
-                executor.address for executor in capable if shard in attached[executor.address]
-            )
-            by_holders.setdefault(holders, set()).add(shard)
+        by_holders: dict[tuple[str, ...], _Shards] = {(): peer_shards} if peer_shards else {}
+        for address in capable:
+            if not peer_shards.isdisjoint(held := attached[address]):
+                by_holders = {
+                    key: part
+                    for holders, shards in by_holders.items()
+                    for key, part in (
+                        ((*holders, address), shards & held),
+                        (holders, shards - held),
+                    )
+                    if part
+                }
         if len(by_holders) > _MAX_GROUPS_PER_PEER:
-            common = set.intersection(*(set(holders) for holders in by_holders))
-            by_holders = {tuple(common): set(peer_shards)}
+            common = [address for address in capable if peer_shards <= attached[address]]
+            by_holders = {tuple(common): peer_shards}
         for holders, shards in sorted(by_holders.items()):
-            rest = [
-                executor
-                for executor in capable
-                if executor is not peer and executor.address in holders
-            ]
-            groups.append(ShardGroup(shards=frozenset(shards), executors=(peer, *rest)))
+            rest = [capable[address] for address in holders if address != peer.address]
+            groups.append(ShardGroup(shards=shards, executors=(peer, *rest)))
     return tuple(groups)

@@ -45,9 +45,15 @@ class Estimator:
 
     def verdict(self, scans: Sequence[Scan], series: Sequence[Series] = ()) -> Verdict:
         """Return the cost estimate of a run that reads `scans` and generates `series`."""
-        rows = {id(scan.reference.node): scan.rows for scan in scans}
-        unknown = [scan for scan in scans if rows[id(scan.reference.node)] is None]
-        rows.update([(id(one.call), one.rows) for one in series])
+        rows: dict[int, int | None] = {}
+        unknown, scan_bytes = "", 0
+        for scan in scans:
+            rows[id(scan.reference.node)] = scan.rows
+            scan_bytes += scan.source_bytes
+            if scan.rows is None and not unknown:
+                unknown = f"FROM {scan.reference.table}"
+        for one in series:
+            rows[id(one.call)] = one.rows
         scan_rows = None if unknown else sum(filter(None, rows.values()))
         for cte, bound in self._ctes:
             with suppress(_Unbounded):
@@ -58,12 +64,11 @@ class Estimator:
         except _Unbounded as unbounded:
             reason, clause = unbounded.reason, unbounded.clause
         if unknown and not reason:
-            reason = "the source provides no row count for a shard"
-            clause = f"FROM {unknown[0].reference.table}"
+            reason, clause = "the source provides no row count for a shard", unknown
         return Verdict(
             shape=self._shape,
             scan_rows=scan_rows,
-            scan_bytes=sum([scan.source_bytes for scan in scans]),
+            scan_bytes=scan_bytes,
             result_rows=result_rows,
             reason=reason,
             clause=clause,

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
-
-from cachetools import LRUCache
 
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 
@@ -31,6 +30,7 @@ the caller's limit on concurrent work (see `LockProvider`).
 """
 _MAX_SHARE: Final = 8
 """One entry can use at most `1 / _MAX_SHARE` of the cache's bytes. Larger ones are skipped."""
+_ABSENT: Final = None, 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +59,8 @@ class BoundedCache(Generic[_K, _V]):
         # Charging every entry a minimum size makes the byte limit enforce the entry limit too.
         self._min_size: Final = max(budget.bytes // budget.entries, 1)
         self._max_size: Final = max(budget.bytes // _MAX_SHARE, self._min_size)
-        self._entries: LRUCache[_K, tuple[_V, int]] = LRUCache(
-            self._min_size * budget.entries, getsizeof=lambda entry: entry[1]
-        )
+        self._free = self._min_size * budget.entries
+        self._entries: OrderedDict[_K, tuple[_V, int]] = OrderedDict()
         self._lock: Final = threading.Lock()
 
     def __len__(self) -> int:
@@ -70,22 +69,31 @@ class BoundedCache(Generic[_K, _V]):
     def get(self, key: _K) -> _V | None:
         """Return the value of `key`, or None if it is missing. A hit counts as a recent use."""
         with self._lock:
-            return self._entries[key][0] if key in self._entries else None
+            entry = self._entries.get(key)
+            if entry is None:
+                return None
+            self._entries.move_to_end(key)
+            return entry[0]
 
     def discard(self, key: _K) -> None:
         """Remove the entry of `key`, if there is one."""
         with self._lock:
-            self._entries.pop(key, None)
+            self._free += self._entries.pop(key, _ABSENT)[1]
 
     def put(self, key: _K, value: _V, size: int = 0) -> bool:
         """Store `value`, whose estimated memory use is `size` bytes.
 
         Return False, and store nothing, if the value is too large for this cache.
         """
-        if size <= self._max_size:
-            with self._lock:
-                self._entries[key] = value, max(size, self._min_size)
-        return size <= self._max_size
+        if size > self._max_size:
+            return False
+        size = max(size, self._min_size)
+        with self._lock:
+            self._free += self._entries.pop(key, _ABSENT)[1] - size
+            self._entries[key] = value, size
+            while self._free < 0:
+                self._free += self._entries.popitem(last=False)[1][1]
+        return True
 
 
 class Memo(dict[_K, _V]):
@@ -124,7 +132,7 @@ class StatementCache:
         fixed = self._entries.get(key)
         if fixed is None:
             return None
-        return self._entries.get((key, fixed, *[statement.literals[n] for n in fixed]))
+        return self._entries.get((key, fixed, *map(statement.literals.__getitem__, fixed)))
 
     def put(
         self,

@@ -44,5 +44,5 @@ class SqlTemplate(NamedTuple):
     def fill(self, values: Sequence[str] | Mapping[int, str]) -> str:
         """Return the SQL with `values[slot]` in each slot."""
         pieces = list(self.pieces)
-        pieces[1::2] = [values[slot] for slot in self.slots]
+        pieces[1::2] = map(values.__getitem__, self.slots)
         return "".join(pieces)

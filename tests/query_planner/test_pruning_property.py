@@ -23,7 +23,6 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 
@@ -200,7 +199,6 @@ def worlds() -> Iterator[list[World]]:
         yield [make_world(engine, seed) for seed in range(WORLDS)]
 
 
-CACHE = BoundsCache()
 ENGINE_FAULTS = ("Failed to bind column reference", "unordered_map::at")
 
 
@@ -224,7 +222,7 @@ def check(world: World, sql: str, seen: Counter[str]) -> None:
         for node in tree.find_all(exp.Table)
         if re.fullmatch(r"[tu]__\d+", node.name)
     ]
-    found = prune_shards(tree, tables, CACHE)
+    found = prune_shards(tree, tables)
     every = {node.name: range(len(route.shards)) for node, route in tables}
     kept = {node.name: one.shards for (node, _), one in zip(tables, found, strict=True)}
     dropped = sum(len(every[name]) - len(kept[name]) for name in every)

@@ -50,8 +50,7 @@ _MAX_CACHED_KEYS = 4096
 _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EpochToken:
+class EpochToken(Struct, frozen=True, kw_only=True):
     """Identifies the epoch and the shards that a ticket reads from one dataset."""
 
     dataset: str

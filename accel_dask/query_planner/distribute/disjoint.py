@@ -10,8 +10,8 @@ from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
+from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.query_planner.prune.predicates import HIGHEST, Bounds
-from accel_dask.query_planner.prune.shards import BOUNDS
 from accel_dask.sql.types import FLOATS
 
 _MAX_SHARDS: Final = 4096
@@ -41,13 +41,13 @@ def disjoint_columns(
         for number, column in enumerate(route.columns)
         if folded(column.name) in names
         and column.type not in FLOATS  # the bounds do not cover NaN
-        and _is_disjoint(BOUNDS.bounds(route, number), shards)
+        and _is_disjoint(bounds_of(route, number), shards)
     )
 
 
 def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
-    lowers, uppers, nulls = bounds
-    with_nulls = {executor for index, executor in shards if nulls[index]}
+    lowers, uppers = bounds.lowers, bounds.uppers
+    with_nulls = {executor for index, executor in shards if bounds.nulls >> index & 1}
     ranges: list[tuple[Any, Any, int]] = [
         (lowers[index], uppers[index], executor)
         for index, executor in shards

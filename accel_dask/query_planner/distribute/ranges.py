@@ -16,7 +16,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.query_planner.prune.shards import value_range
+from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names

@@ -10,6 +10,8 @@ from collections.abc import Hashable, Iterable, Sequence
 from itertools import count
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from accel_dask.errors import ScanLimit
 from accel_dask.model.counted import counted
 from accel_dask.model.ids import ShardId
@@ -89,7 +91,7 @@ class SpreadQuery:
                 compiled = distribute(self._names, context.tenant, layout, series)
             self._compiled.put(compiled_key, compiled)
         _check_gather_limits(compiled.exchanges, scans, assignments, context)
-        run = run._replace(shards=[one.local for one in assignments])
+        run = replace(run, shards=[one.local for one in assignments])
         free_names = (
             name for n in count() if not self._names.parsed.mentions(name := f"input_{n}")
         )
@@ -114,7 +116,7 @@ class SpreadQuery:
                 union = f"{exchange.local.fill(run)} UNION ALL {union}"
                 tables |= exchange.local.tables
             unions.append(union)
-        sql, parameters = number_parameters(compiled.sql.fill(run._replace(exchanges=unions)))
+        sql, parameters = number_parameters(compiled.sql.fill(replace(run, exchanges=unions)))
         return Fragment(
             kind=kind_at((route.coordinator,)),
             sql=sql,
@@ -160,7 +162,7 @@ def _assign(scan: Scan, route: SpreadRoute) -> _Assignment:
 
 def _reading(run: Run, table: int, shards: Sequence[ShardId]) -> Run:
     """Return `run` for an executor that reads the given shards of one table."""
-    return run._replace(shards=[*run.shards[:table], shards, *run.shards[table + 1 :]])
+    return replace(run, shards=[*run.shards[:table], shards, *run.shards[table + 1 :]])
 
 
 def _part(template: Template, run: Run, executors: tuple[ExecutorRoute, ...]) -> Part:

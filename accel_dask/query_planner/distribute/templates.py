@@ -7,6 +7,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.serving.ticket import EpochToken
@@ -19,7 +21,7 @@ _FIRST: Final = 1_000_000
 """The number of the first placeholder. Lower markers stand for the statement's literals."""
 
 
-class Run(NamedTuple):
+class Run(Struct, frozen=True):
     """The inputs of one executor's SQL in one run of a statement."""
 
     values: Values
@@ -50,14 +52,14 @@ class Template(NamedTuple):
     """SQL text with placeholders, each of which is a function of the run."""
 
     sql: SqlTemplate
-    writers: tuple[tuple[int, Callable[[Run], str]], ...]
-    """The number of each marker in `sql`, with the function that writes its replacement."""
+    """The SQL, whose slots index the run's values followed by the results of `writers`."""
+    writers: tuple[Callable[[Run], str], ...]
     tables: frozenset[int]
     """The indexes of the scans that the SQL reads."""
 
     def fill(self, run: Run) -> str:
         """Return the SQL for `run`."""
-        return self.sql.fill({number: write(run) for number, write in self.writers})
+        return self.sql.fill([*run.values, *[write(run) for write in self.writers]])
 
 
 class Placeholders:
@@ -95,10 +97,11 @@ class Placeholders:
     def template(self, sql: str) -> Template:
         """Return the template of `sql`, which can contain placeholders and literals' markers."""
         parsed = SqlTemplate.parse(sql)
-        numbers = set(parsed.slots)
+        numbers = [n for n in dict.fromkeys(parsed.slots) if n >= _FIRST]
+        from_end = {number: at - len(numbers) for at, number in enumerate(numbers)}
         return Template(
-            parsed,
-            tuple((n, self._writers.get(n) or partial(_literal, n)) for n in numbers),
+            SqlTemplate(parsed.pieces, tuple([from_end.get(n, n) for n in parsed.slots])),
+            tuple([self._writers[number] for number in numbers]),
             frozenset(self._tables[n] for n in numbers if n in self._tables),
         )
 
@@ -106,7 +109,3 @@ class Placeholders:
 def _table(index: int, columns: Sequence[Column] | None, run: Run) -> str:
     columns = columns and run.columns(index, columns)
     return scan_relation(run.scans[index], run.shards[index], columns)
-
-
-def _literal(number: int, run: Run) -> str:
-    return run.values[number]

@@ -1,20 +1,18 @@
-"""Parses the minimum and maximum values in shard statistics, and caches them for pruning."""
+"""Parses the minimum and maximum values in shard statistics, once for each route."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import ColumnStats, field_name
-from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bound, Bounds
+from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bounds
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
-from accel_dask.sql.cache import BoundedCache, CacheBudget
 from accel_dask.sql.constants import Value, calendar_day, instant, truncated
 from accel_dask.sql.types import Type
 
@@ -25,92 +23,43 @@ The function returns a range (low, high) that contains the value, or None if par
 equals `high` unless the value cannot be represented exactly.
 """
 
-_MAX_DATASETS: Final = 256
-"""The maximum number of datasets in the bounds cache.
-
-The bounds of one column take about 50 KiB for 500 shards.
-"""
+_ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
 
-class _Entry(NamedTuple):
-    shards: tuple[ShardSummary, ...]
-    """The shards of the dataset's most recently queried epoch."""
-    bounds: dict[tuple[int, tuple[Step, ...]], Bounds]
-
-
-class BoundsCache:
-    """Caches column bounds for one epoch per dataset.
-
-    This class is thread-safe without a lock. At worst, two threads parse the same bounds.
-    """
-
-    def __init__(self, capacity: int = _MAX_DATASETS) -> None:
-        self._entries: BoundedCache[DatasetId, _Entry] = BoundedCache(CacheBudget(capacity))
-        self._last: tuple[DatasetRoute, _Entry] | None = None
-        """The most recently used route and its cache entry. Each query needs them many times."""
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def bounds(self, route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) -> Bounds:
-        """Return the bounds of a column of `route` after applying the functions in `steps`."""
-        known = self._of(route)
-        bounds = known.get((column, steps))
-        if bounds is not None:
-            return bounds
+def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) -> Bounds:
+    """Return the bounds of a column of `route` after applying the functions in `steps`."""
+    bounds: Bounds | None = route.derived.get((column, steps))
+    if bounds is None:
         if steps and steps[-1][0] != FIELD:
-            bounds = _stepped(self.bounds(route, column, steps[:-1]), steps[-1])
+            bounds = _stepped(bounds_of(route, column, steps[:-1]), steps[-1])
         else:
             bounds = _column_bounds(route, column, steps[0][1:] if steps else ())
-        if len(steps) <= 1:  # nested functions are not cached, as their number is unbounded
-            known[column, steps] = bounds
-        return bounds
-
-    def _of(self, route: DatasetRoute) -> dict[tuple[int, tuple[Step, ...]], Bounds]:
-        last = self._last
-        if last is not None and last[0] is route:
-            return last[1].bounds
-        entry = self._entries.get(route.dataset_id)
-        if entry is None or entry.shards is not route.shards:
-            entry = _Entry(route.shards, {})
-            self._entries.put(route.dataset_id, entry)
-        self._last = route, entry
-        return entry.bounds
+        if len(steps) <= 1:  # nested functions are not stored, as their number is unbounded
+            route.derived[column, steps] = bounds
+    return bounds
 
 
-class TableShards(NamedTuple):
-    """Provides the shard bounds of one table in a query. Implements `predicates.Shards`."""
-
-    table: int
-    route: DatasetRoute
-    cache: BoundsCache
-
-    @property
-    def count(self) -> int:  # type: ignore[override]
-        return len(self.route.shards)
-
-    def bounds(self, operand: Operand) -> Bounds | None:
-        for place in operand.places:
-            if place.table == self.table:
-                return self.cache.bounds(self.route, place.column, operand.steps)
-        return None
+def value_range(
+    route: DatasetRoute, column: int, shards: Collection[int]
+) -> tuple[int, int] | None:
+    """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
+    bounds = bounds_of(route, column)
+    low = min(map(bounds.lowers.__getitem__, shards), default=None)
+    high = max(map(bounds.uppers.__getitem__, shards), default=None)
+    return (low, high) if isinstance(low, int) and isinstance(high, int) else None
 
 
-_ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), (NULL,))
+def in_shards(table: int, route: DatasetRoute, operand: Operand) -> Bounds | None:
+    """Return the bounds of `operand` in the shards of `table`, or None if it is in another one."""
+    for place in operand.places:
+        if place.table == table:
+            return bounds_of(route, place.column, operand.steps)
+    return None
 
 
-class NullRow(NamedTuple):
-    """A pseudo-shard with one row of NULLs, such as an outer join produces when no row matches."""
-
-    table: int
-
-    @property
-    def count(self) -> int:  # type: ignore[override]
-        return 1
-
-    def bounds(self, operand: Operand) -> Bounds | None:
-        is_here = any(place.table == self.table for place in operand.places)
-        return _ALL_NULL if is_here else None
+def in_null_row(table: int, operand: Operand) -> Bounds | None:
+    """Return the bounds of `operand` in the row of NULLs with which an outer join pads `table`."""
+    return _ALL_NULL if any(place.table == table for place in operand.places) else None
 
 
 def _column_bounds(route: DatasetRoute, column: int, path: Sequence[str]) -> Bounds:
@@ -120,14 +69,14 @@ def _column_bounds(route: DatasetRoute, column: int, path: Sequence[str]) -> Bou
     parse = _INSTANTS.get(kind_of(column_type)) or partial(_plain, column_type.name)
     lowers: list[Bound] = []
     uppers: list[Bound] = []
-    nulls: list[int] = []
-    for shard in route.shards:
+    nulls = 0
+    for index, shard in enumerate(route.shards):
         stats = _stats_of(shard, name, column)
-        lower, upper, null = _shard_bounds(shard, stats, parse)
+        lower, upper, has_nulls = _shard_bounds(shard, stats, parse)
         lowers.append(lower)
         uppers.append(upper)
-        nulls.append(null)
-    return Bounds(tuple(lowers), tuple(uppers), tuple(nulls))
+        nulls |= has_nulls << index
+    return Bounds(lowers, uppers, nulls)
 
 
 def _stats_of(shard: ShardSummary, name: str, likely: int) -> ColumnStats | None:
@@ -138,18 +87,18 @@ def _stats_of(shard: ShardSummary, name: str, likely: int) -> ColumnStats | None
 
 def _shard_bounds(
     shard: ShardSummary, stats: ColumnStats | None, parse: _Parse
-) -> tuple[Bound, Bound, int]:
+) -> tuple[Bound, Bound, bool]:
     if stats is None:
-        return LOWEST, HIGHEST, NULL
+        return LOWEST, HIGHEST, True
     if stats.null_count is not None and shard.rows is not None and stats.null_count == shard.rows:
-        return HIGHEST, LOWEST, NULL
+        return HIGHEST, LOWEST, True
     low = parse(stats.lower) if stats.lower is not None else None
     high = parse(stats.upper) if stats.upper is not None else None
     lower: Bound = LOWEST if low is None else low[0]
     upper: Bound = HIGHEST if high is None else high[1]
     if lower > upper:  # type: ignore[operator] # statistics that contradict themselves
         lower, upper = LOWEST, HIGHEST
-    return lower, upper, 0 if stats.null_count == 0 else NULL
+    return lower, upper, stats.null_count != 0
 
 
 def _plain(column_type: str, text: str) -> tuple[Value, Value] | None:
@@ -197,11 +146,8 @@ def _stepped(bounds: Bounds, step: Step) -> Bounds:
     ]
     # year() and similar functions return NULL for an infinite date. A shard can contain such a date
     # only if one of its bounds is unknown.
-    nulls = tuple(
-        NULL if lower is LOWEST or upper is HIGHEST else null
-        for lower, upper, null in zip(*bounds, strict=True)
-    )
-    return Bounds(tuple(lo for lo, _ in pairs), tuple(up for _, up in pairs), nulls)
+    infinite = bounds.by_lower.below(LOWEST, or_equal=True) | ~bounds.by_upper.below(HIGHEST)
+    return Bounds([lo for lo, _ in pairs], [up for _, up in pairs], bounds.nulls | infinite)
 
 
 def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:

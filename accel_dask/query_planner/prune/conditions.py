@@ -30,7 +30,7 @@ from accel_dask.query_planner.prune.predicates import (
     Predicate,
     Prefix,
 )
-from accel_dask.sql.bind.nodes import flat, has_only
+from accel_dask.sql.bind.nodes import flat, has_only, names_in
 from accel_dask.sql.bind.sources import Operand, Step
 from accel_dask.sql.constants import (
     DATE_TYPES,
@@ -42,6 +42,7 @@ from accel_dask.sql.constants import (
     list_evaluator,
     ranges_for,
 )
+from accel_dask.sql.constants import NULL as NULL_CONSTANT
 from accel_dask.sql.tree import Values, called
 
 Resolve = Callable[[exp.Column], Operand | None]
@@ -177,12 +178,13 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
     if not has_only(node, "this", "expression"):
         return OPAQUE
     operator, left, right = OPERATORS[type(node)], node.this, node.expression
-    if right.find(exp.Column):
-        operator, left, right = FLIPPED[operator], right, left
-    if right.find(exp.Column):
+    on_left, on_right = bool(names_in([left])), bool(names_in([right]))
+    if on_left and on_right:
         return OPAQUE
+    if on_right:
+        operator, left, right = FLIPPED[operator], right, left
     constant = evaluator(right)
-    if not left.find(exp.Column):
+    if not (on_left or on_right):
         other = evaluator(left)
         return lambda values: _constants_compared(operator, other(values), constant(values))
     if (operand := operand_of(left, resolve)) is None:
@@ -203,15 +205,15 @@ def _constants_compared(operator: str, left: Constant | None, right: Constant | 
 def _compared(operand: Operand, operator: str, *constants: Constant | None) -> Predicate:
     """Return the predicate `operand <operator> constants[0]`.
 
-    The other `constants`, such as the other end of a BETWEEN, are not compared with `operand`. They
-    only help to determine the type to which DuckDB converts both sides.
+    A second constant, the other end of a BETWEEN, is not compared with `operand`. It only
+    helps to determine the type to which DuckDB converts both sides.
     """
-    if constants[0] is None or None in constants:
+    if None in constants:
         return UNKNOWN
-    if constants[0].kind == "null":
+    if constants[0] is NULL_CONSTANT:
         return Known(NULL)
-    known = [constant for constant in constants if constant and constant.kind != "null"]
-    ranges = ranges_for(operand.kind, operand.scale, known)
+    known = constants[:1] if constants[-1] is NULL_CONSTANT else constants
+    ranges = ranges_for(operand.kind, operand.scale, known)  # type: ignore[arg-type]
     if ranges is None:
         return UNKNOWN
     if operator == "<>":
@@ -249,12 +251,11 @@ def _in(node: exp.Expr, resolve: Resolve) -> Condition:
 
     def predicate(values: Values) -> Predicate:
         items = evaluate(values)
-        known = [item for item in items if item and item.kind != "null"]
-        ranges = None if None in items else ranges_for(operand.kind, operand.scale, known)
+        known = [item for item in items if item is not NULL_CONSTANT]
+        ranges = None if None in items else ranges_for(operand.kind, operand.scale, known)  # type: ignore[arg-type]
         if ranges is None:
             return UNKNOWN
-        ranges.sort()
-        lows, highs = tuple([low for low, _ in ranges]), tuple([high for _, high in ranges])
+        lows, highs = zip(*sorted(ranges), strict=True) if ranges else ((), ())
         return Membership(operand, lows, highs, has_null=len(known) < len(items))
 
     return predicate

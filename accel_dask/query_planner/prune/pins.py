@@ -19,7 +19,6 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import EpochNumber, ShardId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
 
 
@@ -69,5 +68,5 @@ def pinned_shards(
         shards=tuple(shards),
         executors=(),
     )
-    (remaining,) = prune_shards(tree, [(next(tree.find_all(exp.Table)), route)], BoundsCache())
+    (remaining,) = prune_shards(tree, [(next(tree.find_all(exp.Table)), route)])
     return frozenset(shards[index].shard_id for index in remaining.shards)

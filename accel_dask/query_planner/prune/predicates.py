@@ -1,18 +1,20 @@
 """Predicates on one table's columns, evaluated against the bounds of its shards.
 
-For each shard, a predicate reports which truth values are possible: TRUE, FALSE or NULL. A value
-counts as possible unless the bounds rule it out. If TRUE is ruled out, the shard has no matching
-row. This module performs no I/O.
+A predicate reports the shards in which it may have certain truth values. A value counts as possible
+unless the bounds rule it out. If TRUE is ruled out, the shard has no matching row. A set of shards
+is an integer with one bit for each shard. This module performs no I/O.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
-from functools import cache
+from functools import cache, cached_property, reduce
+from itertools import accumulate, compress, count
+from operator import and_, or_
 from os.path import commonprefix
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
 from msgspec import Struct
 
@@ -24,6 +26,20 @@ TRUE: Final = 1
 FALSE: Final = 2
 NULL: Final = 4
 ANY: Final = TRUE | FALSE | NULL
+
+ALL_SHARDS: Final = -1
+_BITS: Final = bytes.maketrans(b"01", b"\0\1")
+_MAX_PREFIXES: Final = 256
+
+
+def shard_set(indexes: Iterable[int]) -> int:
+    """Return the set of the shards with the given distinct `indexes`."""
+    return sum([1 << index for index in indexes])
+
+
+def indexes_of(shards: int) -> tuple[int, ...]:
+    """Return the indexes in a finite set of shards, in ascending order."""
+    return tuple(compress(count(), f"{shards:b}".encode().translate(_BITS)[::-1]))
 
 
 class Extreme:
@@ -56,90 +72,142 @@ HIGHEST: Final = Extreme(is_highest=True)
 Bound = int | float | Decimal | str | Extreme
 
 
-class Bounds(NamedTuple):
+class SortedBounds:
+    """One bound of each shard, sorted so that a comparison with a constant is a binary search."""
+
+    def __init__(self, bounds: Sequence[Bound]) -> None:
+        self._order = order = sorted(range(len(bounds)), key=bounds.__getitem__)
+        self._values = [bounds[index] for index in order]
+        # Storing every prefix of the order would take quadratic memory.
+        self._step = step = len(order) // _MAX_PREFIXES + 1
+        blocks = (shard_set(order[at : at + step]) for at in range(0, len(order), step))
+        self._prefixes = [0, *accumulate(blocks)]
+
+    def below(self, value: Bound, *, or_equal: bool = False) -> int:
+        """Return the shards whose bound is less than `value`."""
+        end = (bisect_right if or_equal else bisect_left)(self._values, value)
+        block, rest = divmod(end, self._step)
+        return self._prefixes[block] | (rest and shard_set(self._order[end - rest : end]))
+
+
+class Bounds:
     """The minimum and maximum of one column in each shard.
 
     All non-null values of shard `i` lie between `lowers[i]` and `uppers[i]`. If a shard has only
     NULLs, its lower bound is HIGHEST and its upper bound is LOWEST.
     """
 
-    lowers: tuple[Bound, ...]
-    uppers: tuple[Bound, ...]
-    nulls: tuple[int, ...]
-    """One number per shard: the flag `NULL` if the shard may contain a null value, or else 0."""
+    def __init__(self, lowers: Sequence[Bound], uppers: Sequence[Bound], nulls: int) -> None:
+        self.lowers: Final = lowers
+        self.uppers: Final = uppers
+        self.nulls: Final = nulls
+        """The shards that may contain a null value."""
+        self.by_lower: Final = SortedBounds(lowers)
+        self.by_upper: Final = SortedBounds(uppers)
+        self.non_nulls: Final = self.by_lower.below(HIGHEST)
+        """The shards that may contain another value."""
+
+    def overlapping(self, low: Bound, high: Bound) -> int:
+        """Return the shards that may contain a value from `low` to `high`."""
+        return self.by_lower.below(high, or_equal=True) & ~self.by_upper.below(low)
+
+    @cached_property
+    def distinct(self) -> dict[tuple[Bound, Bound], int]:
+        """The shards with each pair of bounds. Few columns differ much between shards."""
+        found: dict[tuple[Bound, Bound], int] = {}
+        for index in indexes_of(self.non_nulls):
+            pair = self.lowers[index], self.uppers[index]
+            found[pair] = found.get(pair, 0) | 1 << index
+        return found
 
 
-class Shards(Protocol):
-    """The shards of one table."""
-
-    @property
-    def count(self) -> int: ...
-
-    def bounds(self, operand: Operand) -> Bounds | None:
-        """Return the bounds of `operand`, or None if it is not a column of this table."""
+Table = Callable[[Operand], Bounds | None]
+"""A function that returns the bounds of an operand, or None if it is not a column of the table."""
 
 
-class Known(Struct, frozen=True):
+class Predicate(Struct, frozen=True):
+    """A condition whose constants are known."""
+
+    def may_be(self, truths: int, table: Table) -> int:
+        """Return the shards of `table` in which the predicate may have one of `truths`.
+
+        `truths` has either TRUE or FALSE, and can also have NULL.
+        """
+        raise NotImplementedError
+
+
+class Known(Predicate, frozen=True):
     """A predicate that has the same possible truth values in every shard."""
 
     truth: int
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        return [self.truth] * shards.count
+    def may_be(self, truths: int, table: Table) -> int:  # noqa: ARG002 - an override
+        return ALL_SHARDS if self.truth & truths else 0
 
 
 UNKNOWN: Final = Known(ANY)
 
 
-class Comparison(Struct, frozen=True):
-    """A comparison of a column with a constant, using one of the operators =, <, <=, > and >=."""
+class _Strict(Predicate, frozen=True):
+    """A predicate that is NULL if its operand is NULL."""
 
     operand: Operand
+
+    def may_be(self, truths: int, table: Table) -> int:
+        bounds = table(self.operand)
+        if bounds is None:
+            return ALL_SHARDS
+        return self._by_values(truths, bounds) | (bounds.nulls if truths & NULL else 0)
+
+    def _by_values(self, truths: int, bounds: Bounds) -> int:
+        """Return the shards in which a non-null operand may give one of `truths`."""
+        found = 0
+        for (lower, upper), shards in bounds.distinct.items():
+            if self._truth(lower, upper) & truths:
+                found |= shards
+        return found
+
+    def _truth(self, lower: Bound, upper: Bound) -> int:
+        """Return the possible truth values for the operands from `lower` to `upper`."""
+        raise NotImplementedError
+
+
+_OPPOSITES: Final = {"<": ">=", "<=": ">", ">": "<=", ">=": "<", "=": "<>"}
+
+
+class Comparison(_Strict, frozen=True):
+    """A comparison of a column with a constant, using one of the operators =, <, <=, > and >=."""
+
     operator: str
     constant: Range
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        bounds = shards.bounds(self.operand)
-        if bounds is None:
-            return [ANY] * shards.count
+    def _by_values(self, truths: int, bounds: Bounds) -> int:
         low, high = self.constant
-        rows = zip(*bounds, strict=True)
-        # A column's bounds and the constants that it is compared with have comparable types.
-        match self.operator:
-            case "<":
-                return [n | (lo < high) | (up >= low) << 1 for lo, up, n in rows]  # type: ignore[operator]
-            case "<=":
-                return [n | (lo <= high) | (up > low) << 1 for lo, up, n in rows]  # type: ignore[operator]
-            case ">":
-                return [n | (up > low) | (lo <= high) << 1 for lo, up, n in rows]  # type: ignore[operator]
+        match self.operator if truths & TRUE else _OPPOSITES[self.operator]:
             case ">=":
-                return [n | (up >= low) | (lo < high) << 1 for lo, up, n in rows]  # type: ignore[operator]
+                return ~bounds.by_upper.below(low)
+            case "<":
+                return bounds.by_lower.below(high)
+            case "<=":
+                return bounds.by_lower.below(high, or_equal=True)
+            case ">":
+                return ~bounds.by_upper.below(low, or_equal=True)
+            case "=":
+                return bounds.overlapping(low, high)
+            case _ if low == high:
+                return bounds.by_lower.below(low) | ~bounds.by_upper.below(low, or_equal=True)
             case _:
-                return [
-                    n
-                    | (lo <= high and up >= low)  # type: ignore[operator]
-                    | (lo <= up and not lo == up == low == high) << 1  # type: ignore[operator]
-                    for lo, up, n in rows
-                ]
+                return bounds.non_nulls
 
 
-class Membership(Struct, frozen=True):
+class Membership(_Strict, frozen=True):
     """The predicate `operand IN (constants)`, with the constants in ascending order."""
 
-    operand: Operand
     lows: tuple[Value, ...]
     highs: tuple[Value, ...]
     has_null: bool
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        bounds = shards.bounds(self.operand)
-        if bounds is None:
-            return [ANY] * shards.count
-        return [self._truth(lo, up) | nulls for lo, up, nulls in zip(*bounds, strict=True)]
-
     def _truth(self, lower: Bound, upper: Bound) -> int:
-        if lower > upper:  # type: ignore[operator]
-            return 0
         at = bisect_left(self.highs, lower)
         may_be_in = at < len(self.lows) and self.lows[at] <= upper  # type: ignore[operator]
         is_in = may_be_in and lower == upper == self.lows[at] == self.highs[at]
@@ -148,25 +216,16 @@ class Membership(Struct, frozen=True):
         return may_be_in * TRUE | (NULL if self.has_null else FALSE)
 
 
-class Prefix(Struct, frozen=True):
+class Prefix(_Strict, frozen=True):
     """The predicate `operand LIKE 'prefix%'`.
 
     `is_plain_prefix` is false if the pattern continues after the prefix, as in `'abc%z'`.
     """
 
-    operand: Operand
     prefix: str
     is_plain_prefix: bool
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        bounds = shards.bounds(self.operand)
-        if bounds is None:
-            return [ANY] * shards.count
-        return [self._truth(lo, up) | nulls for lo, up, nulls in zip(*bounds, strict=True)]
-
     def _truth(self, lower: Bound, upper: Bound) -> int:
-        if lower > upper:  # type: ignore[operator]
-            return 0
         size, prefix = len(self.prefix), self.prefix
         first = lower[:size] if isinstance(lower, str) else lower
         last = upper[:size] if isinstance(upper, str) else upper
@@ -176,7 +235,7 @@ class Prefix(Struct, frozen=True):
         return may_match * TRUE | FALSE
 
 
-class CollatedMatch(Struct, frozen=True):
+class CollatedMatch(_Strict, frozen=True):
     """A predicate that compares `operand` with strings, without regard to case and accents.
 
     `starts` has the `leading_weights` of each string. With the operator `=`, the predicate can be
@@ -184,19 +243,10 @@ class CollatedMatch(Struct, frozen=True):
     one string, and the order is that of the sort keys.
     """
 
-    operand: Operand
     operator: str
     starts: tuple[bytes, ...]
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        bounds = shards.bounds(self.operand)
-        if bounds is None:
-            return [ANY] * shards.count
-        return [self._truth(lo, up) | nulls for lo, up, nulls in zip(*bounds, strict=True)]
-
     def _truth(self, lower: Bound, upper: Bound) -> int:
-        if lower > upper:  # type: ignore[operator]
-            return 0
         if not isinstance(lower, str) or not isinstance(upper, str):
             return TRUE | FALSE
         shared, following = _leading_weights_between(lower, upper)
@@ -230,101 +280,52 @@ def _weights_in_range(first: str, last: str) -> bytes:
     return bytes(sorted(leading_weights("".join(map(chr, range(ord(first), ord(last) + 1))))))
 
 
-class IsNull(Struct, frozen=True):
+class IsNull(Predicate, frozen=True):
     """The predicate `operand IS NULL`."""
 
     operand: Operand
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        bounds = shards.bounds(self.operand)
+    def may_be(self, truths: int, table: Table) -> int:
+        bounds = table(self.operand)
         if bounds is None:
-            return [TRUE | FALSE] * shards.count
-        return [
-            (nulls != 0) | (lo <= up) << 1  # type: ignore[operator]
-            for lo, up, nulls in zip(*bounds, strict=True)
-        ]
+            return ALL_SHARDS
+        return bounds.nulls if truths & TRUE else bounds.non_nulls
 
 
-class IsTruth(Struct, frozen=True):
+class IsTruth(Predicate, frozen=True):
     """The predicate `part IS TRUE` or `part IS FALSE`."""
 
     part: Predicate
     truth: int
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        rest = ANY & ~self.truth
-        return [
-            (truth & self.truth != 0) | (truth & rest != 0) << 1
-            for truth in self.part.truths(shards)
-        ]
+    def may_be(self, truths: int, table: Table) -> int:
+        return self.part.may_be(self.truth if truths & TRUE else ANY ^ self.truth, table)
 
 
-class Not(Struct, frozen=True):
+class Not(Predicate, frozen=True):
     """The predicate `NOT part`."""
 
     part: Predicate
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        return [_NOT[truth] for truth in self.part.truths(shards)]
+    def may_be(self, truths: int, table: Table) -> int:
+        return self.part.may_be(truths ^ (TRUE | FALSE), table)
 
 
-class And(Struct, frozen=True):
+class And(Predicate, frozen=True):
     """The conjunction of `parts`."""
 
     parts: tuple[Predicate, ...]
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        return _combined(_AND, [part.truths(shards) for part in self.parts])
+    def may_be(self, truths: int, table: Table) -> int:
+        shards = [part.may_be(truths, table) for part in self.parts]
+        return reduce(and_ if truths & TRUE else or_, shards)
 
 
-class Or(Struct, frozen=True):
+class Or(Predicate, frozen=True):
     """The disjunction of `parts`."""
 
     parts: tuple[Predicate, ...]
 
-    def truths(self, shards: Shards) -> Sequence[int]:
-        return _combined(_OR, [part.truths(shards) for part in self.parts])
-
-
-Predicate = (
-    Known | Comparison | Membership | Prefix | CollatedMatch | IsNull | IsTruth | Not | And | Or
-)
-
-
-_Table = tuple[tuple[int, ...], ...]
-
-
-def _combined(table: _Table, lists: list[Sequence[int]]) -> Sequence[int]:
-    first, *others = lists
-    for other in others:
-        first = [table[a][b] for a, b in zip(first, other, strict=True)]
-    return first
-
-
-def _singles(truths: int) -> list[int]:
-    return [truth for truth in (TRUE, FALSE, NULL) if truths & truth]
-
-
-def _all_of(a: int, b: int) -> int:
-    if FALSE in {a, b}:
-        return FALSE
-    return NULL if NULL in {a, b} else TRUE
-
-
-def _negated(truths: int) -> int:
-    return truths & NULL | (truths & TRUE) << 1 | (truths & FALSE) >> 1
-
-
-def _and_of(a: int, b: int) -> int:
-    found = 0
-    for one in _singles(a):
-        for other in _singles(b):
-            found |= _all_of(one, other)
-    return found
-
-
-_NOT: Final = tuple(_negated(truths) for truths in range(8))
-_AND: Final[_Table] = tuple(tuple(_and_of(a, b) for b in range(8)) for a in range(8))
-_OR: Final[_Table] = tuple(
-    tuple(_negated(_and_of(_negated(a), _negated(b))) for b in range(8)) for a in range(8)
-)
+    def may_be(self, truths: int, table: Table) -> int:
+        shards = [part.may_be(truths, table) for part in self.parts]
+        return reduce(or_ if truths & TRUE else and_, shards)

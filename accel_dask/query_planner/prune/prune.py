@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from accel_dask.errors import EpochRetired, InvalidQuery
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.shard_ref import ShardRef
-from accel_dask.query_planner.prune.shards import Conditions, remaining_shards
+from accel_dask.query_planner.plan import Notes
+from accel_dask.query_planner.prune.shards import Conditions, RemainingShards, remaining_shards
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.tree import TableReference
 
@@ -18,7 +19,7 @@ def prune(
     references: Sequence[TableReference],
     routes: Sequence[DatasetRoute],
     only: ShardRef | None = None,
-) -> tuple[list[Scan], list[str]]:
+) -> tuple[list[Scan], Sequence[str]]:
     """Return a scan for each of a statement's table `references`, and notes for EXPLAIN.
 
     A shard is chosen if any of its rows may satisfy the query's conditions. If the caller requested
@@ -30,19 +31,21 @@ def prune(
     """
     if only is not None:
         return _narrowed(references, routes, only), [f"narrowed to the shard {only}"]
-    scans, notes = [], []
-    for reference, route, kept in zip(
-        references, routes, remaining_shards(conditions, routes), strict=True
-    ):
-        shards = kept.shards or _fencing_shard(route)
-        scans.append(Scan(reference=reference, route=route, shards=shards))
-        if len(kept.shards) < len(route.shards):
-            note = f"pruned {reference.table} to {len(kept.shards)} of {len(route.shards)} shards"
-            if kept.columns:
-                note += f" by {', '.join(sorted([route.columns[n].name for n in kept.columns]))}"
-            if note not in notes:
-                notes.append(note)
-    return scans, notes
+    remaining = remaining_shards(conditions, routes)
+    scans = [
+        Scan(reference, route, kept.shards or _fencing_shard(route))
+        for reference, route, kept in zip(references, routes, remaining, strict=True)
+    ]
+    return scans, Notes(lambda: dict.fromkeys(filter(None, map(_note, scans, remaining))))
+
+
+def _note(scan: Scan, kept: RemainingShards) -> str:
+    route = scan.route
+    if len(kept.shards) == len(route.shards):
+        return ""
+    note = f"pruned {scan.reference.table} to {len(kept.shards)} of {len(route.shards)} shards"
+    names = ", ".join(sorted([route.columns[n].name for n in kept.columns]))
+    return f"{note} by {names}" if names else note
 
 
 def _narrowed(

@@ -7,15 +7,18 @@ never dropped. This module performs no I/O.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Sequence, Set
-from typing import Final, NamedTuple
+from collections.abc import Sequence, Set
+from functools import partial
+from typing import Final
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import BoundsCache, NullRow, TableShards
+from accel_dask.query_planner.prune.bounds import bounds_of, in_null_row, in_shards
 from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
 from accel_dask.query_planner.prune.predicates import (
+    ALL_SHARDS,
     HIGHEST,
     LOWEST,
     TRUE,
@@ -23,6 +26,8 @@ from accel_dask.query_planner.prune.predicates import (
     Bound,
     Known,
     Predicate,
+    indexes_of,
+    shard_set,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
 from accel_dask.sql.bind.sources import Link, Operand
@@ -31,15 +36,15 @@ from accel_dask.sql.tree import Values
 
 logger = logging.getLogger(__name__)
 
-BOUNDS: Final = BoundsCache()
+_NO_COLUMNS: Final = frozenset[int]()
 
 
-class RemainingShards(NamedTuple):
+class RemainingShards(Struct, frozen=True):
     """The result of pruning one table reference: the shards that must still be read."""
 
     shards: tuple[int, ...]
     """The indexes of the shards in `DatasetRoute.shards`, in ascending order."""
-    columns: Set[int] = frozenset()
+    columns: Set[int] = _NO_COLUMNS
     """The indexes of the columns whose bounds were used for pruning."""
 
 
@@ -81,12 +86,12 @@ Conditions = Sequence[tuple[Pruning, Values]]
 
 
 def remaining_shards(
-    conditions: Conditions, routes: Sequence[DatasetRoute], cache: BoundsCache = BOUNDS
+    conditions: Conditions, routes: Sequence[DatasetRoute]
 ) -> list[RemainingShards]:
     """Return the shards to read of each table, given the route of each table."""
     found: dict[int, RemainingShards] = {}
     try:
-        found = _remaining(conditions, routes, cache)
+        found = _remaining(conditions, routes)
     except RecursionError:
         pass
     except Exception as error:
@@ -102,13 +107,12 @@ def remaining_shards(
 
 
 def _remaining(
-    conditions: Conditions, of_tables: Sequence[DatasetRoute], cache: BoundsCache
+    conditions: Conditions, of_tables: Sequence[DatasetRoute]
 ) -> dict[int, RemainingShards]:
     statement = conditions[0][0]
-    routes = [of_tables[table] for table in statement.instances]
-    matching = [[i for i, shard in enumerate(r.shards) if shard.rows != 0] for r in routes]
-    columns = [set[int]() for _ in routes]
-    tables = [TableShards(instance, route, cache) for instance, route in enumerate(routes)]
+    routes = [*map(of_tables.__getitem__, statement.instances)]
+    matching = [*map(_with_rows, routes)]
+    columns = [_NO_COLUMNS] * len(routes)
     for pruning, values in conditions:
         for condition, found, reads in (
             pruning.conditions if pruning.instances == statement.instances else ()
@@ -117,40 +121,39 @@ def _remaining(
                 continue
             is_plain = reads and not found.resolver.nullable and type(predicate) is not Known
             for instance in reads if is_plain else _filtered(found, predicate, reads.keys()):
-                truths = predicate.truths(tables[instance])
-                matching[instance] = [i for i in matching[instance] if truths[i] & TRUE]
-                columns[instance].update(reads.get(instance, ()))
+                shards = partial(in_shards, instance, routes[instance])
+                matching[instance] &= predicate.may_be(TRUE, shards)
+                columns[instance] = columns[instance].union(reads.get(instance, ()))
     remaining: dict[int, RemainingShards] = {}
     for instance, table in enumerate(statement.instances):
-        shards, used = matching[instance], columns[instance]
+        kept, used = matching[instance], columns[instance]
         for link in statement.links[instance]:
-            shards = _joinable(shards, routes[instance], link, routes, matching, cache)
-            used.add(link.column)
+            kept &= _joinable(routes[instance], link, routes, matching)
+            used |= {link.column}
         if other := remaining.get(table):  # A CTE must read what any of its references needs.
-            shards, used = sorted({*shards, *other.shards}), {*used, *other.columns}
-        remaining[table] = RemainingShards(tuple(shards), used)
+            kept, used = kept | shard_set(other.shards), used.union(other.columns)
+        remaining[table] = RemainingShards(indexes_of(kept), used)
     return remaining
 
 
+def _with_rows(route: DatasetRoute) -> int:
+    """Return the shards of `route` that are not known to be empty."""
+    found: int | None = route.derived.get(_with_rows)
+    if found is None:
+        indexes = (index for index, shard in enumerate(route.shards) if shard.rows != 0)
+        found = route.derived[_with_rows] = shard_set(indexes)
+    return found
+
+
 def prune_shards(
-    tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], cache: BoundsCache = BOUNDS
+    tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]]
 ) -> list[RemainingShards]:
     """Return the shards to read for each of `tables`, for a `tree` that has no parameters.
 
     `tables` must list every dataset reference in `tree`, but no CTE references.
     """
     pruning = Pruning(bind(tree, tables), [node for node, _ in tables])
-    return remaining_shards([(pruning, ())], [route for _, route in tables], cache)
-
-
-def value_range(
-    route: DatasetRoute, column: int, shards: Collection[int]
-) -> tuple[int, int] | None:
-    """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
-    lowers, uppers, _ = BOUNDS.bounds(route, column)
-    low = min([lowers[index] for index in shards], default=None)
-    high = max([uppers[index] for index in shards], default=None)
-    return (low, high) if isinstance(low, int) and isinstance(high, int) else None
+    return remaining_shards([(pruning, ())], [route for _, route in tables])
 
 
 def _filtered(condition: Filter, predicate: Predicate, used: Set[int]) -> Set[int]:
@@ -158,33 +161,30 @@ def _filtered(condition: Filter, predicate: Predicate, used: Set[int]) -> Set[in
 
     `predicate` was compiled from `condition`, and reads columns of the instances in `used`.
     """
-    if not predicate.truths(NullRow(-1))[0] & TRUE:  # for example, WHERE false
+
+    def rejects_nulls(table: int) -> bool:
+        return not predicate.may_be(TRUE, partial(in_null_row, table)) & 1
+
+    if rejects_nulls(-1):  # for example, WHERE false
         used = {*used, *condition.tables}
-    nullable = condition.resolver.nullable
-    return {t for t in used if t not in nullable or not predicate.truths(NullRow(t))[0] & TRUE}
+    return {t for t in used if t not in condition.resolver.nullable or rejects_nulls(t)}
 
 
 def _joinable(
-    shards: list[int],
-    route: DatasetRoute,
-    link: Link,
-    routes: Sequence[DatasetRoute],
-    matching: Sequence[list[int]],
-    cache: BoundsCache,
-) -> list[int]:
-    """Return those `shards` of `route` that can satisfy the join condition `link`.
+    route: DatasetRoute, link: Link, routes: Sequence[DatasetRoute], matching: Sequence[int]
+) -> int:
+    """Return the shards of `route` that can satisfy the join condition `link`.
 
     For example, take the condition `a.x = b.y`. The `matching` shards of `b` give a range of `y`
     values. A shard of `a` is dropped if all of its `x` values are outside that range.
     """
     if route.columns[link.column].type == "FLOAT":
-        return shards  # FLOAT bounds may be stored with fewer digits than the values
-    lowest: Bound = HIGHEST
-    highest: Bound = LOWEST
+        return ALL_SHARDS  # FLOAT bounds may be stored with fewer digits than the values
+    lowers: list[Bound] = []
+    uppers: list[Bound] = []
     for instance, column in link.others:
-        lowers, uppers, _ = cache.bounds(routes[instance], column)
-        for index in matching[instance]:
-            lowest, highest = min(lowest, lowers[index]), max(highest, uppers[index])
-    lowers, uppers, _ = cache.bounds(route, link.column)
-    # The bounds of two columns of the same type are comparable.
-    return [i for i in shards if lowers[i] <= highest and uppers[i] >= lowest]  # type: ignore[operator]
+        bounds, shards = bounds_of(routes[instance], column), indexes_of(matching[instance])
+        lowers += map(bounds.lowers.__getitem__, shards)
+        uppers += map(bounds.uppers.__getitem__, shards)
+    lowest, highest = min(lowers, default=HIGHEST), max(uppers, default=LOWEST)
+    return bounds_of(route, link.column).overlapping(lowest, highest)

@@ -14,11 +14,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
-from accel_dask.query_planner.prune.shards import BOUNDS, value_range
+from accel_dask.query_planner.prune.bounds import bounds_of, value_range
 from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
 from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
@@ -76,7 +77,7 @@ class Limit(NamedTuple):
     """The constant, followed by the other end of a BETWEEN, whose type affects the comparison."""
 
 
-class Cut(NamedTuple):
+class Cut(Struct, frozen=True):
     """The buckets of one time dimension that a query's period covers only in part."""
 
     edges: tuple[EdgeBucket, ...]
@@ -149,7 +150,7 @@ class Period:
         """Evaluate the `limits` of the column number `column`, given the statement's literals."""
         self._scan, self._values = scan, values
         self._name, self._type = scan.route.columns[column].name, scan.route.columns[column].type
-        self._bounds = BOUNDS.bounds(scan.route, column)
+        self._bounds = bounds_of(scan.route, column)
         kind = kind_of(Type.of(self._type))
         self._ends = [(limit, _first_beyond(kind, limit, values)) for limit in limits]
         self._cuts: dict[str, Cut] = {}
@@ -188,7 +189,7 @@ class Period:
         return cut
 
     def _edge(self, start: int, end: int, is_lower: bool | None) -> EdgeBucket:
-        lowers, uppers, _ = self._bounds
+        lowers, uppers = self._bounds.lowers, self._bounds.uppers
         shards = [i for i in self._scan.shards if lowers[i] < end and uppers[i] >= start]  # type: ignore[operator]
         return EdgeBucket(self._name, _literal(start), _literal(end), tuple(shards), is_lower)
 
@@ -202,7 +203,7 @@ class Period:
         return EdgeBucket(self._name, start, end, self._scan.shards, None)
 
     def _rows_in(self, edge: EdgeBucket, grain: str) -> int:
-        lowers, uppers, _ = self._bounds
+        lowers, uppers = self._bounds.lowers, self._bounds.uppers
         rows, length = 0, GRAIN_SECONDS[grain] * SECOND
         for index in edge.shards:
             first, last = lowers[index], uppers[index]
@@ -217,7 +218,7 @@ class Period:
         for limit, at in self._ends:
             if at is not None and limit.is_lower is not None:
                 start, end = (max(start, at), end) if limit.is_lower else (start, min(end, at))
-        lowers, uppers, _ = self._bounds
+        lowers, uppers = self._bounds.lowers, self._bounds.uppers
         selected, total, shards = 0.0, 0, self._scan.route.shards
         for index in self._scan.shards:
             rows, first, last = shards[index].rows or 0, lowers[index], uppers[index]

@@ -9,9 +9,10 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Hashable, Mapping, Sequence, Set
-from functools import partial
+from itertools import filterfalse, repeat
 from typing import Final, NamedTuple
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.counted import counted
@@ -56,7 +57,7 @@ class _Match(NamedTuple):
     times: tuple[_Bucketed, ...]
 
 
-class Choice(NamedTuple):
+class Choice(Struct, frozen=True):
     """A rollup that one table of a statement reads in one run."""
 
     files: RollupFiles
@@ -104,17 +105,16 @@ class RollupChooser:
             if chosen and any(self._selects[other] is select for other in chosen):
                 continue  # joining two rollups would combine rows that do not match
             rollups = rollups_of(scan.route)
-            key = number, rollups.keys, *[era(scan, column) for column in rollups.time_columns]
+            key = number, rollups.keys, *map(era, repeat(scan), rollups.time_columns)
             matches = self._matches.get(key)
             if matches is None:
                 with compile_lock():
                     matches = self._matches.put(key, self._match(select, scan))
-            if number in filtered and not isinstance(matches, str):
-                matches = [*map(partial(_with_filters, filtered[number]), rollups.files, matches)]
+            columns = filtered.get(number, ())
             best = (
                 matches
                 if isinstance(matches, str)
-                else _cheapest(scan, rollups, matches, values, context.avoid)
+                else _cheapest(scan, rollups, matches, columns, values, context.avoid)
             )
             if isinstance(best, str):
                 notes.append(f"none for {scan.route.dataset_id}: {best}")
@@ -164,15 +164,13 @@ class RollupChooser:
         return _Match(edits, used or files.table.columns, times)
 
 
-def _with_filters(columns: Sequence[str], files: RollupFiles, match: _Match | str) -> _Match | str:
-    """Return `match` if the rollup has all `columns` as dimensions, or else the reason."""
-    dimensions = [column.name for one, column in files.table.dimensions if not one.grain]
-    missing = next((name for name in columns if name not in dimensions), None)
-    return match if missing is None else f"{missing} is not a dimension of the rollup"
-
-
 def _cheapest(
-    scan: Scan, rollups: Rollups, matches: Sequence[_Match | str], values: Values, avoid: Set[str]
+    scan: Scan,
+    rollups: Rollups,
+    matches: Sequence[_Match | str],
+    filtered: Sequence[str],
+    values: Values,
+    avoid: Set[str],
 ) -> Choice | str:
     """Return the cheapest of the `rollups` of `scan`, or the reasons for rejecting all of them."""
     periods: dict[int, Period] = {}
@@ -181,11 +179,14 @@ def _cheapest(
     for number, (files, match) in enumerate(zip(rollups.files, matches, strict=True)):
         if files.table.name in scan.route.disabled_rollups:
             reasons[number] = "it is disabled, because it gave a wrong result"
+        elif not files.plain_dimensions.issuperset(filtered):
+            missing = next(filterfalse(files.plain_dimensions.__contains__, filtered))
+            reasons[number] = f"{missing} is not a dimension of the rollup"
         elif isinstance(match, str):
             continue
         elif (
             not files.loaded.issuperset(scan.shards)
-            or (rows := files.rows(scan.shards)) >= table_rows
+            or (rows := sum(map(files.counts.__getitem__, scan.shards))) >= table_rows
         ):
             reasons[number] = (
                 "the rollup is not loaded for every shard, or is not smaller than the table"
@@ -196,7 +197,7 @@ def _cheapest(
             for time in match.times:
                 if time.column not in periods:
                     periods[time.column] = Period(scan, time.column, time.limits, values)
-            cost = _cost(match, periods, rows, table_rows)
+            cost = _cost(match, periods, rows, table_rows) if match.times else rows
             if isinstance(cost, str):
                 reasons[number] = cost
             elif best is None or cost < best[0]:
@@ -205,15 +206,16 @@ def _cheapest(
         both = zip(rollups.files, reasons, strict=True)
         return "; ".join([f"{files.table.name}: {reason}" for files, reason in both])
     _, rows, files, match = best
+    edges = _edges(scan, files, match, periods) if match.times else None
+    return Choice(files, match, Scan(scan.reference, files.route, scan.shards, edges), rows)
+
+
+def _edges(
+    scan: Scan, files: RollupFiles, match: _Match, periods: Mapping[int, Period]
+) -> Edges | None:
     buckets = [b for t in match.times for b in periods[t.column].cut(t.dimension.grain).edges]
     shards = frozenset([index for bucket in buckets for index in bucket.shards])
-    edges = Edges(scan.route, tuple(buckets), files.row_sql, shards) if buckets else None
-    return Choice(
-        files,
-        match,
-        Scan(reference=scan.reference, route=files.route, shards=scan.shards, edges=edges),
-        rows,
-    )
+    return Edges(scan.route, tuple(buckets), files.row_sql, shards) if buckets else None
 
 
 def _cost(

@@ -32,11 +32,10 @@ class RollupFiles(NamedTuple):
     """The indexes of the shards whose file is in memory on a reachable executor."""
     row_sql: Mapping[str, str]
     """See `Edges.measures`."""
-
-    def rows(self, shards: Sequence[int]) -> int:
-        """Return the number of rows in the files of `shards`."""
-        files = self.route.shards
-        return sum([files[index].rows or 0 for index in shards])
+    plain_dimensions: frozenset[str]
+    """The names of the columns that are dimensions without a time grain."""
+    counts: Sequence[int]
+    """The number of rows in each file."""
 
     def is_resident(self, shards: Sequence[int], avoid: Set[str]) -> bool:
         """Return whether the files of `shards` are in memory on executors outside `avoid`."""
@@ -79,7 +78,9 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
     )
     route = replace(base, columns=table.columns, shards=shards, table=table.table)
     row_sql = {column.name: measure.row_sql for measure, column in table.measures}
-    return RollupFiles(table, key, route, _loaded(route, frozenset()), row_sql)
+    plain = frozenset(column.name for one, column in table.dimensions if not one.grain)
+    loaded = _loaded(route, frozenset())
+    return RollupFiles(table, key, route, loaded, row_sql, plain, [n or 0 for n in counts])
 
 
 def _loaded(route: DatasetRoute, avoid: Set[str]) -> frozenset[int]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping
-from dataclasses import dataclass
-from functools import cached_property
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.routing import DatasetRoute
@@ -13,7 +14,7 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.sql.tree import TableReference
 
 
-class EdgeBucket(NamedTuple):
+class EdgeBucket(Struct, frozen=True):
     """A time bucket that is only partly inside the query's time range.
 
     The query reads such a bucket from the dataset's rows instead of the rollup.
@@ -38,7 +39,7 @@ class EdgeBucket(NamedTuple):
     """
 
 
-class Edges(NamedTuple):
+class Edges(Struct, frozen=True):
     """The dataset rows that a scan reads in addition to a rollup.
 
     These rows belong to time buckets that are only partly inside the query's time range.
@@ -56,44 +57,55 @@ class Edges(NamedTuple):
     """The indexes of the shards of all `buckets`."""
 
 
-@dataclass(frozen=True, kw_only=True)
+class ShardLists(NamedTuple):
+    """The properties of the shards of a route, each as a list in the order of the shards."""
+
+    attachments: list[tuple[Attachment, ShardSummary]]
+    rows: list[int | None]
+    source_bytes: list[int]
+
+
+def lists_of(route: DatasetRoute) -> ShardLists:
+    """Return the properties of the shards of `route`, which are collected once."""
+    found: ShardLists | None = route.derived.get(ShardLists)
+    if found is None:
+        name, shards = route.dataset_id.name, route.shards
+        found = route.derived[ShardLists] = ShardLists(
+            [(Attachment(name, route.epoch, shard.shard_id), shard) for shard in shards],
+            [shard.rows for shard in shards],
+            [shard.source_bytes for shard in shards],
+        )
+    return found
+
+
 class Scan:
     """A resolved table reference, with the epoch and the shards that it reads."""
 
-    reference: TableReference
-    route: DatasetRoute
-    shards: tuple[int, ...]
-    """The indexes of the shards in `route.shards`."""
-    edges: Edges | None = None
-    """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
+    __slots__ = ("attachments", "edges", "reference", "route", "rows", "shards", "source_bytes")
 
-    @cached_property
-    def attachments(self) -> dict[Attachment, ShardSummary]:
+    def __init__(
+        self,
+        reference: TableReference,
+        route: DatasetRoute,
+        shards: tuple[int, ...],
+        edges: Edges | None = None,
+    ) -> None:
+        self.reference: Final = reference
+        self.route: Final = route
+        self.shards: Final = shards
+        """The indexes of the shards in `route.shards`, in ascending order."""
+        self.edges: Final = edges
+        """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
+        attachments, all_rows, all_sizes = lists_of(route)
+        self.attachments: Final = dict(map(attachments.__getitem__, shards))
         """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
-        name, epoch = self.route.dataset_id.name, self.route.epoch
-        shards = [self.route.shards[index] for index in self.shards]
-        if self.edges is not None:
-            shards += [self.edges.route.shards[index] for index in sorted(self.edges.shards)]
-        return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
-
-    @property
-    def summaries(self) -> list[ShardSummary]:
-        """One shard for each of `shards`, whose size is an upper bound on what the scan reads.
-
-        If a rollup's file is read together with an edge, this is the dataset's own shard.
-        """
-        shards, edges = self.route.shards, self.edges
-        if edges is None:
-            return [shards[index] for index in self.shards]
-        return [(edges.route.shards if i in edges.shards else shards)[i] for i in self.shards]
-
-    @property
-    def rows(self) -> int | None:
+        rows, sizes = [*map(all_rows.__getitem__, shards)], [*map(all_sizes.__getitem__, shards)]
+        for index in sorted(edges.shards) if edges else ():
+            # A shard's size is an upper bound on its edges together with its rollup file.
+            attachment, shard = lists_of(edges.route).attachments[index]  # type: ignore[union-attr]
+            self.attachments[attachment], at = shard, bisect_left(shards, index)
+            rows[at], sizes[at] = shard.rows, shard.source_bytes
+        self.rows: Final = None if None in rows else sum(filter(None, rows))
         """The most rows that the scan reads, or None if the source provides no row count."""
-        counts = [shard.rows for shard in self.summaries]
-        return None if None in counts else sum(filter(None, counts))
-
-    @property
-    def source_bytes(self) -> int:
+        self.source_bytes: Final = sum(sizes)
         """The total size of the source files of the scan's shards."""
-        return sum([shard.source_bytes for shard in self.summaries])

@@ -18,7 +18,7 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.prune.bounds import BoundsCache
+from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.sql.bind import binder
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
@@ -120,7 +120,7 @@ def kept(sql: str, datasets: dict[str, DatasetRoute] | None = None) -> list[list
     nodes = [node for node in tree.find_all(exp.Table) if node.name.lower() in datasets]
     nodes.sort(key=lambda node: node.this.meta["start"])
     tables = [(node, datasets[node.name.lower()]) for node in nodes]
-    return [list(one.shards) for one in prune_shards(tree, tables, BoundsCache())]
+    return [list(one.shards) for one in prune_shards(tree, tables)]
 
 
 def kept_where(condition: str) -> list[int]:
@@ -532,7 +532,7 @@ def test_pushdown_into_subquery_only_when_safe(sql: str, expected: list[int]) ->
         (n for n in tree.find_all(exp.Table) if n.name == "flights"),
         key=lambda node: node.this.meta["start"],
     )
-    (found,) = prune_shards(tree, [(first, datasets["flights"])], BoundsCache())
+    (found,) = prune_shards(tree, [(first, datasets["flights"])])
     assert list(found.shards) == expected
 
 
@@ -579,18 +579,11 @@ def test_long_chains_and_long_lists_are_read_in_full() -> None:
 
 
 def test_bounds_are_cached_per_epoch() -> None:
-    cache = BoundsCache(capacity=2)
-    first = cache.bounds(FLIGHTS, 0)
-    assert cache.bounds(FLIGHTS, 0) is first
-    assert cache.bounds(FLIGHTS, 0, (("year",),)).lowers[0] == 2013
+    first = bounds_of(FLIGHTS, 0)
+    assert bounds_of(FLIGHTS, 0) is first
+    assert bounds_of(FLIGHTS, 0, (("year",),)).lowers[0] == 2013
     refreshed = replace(FLIGHTS, epoch=EpochNumber(2), shards=FLIGHTS.shards[:3])
-    assert len(cache.bounds(refreshed, 0).lowers) == 3
-    assert len(cache) == 1
-    assert cache.bounds(FLIGHTS, 0) == first
-    for name in "abc":
-        other = replace(DAYS, dataset_id=DatasetId(TenantId("acme"), name))
-        cache.bounds(other, 0)
-        assert len(cache) == 2
+    assert len(bounds_of(refreshed, 0).lowers) == 3
 
 
 def test_the_gate_and_pruning_read_one_tree() -> None:
