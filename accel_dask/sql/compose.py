@@ -187,7 +187,7 @@ def plain(sql: str) -> str:
 
 
 def walk(sql: str) -> Iterator[str]:
-    """Yield `sql` and all its direct and indirect parts, but not the inside of an `Atom`."""
+    """Yield `sql` and all its parts, from right to left, but not the inside of an `Atom`."""
     pending = [sql]
     while pending:
         yield (part := pending.pop())
@@ -196,10 +196,12 @@ def walk(sql: str) -> Iterator[str]:
 
 
 def has_syntax(sql: str, pattern: re.Pattern[str]) -> bool:
-    """Return whether `pattern` occurs in a template of `sql`, and not just in a name or string."""
-    return pattern.search(sql) is not None and any(
-        not isinstance(part, Composed) and pattern.search(part) for part in walk(sql)
-    )
+    """Return whether `pattern` occurs in `sql` outside of its names and literals."""
+    if pattern.search(sql) is None:
+        return False
+    leaves = [one for one in walk(sql) if isinstance(one, Atom) or not isinstance(one, Composed)]
+    syntax = "".join(["?" if isinstance(one, Atom) else one for one in reversed(leaves)])
+    return pattern.search(syntax) is not None
 
 
 def excerpt(sql: str, start: int, end: int, replacements: Sequence[Replacement] = ()) -> Composed:

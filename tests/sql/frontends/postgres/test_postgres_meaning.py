@@ -47,6 +47,7 @@ def test_results_match_postgresql_in_text_and_binary_format(pair: Pair, case: st
     [
         *cases("rounding and buckets"),
         *cases("name scopes"),
+        *cases("text that resembles SQL"),
         *cases("aggregate levels"),
         *cases("sorted input"),
         *cases("infinity and NaN"),

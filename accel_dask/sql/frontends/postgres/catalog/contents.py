@@ -9,8 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from accel_dask.model.ids import TenantId
-from accel_dask.model.names import quoted, quoted_text
+from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.sql.compose import Sql, identifier, listed, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.relations import KEYWORDS, RELATIONS
 from accel_dask.sql.frontends.postgres.settings import REPORTED, Settings, all_settings
@@ -93,14 +94,14 @@ def rows_query(
         default = defaults.get(name) if defaults else None
         values = [row.get(name, default) for row in rows] if name in given else [default]
         if (kind.element and name in given) or values.count(values[0]) < len(values):
-            array = quoted_text(json.dumps(values, separators=(",", ":")))
-            sql = f"unnest(from_json({array}, '[\"{kind.engine}\"]'))"
+            array = string(json.dumps(values, separators=(",", ":")))
+            sql = Sql("unnest(from_json({}, '[\"{}\"]'))", array, kind.engine)
         else:
-            text = "NULL" if values[0] is None else quoted_text(str(values[0]))
-            sql = f"CAST({text} AS {kind.engine})"
-        items.append(f"{sql} AS {quoted(name)}")
+            text = "NULL" if values[0] is None else string(str(values[0]))
+            sql = Sql("CAST({} AS {})", text, kind.engine)
+        items.append(Sql("{} AS {}", sql, identifier(name)))
     varies = any(item.startswith("unnest") for item in items)
-    return f"SELECT {', '.join(items)}" + ("" if varies else f" FROM range({len(rows)})")
+    return "SELECT " + listed(items) + ("" if varies else f" FROM range({len(rows)})")
 
 
 def setting_rows(settings: Settings) -> list[Row]:

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import (
@@ -44,8 +45,8 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     check_repeatable,
     composed,
     constant,
-    listed,
     null,
+    sql_list,
 )
 
 SIGNATURES: Final[dict[str, list[Signature]]] = {}
@@ -87,13 +88,15 @@ def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value
     if operator == "in":
         return equals_any(context, operands[0], _in_list(context, operands[0], operands[1:]))
     if operator in ("and", "or", "not"):
-        conditions = f" {words} ".join(coerce(context, one, types.BOOL).sql for one in operands)
-        return Value(f"(NOT {conditions})" if operator == "not" else f"({conditions})", types.BOOL)
+        conditions = joined(
+            f" {words} ", (coerce(context, one, types.BOOL).sql for one in operands)
+        )
+        return Value(Sql("(NOT {})" if operator == "not" else "({})", conditions), types.BOOL)
     if operator.startswith("is "):
         value = (
             operands[0] if operator.endswith("null") else coerce(context, operands[0], types.BOOL)
         )
-        return Value(f"({value.sql} {words})", types.BOOL)
+        return Value(Sql("({} {})", value.sql, words), types.BOOL)
     categories = "".join(value.type.category for value in operands)
     if operator in ("+", "-", "*", "/", "%") and categories in ("NN", "NX", "XN"):
         return arithmetic(context, operator, *operands)
@@ -141,8 +144,8 @@ def equals_any(context: Context, value: Value, items: Sequence[Value]) -> Value:
         lists.setdefault(_comparison_key(left, right), []).append(right)
     if len(lists) > 1:
         check_repeatable(value)
-    tests = [f"({left} IN ({listed(rights)}))" for (left, _), rights in lists.items()]
-    return Value(f"({' OR '.join(tests)})" if tests[1:] else tests[0], types.BOOL)
+    tests = [Sql("({} IN ({}))", left, sql_list(rights)) for (left, _), rights in lists.items()]
+    return Value(Sql("({})", joined(" OR ", tests)) if tests[1:] else tests[0], types.BOOL)
 
 
 def _comparison_key(left: Value, right: Value) -> tuple[str, bool]:
@@ -200,8 +203,9 @@ def invoke(
     has_floats = any(argument.type in types.FLOATS for argument in arguments)
     given, arguments = arguments, signature.converted(context, arguments)
     before, after, tail = clauses
-    inside = listed(arguments) or ("*" if name == "count" else "")
-    result = signature.write(context, arguments, f"{name}({before}{inside}{after}){tail}")
+    inside = sql_list(arguments) or ("*" if name == "count" else "")
+    call = Sql("{}({}{}{}){}", name, before, inside, after, tail)
+    result = signature.write(context, arguments, call)
     if name == "to_timestamp" and given[0].type == types.NUMERIC and not given[0].type.scale:
         return replace(result, group_key=given[0].group_key)  # whole seconds convert exactly
     return corrected(name, result, arguments, tail) if has_floats else result
@@ -215,8 +219,8 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
                 # DuckDB's greatest() ranks 1 day above 36 hours. Its list functions do not, and
                 # they return the last of several equal values.
                 function = "list_max" if name == "greatest" else "list_min"
-                return Value(f"{function}([{listed(values[::-1])}])", types.INTERVAL)
-            return Value(f"{name}({listed(values)})", values[0].type)
+                return Value(Sql("{}([{}])", function, sql_list(values[::-1])), types.INTERVAL)
+            return Value(Sql("{}({})", name, sql_list(values)), values[0].type)
         case "nullif", [first, second]:
             left, right = comparable(context, arguments)
             if first.type == types.UNKNOWN or (
@@ -237,9 +241,8 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
                 composed(template, first.type, left, right, first), is_never_zero=is_zero
             )
         case "concat" | "concat_ws", [_, *_]:
-            return Value(
-                f"{name}({listed(_output_text(context, value) for value in arguments)})", types.TEXT
-            )
+            strings = sql_list(_output_text(context, value) for value in arguments)
+            return Value(Sql("{}({})", name, strings), types.TEXT)
         case "format", [pattern, *rest]:
             return _format(context, pattern.known("a format string"), rest)
         case "to_char", [value, pattern] if value.type.category == "N":
@@ -270,4 +273,4 @@ def _format(context: Context, pattern: str | None, arguments: list[Value]) -> Va
                 f"{piece} in this format string",
                 "use only %s and %I, and pass one argument for each placeholder",
             )
-    return Value(f"concat({listed(pieces)})", types.TEXT)
+    return Value(Sql("concat({})", sql_list(pieces)), types.TEXT)

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, number, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import TypeName
@@ -24,6 +24,7 @@ from accel_dask.sql.frontends.postgres.translate.system import (
 from accel_dask.sql.frontends.postgres.translate.values import (
     Value,
     array,
+    cast,
     composed,
     constant,
     raising,
@@ -219,13 +220,13 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
         case "float", (bits,):
             return convert(context, value, types.FLOAT4 if bits <= 24 else types.FLOAT8)
         case "numeric" | "decimal", (precision, *scale):
-            number = value if value.type.category == "S" else convert(context, value, kind)
+            exact = value if value.type.category == "S" else convert(context, value, kind)
             if value.type == types.FLOAT4 and sum(scale) <= precision <= 12:
                 # The number has six significant digits, so six more places decide its rounding.
-                number = _duckdb_cast(number, types.numeric(sum(scale) + 6, precision + 6))
-            return to_decimal(number, types.numeric(sum(scale), precision))
+                exact = _duckdb_cast(exact, types.numeric(sum(scale) + 6, precision + 6))
+            return to_decimal(exact, types.numeric(sum(scale), precision))
         case "varchar" | "character varying", (length,):
-            return composed(f"left({{0}}, {length})", kind, convert(context, value, kind))
+            return composed("left({0}, {n})", kind, convert(context, value, kind), n=number(length))
         case "timestamp" | "timestamptz" | "time", (6,):
             return convert(context, value, kind)
         case "timestamp" | "timestamptz" | "time", (0 | 3 as places,):
@@ -294,14 +295,14 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     return found
 
 
-def _infer(context: Context, number: int, kind: PgType) -> None:
+def _infer(context: Context, index: int, kind: PgType) -> None:
     """Record the type of a parameter, or raise InvalidQuery if it already has another type."""
-    known = context.parameters.kinds[number - 1]
+    known = context.parameters.kinds[index - 1]
     if known not in (types.UNKNOWN, kind) and not known.category == kind.category == "S":
         raise State.AMBIGUOUS_PARAMETER.error(
-            f"Parameter ${number} is used both as {known} and as {kind}. Add an explicit cast."
+            f"Parameter ${index} is used both as {known} and as {kind}. Add an explicit cast."
         )
-    context.parameters.kinds[number - 1] = kind
+    context.parameters.kinds[index - 1] = kind
 
 
 def _cast_remedy(source: PgType, to: PgType) -> str:
@@ -355,22 +356,23 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
         exact = composed(f"CAST(CAST({{0}} AS VARCHAR) AS {to.engine})", to, exact)
         if not has_fast_path:
             return exact
-        digits = f"CAST({exact.sql} * {10**scale} AS BIGINT)"
+        digits = Sql("CAST({} * {} AS BIGINT)", exact.sql, number(10**scale))
         if function != "round" and not value.estimate:  # many quotients are exactly on a boundary
-            whole = f"round({value.sql} * 1e{scale})"
-            is_whole = f"abs({whole}) < 1e14 AND {whole} / 1e{scale} = {value.sql}"
-            digits = f"CASE WHEN {is_whole} THEN {whole} ELSE {digits} END"
+            whole = Sql("round({} * 1e{})", value.sql, scale)
+            is_whole = Sql("abs({0}) < 1e14 AND {0} / 1e{1} = {2}", whole, scale, value.sql)
+            digits = Sql("CASE WHEN {} THEN {} ELSE {} END", is_whole, whole, digits)
     if has_fast_path:
         low, high = (
-            f"{function}({value.estimate or value.sql} * {margin}e{scale})"
+            Sql("{}({} * {}e{})", function, value.estimate or value.sql, margin, scale)
             for margin in ("0.999999999999", "1.000000000001")
         )
         # NaN and infinity must use the exact method. The test `high - low = 0` ensures this,
         # because it is false for these values. The test `high = low` would be true.
-        digits = f"CASE WHEN {high} - {low} = 0 THEN {high} ELSE {digits} END"
+        digits = Sql("CASE WHEN {0} - {1} = 0 THEN {0} ELSE {2} END", high, low, digits)
     # A direct cast of a double to 38 digits is slow.
-    sql = f"CAST({digits} AS DECIMAL(18,0))" + (f" * 0.{1:0{scale}}" if scale else "")
-    return Value(f"CAST({sql} AS {to.engine})", to, group_key=digits)
+    sql = Sql("CAST({} AS DECIMAL(18,0))", digits)
+    sql = Sql("{} * {}", sql, number(f"0.{1:0{scale}}")) if scale else sql
+    return Value(cast(sql, to), to, group_key=digits)
 
 
 def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
@@ -381,7 +383,7 @@ def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
     """
     # Skip the check for random(). Its last digits do not matter, and it must not be evaluated
     # twice.
-    if "random()" in value.sql or magnitude + 1 < 10 ** (_DOUBLE_DIGITS - scale):
+    if value.is_volatile or magnitude + 1 < 10 ** (_DOUBLE_DIGITS - scale):
         return value
     checked = raising(
         f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - scale}",
@@ -413,7 +415,7 @@ def in_zone(value: Value, zone: str) -> Value:
     to = types.TIMESTAMP if value.type == types.TIMESTAMPTZ else types.TIMESTAMPTZ
     if zone == "UTC":
         return _duckdb_cast(value, to)
-    return composed("timezone({zone}, {0})", to, value, zone=quoted_text(zone))
+    return composed("timezone({zone}, {0})", to, value, zone=string(zone))
 
 
 def _duckdb_cast(value: Value, to: PgType) -> Value:
@@ -488,9 +490,8 @@ def _to_number(_: Context, value: Value, to: PgType) -> Value | None:
         value = to_decimal(value, types.NUMERIC)
     if to in types.INTEGERS and source.category == "S":  # DuckDB would round '1.5'
         is_wrong = "regexp_matches({0}, '[^-+0-9[:space:]]')"
-        cast = f"CAST({{0}} AS {to.engine})"
-        checked = raising(is_wrong, f"invalid input syntax for type {to}", cast)
-        paths = {"NOT ({0} GLOB '*[!0-9]*')": cast}
+        checked = raising(is_wrong, f"invalid input syntax for type {to}", cast("{0}", to))
+        paths = {"NOT ({0} GLOB '*[!0-9]*')": cast("{0}", to)}
         return with_fast_paths(composed(checked, to, value), value, paths)
     return Value(value.sql, to) if source.engine == to.engine else _duckdb_cast(value, to)
 
@@ -499,10 +500,10 @@ def _to_numeric(value: Value) -> Value:
     source = value.type
     if source in (*types.INTEGERS, *types.OIDS):
         digits = 19 if source == types.INT8 else 10
-        number = composed(f"CAST({{0}} AS DECIMAL({digits},0))", types.NUMERIC, value)
+        exact = composed(f"CAST({{0}} AS DECIMAL({digits},0))", types.NUMERIC, value)
         if value.sql.isdecimal():  # GROUP BY would read the key as a position
-            return number
-        return replace(number, group_key=value.sql, unscaled=value.sql, magnitude=10.0**digits)
+            return exact
+        return replace(exact, group_key=value.sql, unscaled=value.sql, magnitude=10.0**digits)
     if source in (types.FLOAT4, types.FLOAT8):
         return snapped(value, 6 if source == types.FLOAT4 else _DOUBLE_DIGITS)
     if source == types.INEXACT:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from accel_dask.model.names import quoted, quoted_text
+from accel_dask.sql.compose import Sql, identifier, string
 from accel_dask.sql.frontends.postgres.catalog.contents import (
     DATABASE,
     FILLED,
@@ -47,20 +47,20 @@ def asks_for_public(text: str, context: Context) -> bool:
 def relation_sql(context: Context, key: str) -> str | None:
     """Return a FROM item for the system relation `key`, or None if the relation has no rows."""
     columns = RELATIONS[key].columns
-    tenant, user = quoted_text(context.principal.tenant), quoted_text(context.principal.user)
+    tenant, user = string(context.principal.tenant), string(context.principal.user)
     if key == "pg_catalog.pg_settings":
-        return f"({rows_query(columns, setting_rows(context.settings))})"
+        return Sql("({})", rows_query(columns, setting_rows(context.settings)))
     if key == "pg_catalog.pg_timezone_names":
         return _TIME_ZONES
     if key not in FILLED:
         return None
-    table = f"{DATABASE}.{quoted(key)}"
+    table = Sql("{}.{}", DATABASE, identifier(key))
     if key in _ROLE_COLUMNS and user != tenant:  # The users of a tenant share the stored rows.
         oid, name = _ROLE_COLUMNS[key]
-        own = f"SELECT * REPLACE ({_USER_OID} AS {oid}, {user} AS {name}) FROM {table}"
-        return f"(SELECT * FROM {table} UNION ALL {own})"
+        own = Sql("{} AS {}, {} AS {}", _USER_OID, oid, user, name)
+        return Sql("(SELECT * FROM {0} UNION ALL SELECT * REPLACE ({1}) FROM {0})", table, own)
     schema = next((name for name in _SCHEMA_COLUMNS if name in columns), None)
     if schema and context.asks_for_public:
-        renamed = f"CASE {schema} WHEN {tenant} THEN 'public' ELSE {schema} END"
-        return f"(SELECT * REPLACE ({renamed} AS {schema}) FROM {table})"
+        renamed = Sql("CASE {0} WHEN {1} THEN 'public' ELSE {0} END", schema, tenant)
+        return Sql("(SELECT * REPLACE ({} AS {}) FROM {})", renamed, schema, table)
     return table

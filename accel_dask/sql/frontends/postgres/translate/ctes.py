@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, listed
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import QueryTree, SetOperation, Table
@@ -53,7 +54,7 @@ class WithClause:
         for cte in query.ctes:
             self._resolve(cte)
         keyword = "WITH RECURSIVE" if self._has_recursion else "WITH"
-        return f"{keyword} {', '.join(self._written)} " if self._written else "", scope
+        return Sql("{} {} ", keyword, listed(self._written)) if self._written else "", scope
 
     def _resolve(self, cte: Table) -> Relation:
         name = cte.alias
@@ -66,7 +67,7 @@ class WithClause:
                 rows = self._rows(name, cte.source)
             finally:
                 self._unfinished.pop()
-            self._written.append(f"{self._aliases[name]} AS ({rows.sql})")
+            self._written.append(Sql("{} AS ({})", self._aliases[name], rows.sql))
             self._relations[name] = self._named(cte, rows)
         return self._relations[name]
 

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, has_syntax, joined, listed, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import unit_name, zone_name
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -99,6 +99,8 @@ _FORMAT: Final = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 """Matches one piece of a format. In English, the prefix TM only removes padding, as FM does."""
+_NOW: Final = re.compile(r"now\(\)")
+_TABLE_ALIAS: Final = re.compile(r"\b_t\d")
 _DAY: Final = 86_400_000_000
 _JUSTIFIED: Final = (
     "CASE WHEN epoch_us({0}) >= 0 THEN normalized_interval({0}) "
@@ -195,7 +197,7 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
     as_double = f"coalesce(CAST({count} AS DOUBLE){divisor}, {infinity})"
     return replace(
         _scaled(f"coalesce({count}, {failure})", places, value),
-        as_double=as_double.format(value.sql),
+        as_double=Sql(as_double, value.sql),
     )
 
 
@@ -204,7 +206,7 @@ def _scaled(count: str, places: int, value: Value) -> Value:
     number = composed(
         f"({whole} * {10**-places:.{places}f})" if places else whole, types.numeric(places), value
     )
-    digits = count.format(value.sql)
+    digits = Sql(count, value.sql)
     # The largest field is the epoch of a date, which is below 2e14 seconds.
     return replace(number, group_key=digits, unscaled=digits, magnitude=2e14)
 
@@ -213,8 +215,9 @@ def _is_finite(value: Value) -> bool:
     """Return whether a date or timestamp can be assumed to be finite."""
     if value.is_constant:
         return "infinity" not in (value.text or "")
-    is_current_time = "now()" in value.sql and not re.search(r"_t\d|infinity", value.sql)
-    return is_current_time or "random()" in value.sql
+    is_current_time = has_syntax(value.sql, _NOW) and not has_syntax(value.sql, _TABLE_ALIAS)
+    # A constant can make the result infinite, as in greatest(now(), 'infinity').
+    return (is_current_time and "infinity" not in value.sql) or value.is_volatile
 
 
 def _failure(message: str, kind: str, *operands: str) -> str:
@@ -238,7 +241,7 @@ def _days_between(_: Context, end: Value, start: Value) -> Value:
         return composed("({0} - {1})", types.INT4, end, start)
     failure = _failure("cannot subtract infinite dates", "BIGINT", "{0}", "{1}")
     template = f"coalesce(date_diff('day', {{1}}, {{0}}), {failure})"
-    return Value(template.format(end.sql, start.sql), types.INT4)
+    return Value(Sql(template, end.sql, start.sql), types.INT4)
 
 
 def _date_part(context: Context, unit: Value, value: Value) -> Value:
@@ -246,7 +249,7 @@ def _date_part(context: Context, unit: Value, value: Value) -> Value:
     if part.as_double:
         return Value(part.as_double, types.FLOAT8)
     if part.unscaled and not part.type.scale:
-        return Value(f"CAST({part.unscaled} AS DOUBLE)", types.FLOAT8)
+        return Value(Sql("CAST({} AS DOUBLE)", part.unscaled), types.FLOAT8)
     return convert(context, part, types.FLOAT8)
 
 
@@ -270,13 +273,13 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
         )
     if context.zone == "UTC":
         moved = in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
-        if not re.search(r"\b_t\d", span.sql):  # the planner can evaluate only the casts
+        if not has_syntax(span.sql, _TABLE_ALIAS):  # the planner can evaluate only the casts
             return moved
         plain = composed("make_timestamp(epoch_us({0}))", types.TIMESTAMP, value)
-        fast = f"make_timestamptz(epoch_us({template.format(plain.sql, span.sql)}))"
+        fast = Sql("make_timestamptz(epoch_us({}))", Sql(template, plain.sql, span.sql))
         is_repeatable = value.is_worth_repeating(60) and span.is_worth_repeating(200)
         # The casts are slow, and only infinite values need them.
-        sql = f"CASE WHEN isfinite({value.sql}) THEN {fast} ELSE {moved.sql} END"
+        sql = Sql("CASE WHEN isfinite({}) THEN {} ELSE {} END", value.sql, fast, moved.sql)
         return Value(sql, moved.type) if is_repeatable else moved
     # Months and days follow the local calendar, while hours are elapsed time.
     if _has_one_unit(span) and (span.text or "").endswith(" seconds"):
@@ -308,7 +311,7 @@ def _age(context: Context, *moments: Value) -> Value:
     pair = (_now(types.DATE, context), *moments)[-2:]
     failure = _failure("age() of an infinite value is out of range", "INTERVAL", "{0}", "{1}")
     operands = (convert(context, one, types.TIMESTAMP).sql for one in pair)
-    return Value(f"coalesce(age({{0}}, {{1}}), {failure})".format(*operands), types.INTERVAL)
+    return Value(Sql(f"coalesce(age({{0}}, {{1}}), {failure})", *operands), types.INTERVAL)
 
 
 def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
@@ -333,11 +336,15 @@ def _to_char(context: Context, value: Value, pattern: Value) -> Value:
     for is_plain, run in groupby(_FORMAT.finditer(text), lambda one: _layout(one) is not None):
         if is_plain:
             layout = "".join(_layout(found) or "" for found in run)
-            pieces.append(f"strftime({local.sql}, {quoted_text(layout)})" if layout else "''")
+            pieces.append(_strftime(local.sql, layout) if layout else "''")
         else:
             pieces += (_formatted(found, local.sql) for found in run)
-    joined = f"concat({', '.join(pieces)})" if pieces[1:] or not is_plain else pieces[0]
-    return composed("CASE WHEN isfinite({0}) THEN {joined} END", types.TEXT, local, joined=joined)
+    whole = Sql("concat({})", listed(pieces)) if pieces[1:] or not is_plain else pieces[0]
+    return composed("CASE WHEN isfinite({0}) THEN {whole} END", types.TEXT, local, whole=whole)
+
+
+def _strftime(moment: str, layout: str) -> str:
+    return Sql("strftime({}, {})", moment, string(layout))
 
 
 def _layout(found: re.Match[str]) -> str | None:
@@ -357,22 +364,21 @@ def _formatted(found: re.Match[str], moment: str) -> str:
     is_unpadded, written = found[1], found[2] or ""
     code = written.upper()
     if code in _COMPUTED_CODES and written in (code, code.lower()):
-        number = _COMPUTED_CODES[code].format(moment)
-        return f"right('0' || {number}, 2)" if code == "WW" and not is_unpadded else number
+        field = Sql(_COMPUTED_CODES[code], moment)
+        return Sql("right('0' || {}, 2)", field) if code == "WW" and not is_unpadded else field
     if code in _DIGIT_CODES and written in (code, code.lower()):
-        return f"CAST(strftime({moment}, '{_DIGIT_CODES[code]}') AS INTEGER)"
+        return Sql("CAST({} AS INTEGER)", _strftime(moment, _DIGIT_CODES[code]))
     if code not in _WORD_CODES:
         raise not_supported(
             f"{found[0]} in a format string",
             f"use {', '.join([*_DIGIT_CODES, *_WORD_CODES, *_COMPUTED_CODES])}, or literal text "
             "in double quotes",
         )
-    word = f"strftime({moment}, '{_WORD_CODES[code]}')"
+    word = _strftime(moment, _WORD_CODES[code])
     if code in ("MONTH", "DAY") and not is_unpadded:
-        word = f"left({word} || '      ', 9)"
-    return (
-        f"upper({word})" if written.isupper() else f"lower({word})" if written.islower() else word
-    )
+        word = Sql("left({} || '      ', 9)", word)
+    case = "upper({})" if written.isupper() else "lower({})" if written.islower() else "{}"
+    return Sql(case, word)
 
 
 def _span_to_char(context: Context, value: Value, pattern: Value) -> Value:
@@ -387,17 +393,17 @@ def _span_to_char(context: Context, value: Value, pattern: Value) -> Value:
     has_fields = any(found[2] for found in _FORMAT.finditer(text))
     # Without CASE, DuckDB computes the parts that the fields share only once.
     template = "({pieces})" if has_fields else "CASE WHEN {0} IS NOT NULL THEN {pieces} END"
-    return composed(template, types.TEXT, value, pieces=" || ".join(pieces))
+    return composed(template, types.TEXT, value, pieces=joined(" || ", pieces))
 
 
 def _span_field(found: re.Match[str], value: Value) -> str:
     written = found[2] or ""
     code = written.upper()
     if found[3] is not None or found[4]:
-        return quoted_text(found[4] or found[3])
+        return string(found[4] or found[3])
     if written in ("AM", "PM", "am", "pm"):
         word = composed("CASE WHEN hour({0}) % 24 >= 12 THEN 'PM' ELSE 'AM' END", types.TEXT, value)
-        return word.sql if written.isupper() else f"lower({word.sql})"
+        return word.sql if written.isupper() else Sql("lower({})", word.sql)
     is_missing = value.type == types.TIME and code in ("DD", "MM")
     if code not in _SPAN_CODES or written not in (code, code.lower()) or is_missing:
         raise not_supported(
@@ -409,7 +415,7 @@ def _span_field(found: re.Match[str], value: Value) -> str:
         return composed(f"CAST({template} AS VARCHAR)", types.TEXT, value).sql
     if value.type == types.TIME and code in ("HH24", "MI", "SS"):
         start = 1 + 3 * ("HH24", "MI", "SS").index(code)
-        return f"substr(CAST({value.sql} AS VARCHAR), {start}, 2)"
+        return Sql("substr(CAST({} AS VARCHAR), {}, 2)", value.sql, start)
     padded = f"printf('%0{width}d', {template})"
     if value.type == types.INTERVAL and code not in ("DD", "MS", "US"):  # the sign is not a digit
         field = "hour({0})" if code.startswith("HH") else template
@@ -459,7 +465,7 @@ def _parsed(kind: PgType, context: Context, text: Value, pattern: Value) -> Valu
                 composed(f"('{default} ' || {{0}})", types.TEXT, text),
                 f"{code} {layout}",
             )
-    moment = composed("strptime({0}, {layout})", types.TIMESTAMP, text, layout=quoted_text(layout))
+    moment = composed("strptime({0}, {layout})", types.TIMESTAMP, text, layout=string(layout))
     if "%y" in codes:  # PostgreSQL's two-digit years start in 1970, and DuckDB's in 1969
         template = "CASE WHEN {0} < TIMESTAMP '1970-01-01' THEN {0} + to_years(100) ELSE {0} END"
         moment = composed(template, types.TIMESTAMP, moment)

@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import convert, resolved
 from accel_dask.sql.frontends.postgres.translate.context import Context
-from accel_dask.sql.frontends.postgres.translate.values import Value, composed, listed, raising
+from accel_dask.sql.frontends.postgres.translate.values import Value, composed, raising, sql_list
 from accel_dask.sql.frontends.postgres.types import PgType
 
 JSON_AGGREGATES: Final = ("json_agg", "jsonb_agg")
@@ -62,7 +63,7 @@ def json_object(context: Context, arguments: Sequence[Value], kind: PgType) -> V
             check = raising("{0} IS NULL", "a JSON key cannot be null", "1")
             name = composed(f"substr({{0}}, {check})", types.TEXT, name)
         pieces += [name, member(context, value)]
-    return Value(f"json_object({listed(pieces)})", kind)
+    return Value(Sql("json_object({})", sql_list(pieces)), kind)
 
 
 def json_call(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
@@ -72,7 +73,8 @@ def json_call(context: Context, name: str, arguments: Sequence[Value]) -> Value 
         case "json_build_object", _:
             return json_object(context, arguments, kind)
         case "json_build_array", _:
-            return Value(f"json_array({listed(member(context, one) for one in arguments)})", kind)
+            members = sql_list(member(context, one) for one in arguments)
+            return Value(Sql("json_array({})", members), kind)
         case "to_json", [value] if value.type in types.FLOATS:  # `member` returns a document
             return Value(member(context, value).sql, kind)
         case "to_json" | "row_to_json", [value]:

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, concatenated, has_syntax, joined, listed, walk
 from accel_dask.sql.frontends.cache.layouts import MARKER
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
@@ -64,10 +65,11 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     composed,
     constant,
     counted_interval,
-    listed,
     null,
-    number,
+    numeric_literal,
+    only_if,
     raising,
+    sql_list,
 )
 
 Subqueries = Callable[[QueryTree, Scope], Relation]
@@ -77,6 +79,7 @@ _DOUBLE_PLACES: Final = 6
 
 With more decimal places, the comparison would lose accuracy.
 """
+_COUNT_ROWS: Final = re.compile(r"count\(\*\)")
 _CONCATENATING: Final = ("array_agg", "string_agg", *JSON_AGGREGATES)
 _SET_RETURNING: Final = (
     "unnest", "generate_series", "regexp_matches", "regexp_split_to_table", "string_to_table",
@@ -103,9 +106,7 @@ def sort_key(sql: str, key: SortKey) -> str:
     PostgreSQL sorts NULL as the largest value. By default, DuckDB puts NULL last in both ascending
     and descending order.
     """
-    return (
-        sql + (" DESC" if key.is_descending else "") + (" NULLS FIRST" if key.nulls_first else "")
-    )
+    return concatenated(sql, " DESC" * key.is_descending + " NULLS FIRST" * key.nulls_first)
 
 
 def is_aggregate(call: Call) -> bool:
@@ -173,7 +174,7 @@ class Expressions:
         These are window functions, and aggregates without a column, such as `count(*)`. In a
         subquery, they would read the wrong rows.
         """
-        self._unnested: list[Value] = []
+        self._unnested: set[str] = set()
 
     def before_grouping(self) -> Expressions:
         """Return a translator for expressions that are evaluated before GROUP BY.
@@ -191,7 +192,7 @@ class Expressions:
         """
         self._unnested.clear()
         value = self.value(node)
-        if any(one.sql not in value.sql for one in self._unnested):
+        if self._unnested and self._unnested.difference(walk(value.sql)):
             raise not_supported(
                 "a set-returning function, such as unnest, in a select-list expression that "
                 "ignores its value",
@@ -203,7 +204,7 @@ class Expressions:
         context = self._context
         match node:
             case Constant(text, "number"):
-                value = number(text or "")
+                value = numeric_literal(text or "")
             case Constant(text, kind):
                 value = constant(text, types.BOOL if kind == "boolean" else types.UNKNOWN)
             case Parameter(index):
@@ -247,7 +248,7 @@ class Expressions:
             )
         self._unmovable += node.window is not None
         if node.name in _SET_RETURNING:
-            self._unnested.append(value)
+            self._unnested.add(value.sql)
         return value
 
     def _aggregate(self, node: Call) -> Value:
@@ -264,7 +265,7 @@ class Expressions:
         levels = self.scope.referenced_since(counts)
         owner, anchor, position = levels[0] if levels else self.scope, "", ""
         if levels and levels[-1].usage is not self.scope.usage and node.name != "grouping":
-            anchor = f"({owner.source.columns[0].value.sql} IS NULL OR true)"
+            anchor = Sql("({} IS NULL OR true)", owner.source.columns[0].value.sql)
         if node.name in _CONCATENATING and owner.source.numbered:
             # PostgreSQL feeds the rows of a sorted subquery to the aggregate in sorted order.
             # DuckDB does not, so the aggregate is ordered by row number.
@@ -272,7 +273,7 @@ class Expressions:
             owner.usage.needs_positions |= bool(position)
         if anchor or position:
             value = inner.call(node, anchor, position)
-        self._unmovable += not levels or "count(*)" in value.sql
+        self._unmovable += not levels or has_syntax(value.sql, _COUNT_ROWS)
         owner.usage.aggregates.append(value)
         return value
 
@@ -330,7 +331,8 @@ class Expressions:
                 found = array(items, items[0].type if items else types.TEXT)
                 if without_enum(self._context, found) is found or all(i.is_constant for i in items):
                     return found
-                return replace(found, sql=f"[{listed(items)}]")  # a cast would drop an ENUM's order
+                # A cast would drop an ENUM's order.
+                return replace(found, sql=Sql("[{}]", sql_list(items)))
             case "in", (Operation("row") as row, *rows):
                 return self.value(
                     Operation("or", tuple(Operation("=", (row, other)) for other in rows))
@@ -385,10 +387,8 @@ class Expressions:
         left, right = zip(
             *(same_scale(self._context, (one, column.value)) for one, column in pairs), strict=True
         )
-        return Value(
-            f"(({listed(left)}) IN (SELECT {listed(right)} FROM ({rows.sql}) AS {alias}))",
-            types.BOOL,
-        )
+        sql = rows.projected(sql_list(right), alias)
+        return Value(Sql("(({}) IN ({}))", sql_list(left), sql), types.BOOL)
 
     def _quantified(self, node: Quantified) -> Value:
         match node:
@@ -416,8 +416,8 @@ class Expressions:
                     f"{node.quantifier} over an array computed from a window function or count(*)",
                     "compute the array in a subquery",
                 )
-            item = Value(f"unnest({right.sql})", right.type.element)
-            rows = Relation(f"SELECT {select_list([item])}", (Output("", item),))
+            item = Value(Sql("unnest({})", right.sql), right.type.element)
+            rows = Relation(Sql("SELECT {}", select_list([item])), (Output("", item),))
             return composed(
                 "CASE WHEN {0} IS NOT NULL THEN {1} END",
                 types.BOOL,
@@ -439,13 +439,10 @@ class Expressions:
         alias = self._context.new_alias()
         column = rows.seen_as(alias)[0].value
         left, right = same_scale(self._context, (left, column))
-        sql = (
-            rows.sql
-            if right.sql == column.sql
-            else f"SELECT {right.sql} FROM ({rows.sql}) AS {alias}"
-        )
+        sql = rows.sql if right.sql == column.sql else rows.projected(right.sql, alias)
         words = f"{node.operator} {node.quantifier}"
-        return Value(f"({left.sql} {'IN' if words == '= ANY' else words} ({sql}))", types.BOOL)
+        words = "IN" if words == "= ANY" else words
+        return Value(Sql("({} {} ({}))", left.sql, words, sql), types.BOOL)
 
     def _one_column(self, query: QueryTree) -> Relation:
         rows = self._subquery(query, self.scope)
@@ -455,12 +452,13 @@ class Expressions:
 
     def _subquery_value(self, node: Subquery) -> Value:
         if node.kind == "exists":
-            return Value(f"(EXISTS ({self._subquery(node.query, self.scope).sql}))", types.BOOL)
+            rows = self._subquery(node.query, self.scope)
+            return Value(Sql("(EXISTS ({}))", rows.sql), types.BOOL)
         rows = self._one_column(node.query)
         kind = rows.outputs[0].value.type
         if node.kind == "array":
-            return Value(f"ARRAY({rows.sql})", types.array_of(kind))
-        return null(kind) if rows.is_empty else Value(f"({rows.sql})", kind)
+            return Value(Sql("ARRAY({})", rows.sql), types.array_of(kind))
+        return null(kind) if rows.is_empty else Value(Sql("({})", rows.sql), kind)
 
     def _case(self, node: Case) -> Value:
         subject = node.subject
@@ -473,10 +471,10 @@ class Expressions:
         otherwise, *results = unified(
             self._context, self._values((node.otherwise, *(then for _, then in node.branches)))
         )
-        branches = " ".join(
-            f"WHEN {test} THEN {result.sql}" for test, result in zip(tests, results, strict=True)
-        )
-        return Value(f"CASE {branches} ELSE {otherwise.sql} END", otherwise.type)
+        pairs = zip(tests, results, strict=True)
+        branches = [part for test, one in pairs for part in (" WHEN ", test, " THEN ", one.sql)]
+        sql = concatenated("CASE", *branches, " ELSE ", otherwise.sql, " END")
+        return Value(sql, otherwise.type)
 
     def call(self, node: Call, anchor: str = "", position: str = "") -> Value:
         """Translate a function call.
@@ -490,15 +488,15 @@ class Expressions:
         order = node.order
         match node:
             case Call("count", (Operation("row", parts),), True) if parts:
-                row = listed(resolved(self._context, part) for part in self._values(parts))
-                return Value(f"count(DISTINCT row({row})){tail}", types.INT8)
+                row = sql_list(resolved(self._context, part) for part in self._values(parts))
+                return Value(Sql("count(DISTINCT row({})){}", row, tail), types.INT8)
             case Call("count", (only,)) if whole := self.scope.whole_row(only):
                 columns, marker = whole
                 counted = "*" if marker == "true" else marker
                 if node.is_distinct:
-                    row = listed(self.column(value) for _, value in columns)
-                    counted = f"DISTINCT CASE WHEN {marker} THEN row({row}) END"
-                return Value(f"count({counted}){tail}", types.INT8)
+                    row = sql_list(self.column(value) for _, value in columns)
+                    counted = Sql("DISTINCT CASE WHEN {} THEN row({}) END", marker, row)
+                return Value(Sql("count({}){}", counted, tail), types.INT8)
             case _:
                 pass
         if node.is_distinct and node.name in _CONCATENATING and not order:
@@ -510,8 +508,8 @@ class Expressions:
         arguments = [self._argument(node, argument) for argument in node.arguments]
         if name in JSON_AGGREGATES and len(arguments) == 1:
             item = member(self._context, arguments[0])
-            call = f"array_agg({clauses[0]}{item.sql}{order_by}){tail}"
-            return Value(f"to_json({call})", document_type(name))
+            call = Sql("array_agg({}{}{}){}", clauses[0], item.sql, order_by, tail)
+            return Value(Sql("to_json({})", call), document_type(name))
         if node.is_distinct or name in ("min", "max"):
             arguments = [sortable(argument) for argument in arguments]
         return invoke(self._context, name, arguments, clauses)
@@ -524,9 +522,7 @@ class Expressions:
         columns, marker = whole
         pairs = ((constant(name, types.TEXT), self.column(value)) for name, value in columns)
         row = json_object(self._context, [one for pair in pairs for one in pair], types.JSON)
-        return (
-            row if marker == "true" else Value(f"CASE WHEN {marker} THEN {row.sql} END", row.type)
-        )
+        return row if marker == "true" else only_if(marker, row)
 
     def _argument(self, call: Call, node: Expression) -> Value:
         """Translate the argument `node` of a function call.
@@ -543,10 +539,10 @@ class Expressions:
             return replace(value, sql=value.group_key or value.sql)
         if call.filter is None or value.is_constant or _cannot_fail(node):
             return value
-        condition = self.condition(call.filter)
-        if "random()" in condition or (call.is_distinct and call.name.endswith("agg")):
+        condition = coerce(self._context, self.value(call.filter), types.BOOL)
+        if condition.is_volatile or (call.is_distinct and call.name.endswith("agg")):
             return value  # DISTINCT may be ordered by the argument itself
-        return Value(f"CASE WHEN {condition} THEN {value.sql} END", value.type)
+        return only_if(condition.sql, value)
 
     def _ordered_set(self, node: Call, tail: str) -> Value:
         if node.name == "mode" and not node.arguments and len(node.within_group) == 1:
@@ -570,21 +566,19 @@ class Expressions:
         """Translate `mode()`. Of equally frequent values, the first in sort order wins."""
         key = node.within_group[0]
         value = sortable(resolved(self._context, self._argument(node, key.value)))
-        order = "" if value.is_constant else f" ORDER BY {sort_key(value.sql, key)}"
-        return Value(f"mode({value.sql}{order}){tail}", value.type)
+        order = "" if value.is_constant else " ORDER BY " + sort_key(value.sql, key)
+        return Value(Sql("mode({}{}){}", value.sql, order, tail), value.type)
 
     def _filter_and_over(self, node: Call, anchor: str) -> str:
         written = self.condition(node.filter) if node.filter else ""
-        tests = " AND ".join(filter(None, (written, anchor)))
-        condition = tests and f" FILTER (WHERE {tests})"
-        return condition + (f" OVER ({self._window(node.window)})" if node.window else "")
+        tests = joined(" AND ", filter(None, (written, anchor)))
+        clause = Sql(" FILTER (WHERE {})", tests) if tests else ""
+        return Sql("{} OVER ({})", clause, self._window(node.window)) if node.window else clause
 
-    def _order(self, keys: Sequence[SortKey]) -> str:
+    def _order(self, keys: Sequence[SortKey], keyword: str = " ORDER BY ") -> str:
         pairs = ((sortable(self.value(key.value)), key) for key in keys)
-        written = ", ".join(
-            sort_key(value.sql, key) for value, key in pairs if not value.is_constant
-        )
-        return written and f" ORDER BY {written}"
+        written = listed(sort_key(value.sql, key) for value, key in pairs if not value.is_constant)
+        return written and keyword + written
 
     def _window(self, window: Window) -> str:
         if window.base:
@@ -595,12 +589,13 @@ class Expressions:
                 replace(base, order=window.order or base.order, frame=window.frame or base.frame)
             )
         keys = [sortable(self.value(key)) for one in window.partition for key in _fields(one)]
-        partition = f"PARTITION BY {listed(keys)}" if keys else ""
+        partition = "PARTITION BY " + sql_list(keys) if keys else ""
         frame = (
             part.upper() if isinstance(part, str) else self._offset(part, window)
             for part in window.frame
         )
-        return " ".join((partition + self._order(window.order), *frame)).strip()
+        order = self._order(window.order, "ORDER BY ")
+        return joined(" ", filter(None, (partition, order, *frame)))
 
     def _offset(self, node: Expression, window: Window) -> str:
         kind = types.INT8

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.postgres.translate.values import Value
 
 _NAN: Final = "CAST('nan' AS DOUBLE)"
@@ -35,4 +36,4 @@ def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Va
     if name not in _CORRECTIONS:
         return result
     operands = (argument.sql for argument in arguments)
-    return Value(_CORRECTIONS[name].format(*operands, call=result.sql, tail=tail), result.type)
+    return Value(Sql(_CORRECTIONS[name], *operands, call=result.sql, tail=tail), result.type)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, joined, number, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import to_decimal
@@ -13,6 +13,7 @@ from accel_dask.sql.frontends.postgres.translate.context import Context
 from accel_dask.sql.frontends.postgres.translate.signatures import declare
 from accel_dask.sql.frontends.postgres.translate.values import (
     Value,
+    check_repeatable,
     composed,
     null,
     raising,
@@ -98,53 +99,59 @@ def number_to_char(context: Context, value: Value, pattern: Value) -> Value:
         ):
             value = to_decimal(value, kind)
         size = composed("abs({0})", kind, value)
-    sign = f"CASE WHEN {'signbit({0})' if digits else '{0} < 0'} THEN '-' ELSE '' END"
-    overflow = re.sub(r"\d", "#", layout.whole)
-    whole = f"{sign} || CASE WHEN {{1}} >= {10 ** len(layout.digits)} THEN '{overflow}' ELSE "
-    whole += f"{_whole_digits(layout)} END"
+    check_repeatable(value)
+
+    def unless_too_large(positions: str, sql: str) -> str:
+        limit, overflow = number(10 ** len(layout.digits)), string(re.sub(r"\d", "#", positions))
+        return Sql("CASE WHEN {} >= {} THEN {} ELSE {} END", size.sql, limit, overflow, sql)
+
+    is_negative = Sql("signbit({})" if digits else "{} < 0", value.sql)
+    whole = unless_too_large(layout.whole, _whole_digits(layout, size.sql))
+    sql = Sql("CASE WHEN {} THEN '-' ELSE '' END || {}", is_negative, whole)
     if not layout.is_unpadded:
-        whole = f"lpad({whole}, {len(layout.whole) + 1}, ' ')"
+        sql = Sql("lpad({}, {}, ' ')", sql, number(len(layout.whole) + 1))
     if places:
-        whole += (
-            f" || '.' || CASE WHEN {{1}} >= {10 ** len(layout.digits)} THEN '{'#' * places}' ELSE "
-            f"{_fraction_digits(layout, value)} END"
-        )
-    number = composed(whole, types.TEXT, value, size)
+        fraction = unless_too_large(layout.fraction, _fraction_digits(layout, value, size.sql))
+        sql = Sql("{} || '.' || {}", sql, fraction)
+    result = Value(sql, types.TEXT)
     if digits and layout.is_unpadded and layout.zeros == 1 and not layout.fraction.endswith("9"):
-        limit = 10 ** min(len(layout.digits), digits - places) - 1
-        field = "{{:" + "," * ("," in layout.whole) + f".{places}f" + "}}"
-        paths = {f"abs({{0}}) < {limit}": f"format('{field}', {{0}})"}
-        number = with_fast_paths(number, value, paths)
-    prefix, suffix = (one and quoted_text(one) for one in (layout.prefix, layout.suffix))
-    return Value(f"({' || '.join(filter(None, (prefix, number.sql, suffix)))})", types.TEXT)
-
-
-def _whole_digits(layout: _Format) -> str:
-    """Return a template for the digits before the decimal point of the absolute value `{1}`."""
-    number = "CAST(trunc({1}) AS BIGINT)"
-    text = (
-        f"format('{{{{:,}}}}', {number})" if "," in layout.whole else f"CAST({number} AS VARCHAR)"
+        limit = number(10 ** min(len(layout.digits), digits - places) - 1)
+        field = string("{:" + "," * ("," in layout.whole) + f".{places}f" + "}")
+        paths = {"abs({0}) < {limit}": "format({field}, {0})"}
+        result = with_fast_paths(result, value, paths, limit=limit, field=field)
+    prefix, suffix = (one and string(one) for one in (layout.prefix, layout.suffix))
+    return Value(
+        Sql("({})", joined(" || ", filter(None, (prefix, result.sql, suffix)))), types.TEXT
     )
+
+
+def _whole_digits(layout: _Format, size: str) -> str:
+    """Return SQL for the digits before the decimal point of the absolute value `size`."""
+    whole = Sql("CAST(trunc({}) AS BIGINT)", size)
+    text = Sql("format('{{:,}}', {})" if "," in layout.whole else "CAST({} AS VARCHAR)", whole)
     if layout.zeros > 1:
-        padded = f"lpad(CAST({number} AS VARCHAR), {layout.zeros}, '0')"
-        return f"CASE WHEN {{1}} < {10**layout.zeros} THEN {padded} ELSE {text} END"
+        padded = Sql("lpad(CAST({} AS VARCHAR), {}, '0')", whole, number(layout.zeros))
+        limit = number(10**layout.zeros)
+        return Sql("CASE WHEN {} < {} THEN {} ELSE {} END", size, limit, padded, text)
     if layout.zeros or not layout.fraction:
         return text
-    text = f"ltrim({text}, '0')"
+    text = Sql("ltrim({}, '0')", text)
     if layout.is_unpadded and "0" not in layout.fraction:  # zero would have no digit at all
-        return f"CASE WHEN {{1}} = 0 THEN '0' ELSE {text} END"
+        return Sql("CASE WHEN {} = 0 THEN '0' ELSE {} END", size, text)
     return text
 
 
-def _fraction_digits(layout: _Format, value: Value) -> str:
-    """Return a template for the digits after the decimal point of the absolute value `{1}`."""
-    text = f"right(CAST({{1}} AS VARCHAR), {len(layout.fraction)})"
+def _fraction_digits(layout: _Format, value: Value, size: str) -> str:
+    """Return SQL for the digits after the decimal point of the absolute value `size`."""
+    text: str = Sql("right(CAST({} AS VARCHAR), {})", size, number(len(layout.fraction)))
     if value.type in types.INTEGERS:
-        text = quoted_text("0" * len(layout.fraction))
+        text = string("0" * len(layout.fraction))
     kept = len(layout.fraction.rstrip("9"))
     if not layout.is_unpadded or kept == len(layout.fraction):
         return text
-    return f"left({text}, {kept}) || rtrim(substr({text}, {kept + 1}), '0')"
+    return Sql(
+        "left({0}, {1}) || rtrim(substr({0}, {2}), '0')", text, number(kept), number(kept + 1)
+    )
 
 
 def _to_number(_: Context, text: Value, pattern: Value) -> Value:
@@ -180,7 +187,7 @@ def _to_number(_: Context, text: Value, pattern: Value) -> Value:
         f"CAST({digits} AS {narrow.engine})",
     )
     regex = f"{symbol}-?({whole}){fraction}{'[ %€]*' if layout.suffix else ' *'}"
-    return composed(f"CAST({checked} AS {kind.engine})", kind, text, regex=quoted_text(regex))
+    return composed(f"CAST({checked} AS {kind.engine})", kind, text, regex=string(regex))
 
 
 NUMBER_FORMAT_FUNCTIONS: Final = tuple(declare("to_number", "text text", _to_number))

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from accel_dask.sql.compose import Sql, number
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -73,9 +74,9 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         return replace(value, group_key=_shared_group_key(operator, left, right))
     if operator == "/" and not is_guarded and not (right.text and float(right.text)):
         fails = "NOT isnan({0})" if kind in types.FLOATS else "{0} IS NOT NULL"
-        is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND " + fails
+        is_zero = "{1} = 0" if left.is_volatile else "{1} = 0 AND " + fails
         check = raising(is_zero, "division by zero", "{1}")
-        digits = right.unscaled and check.format(left.sql, right.unscaled)
+        digits = right.unscaled and Sql(check, left.sql, right.unscaled)
         right = replace(composed(check, right.type, left, right), unscaled=digits)
     if kind == types.NUMERIC:
         # Both operands are scaled to integers, which doubles represent exactly, so 0.3 / 0.1 is 3.
@@ -91,7 +92,7 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
     # A sum or difference gets no estimate, because it could amplify the relative error.
     if operator in ("*", "/"):
         estimates = (side.estimate or side.sql for side in (left, right))
-        value = replace(value, estimate=template.format(*estimates))
+        value = replace(value, estimate=Sql(template, *estimates))
     return snapped(value)
 
 
@@ -131,8 +132,8 @@ def _magnitude(value: Value) -> float:
 def _scaled_to_integer(value: Value, scale: int) -> Value:
     if value.unscaled and scale:
         shift = scale - value.type.scale
-        double = f"CAST({value.unscaled} AS DOUBLE)"
-        return Value(f"({double} * 1e{shift})" if shift else double, types.INEXACT)
+        double = Sql("CAST({} AS DOUBLE)", value.unscaled)
+        return Value(Sql("({} * 1e{})", double, shift) if shift else double, types.INEXACT)
     return (
         composed(f"round(CAST({{0}} AS DOUBLE) * 1e{scale})", types.INEXACT, value)
         if scale
@@ -150,18 +151,12 @@ def _round_to_places(name: str, _: Context, value: Value, places: Value | None =
         return rounded(name, value, kind)
     if name == "round" and count >= 0:
         return to_decimal(value, kind)
-    if count >= 0:
-        places_sql = f", {count}" if count else ""
-        return to_decimal(composed(f"{name}({{0}}{places_sql})", value.type, value), kind)
     if value.type == types.INEXACT:
         shifted = snapped(composed(f"({{0}} * 1e{count})", value.type, value))
         return to_decimal(composed(f"({name}({{0}}) * 1e{-count})", value.type, shifted), kind)
-    return to_decimal(
-        composed(
-            f"{name}({{0}}, {count})", value.type, to_decimal(value, types.widened(value.type))
-        ),
-        kind,
-    )
+    operand = value if count >= 0 else to_decimal(value, types.widened(value.type))
+    template = name + ("({0}, {places})" if count else "({0})")
+    return to_decimal(composed(template, value.type, operand, places=number(count)), kind)
 
 
 def _round_to_even(_: Context, value: Value) -> Value:
@@ -175,7 +170,7 @@ def _checked(condition: str, message: str, template: str, value: Value) -> str:
     The check is omitted if `value` contains `random()`, because it would evaluate that call a
     second time.
     """
-    return template if "random()" in value.sql else raising(condition, message, template)
+    return template if value.is_volatile else raising(condition, message, template)
 
 
 def _periodic(name: str, _: Context, angle: Value) -> Value:
@@ -186,7 +181,7 @@ def _periodic(name: str, _: Context, angle: Value) -> Value:
 def _sign(_: Context, value: Value) -> Value:
     message = "the sign of a numeric NaN is not supported. Cast the value to double precision"
     sign = composed(_checked("isnan({0})", message, "sign({0})", value), types.INT2, value)
-    return Value(f"CAST({sign.sql} AS DECIMAL(1,0))", types.NUMERIC, group_key=sign.sql)
+    return Value(Sql("CAST({} AS DECIMAL(1,0))", sign.sql), types.NUMERIC, group_key=sign.sql)
 
 
 def _modulo(context: Context, left: Value, right: Value) -> Value:

@@ -13,6 +13,7 @@ from fractions import Fraction
 
 from msgspec import Struct
 
+from accel_dask.sql.compose import Sql, number
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import coerce, convert, resolved
@@ -23,6 +24,7 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     array,
     check_repeatable,
     composed,
+    only_if,
     raising,
 )
 
@@ -36,21 +38,21 @@ class _Rows(Struct, frozen=True):
 
     @property
     def count(self) -> str:
-        return f"count({self.key.sql}){self.tail}"
+        return Sql("count({}){}", self.key.sql, self.tail)
 
-    def at(self, number: str) -> Value:
-        """Return the value in the row `number`, counted from 1."""
+    def at(self, row: str) -> Value:
+        """Return the value in the row number `row`, counted from 1."""
         check_repeatable(self.key)
-        direction = "DESC" if self.is_descending else "ASC"
-        order = "" if self.key.is_constant else f" ORDER BY {self.key.sql} {direction} NULLS LAST"
-        values = f"array_agg({self.key.sql}{order}){self.tail}"
-        return Value(f"list_extract({values}, CAST({number} AS BIGINT))", self.key.type)
+        key, direction = self.key.sql, "DESC" if self.is_descending else "ASC"
+        order = "" if self.key.is_constant else Sql(" ORDER BY {} {} NULLS LAST", key, direction)
+        values = Sql("array_agg({}{}){}", key, order, self.tail)
+        return Value(Sql("list_extract({}, CAST({} AS BIGINT))", values, row), self.key.type)
 
     def selected(self, fraction: str, *, is_reversed: bool = False) -> Value:
         """Return the value in the row `ceil(fraction * count)`, computed without rounding."""
         order = self.key.sql + (" DESC" if self.is_descending != is_reversed else "")
-        sql = f"percentile_disc({fraction}) WITHIN GROUP (ORDER BY {order}){self.tail}"
-        return Value(sql, self.key.type)
+        template = "percentile_disc({}) WITHIN GROUP (ORDER BY {}){}"
+        return Value(Sql(template, number(fraction), order, self.tail), self.key.type)
 
 
 def percentile(
@@ -73,15 +75,15 @@ def percentile(
         )
     context.spend(len(fractions.items or ()) * 10 * len(rows.count))
     found = array([write(rows, one) for one in fractions.items or ()], key.type)
-    has_result = f"{rows.count} > 0" + (" AND false" if fractions.items is None else "")
-    return Value(f"CASE WHEN {has_result} THEN {found.sql} END", found.type)
+    return only_if(rows.count + (" > 0 AND false" if fractions.items is None else " > 0"), found)
 
 
 def _discrete(rows: _Rows, fraction: Value) -> Value:
     if fraction.text and _multiplies_exactly(fraction.text):
         return rows.selected(fraction.text)
     # Unlike greatest(), this expression is NULL if the fraction is NULL.
-    return rows.at(f"ceil({_checked(fraction)} * {rows.count}) + CAST({fraction.sql} = 0 AS INT)")
+    row = Sql("ceil({} * {}) + CAST({} = 0 AS INT)", _checked(fraction), rows.count, fraction.sql)
+    return rows.at(row)
 
 
 def _multiplies_exactly(fraction: str) -> bool:
@@ -96,13 +98,13 @@ def _multiplies_exactly(fraction: str) -> bool:
 
 
 def _continuous(rows: _Rows, fraction: Value) -> Value:
-    position = f"({_checked(fraction)} * ({rows.count} - 1))"
+    position = Sql("({} * ({} - 1))", _checked(fraction), rows.count)
     if fraction.text == "0.5":
         first, second = rows.selected("0.5"), rows.selected("0.5", is_reversed=True)
     else:
-        first, second = (rows.at(f"{nearest}({position}) + 1") for nearest in ("floor", "ceil"))
+        first, second = (rows.at(Sql(row, position)) for row in ("floor({}) + 1", "ceil({}) + 1"))
     template = "CASE WHEN {2} = 0 THEN {0} ELSE {0} + ({1} - {0}) * {2} END"
-    proportion = Value(f"({position} - floor({position}))", types.FLOAT8)
+    proportion = Value(Sql("({0} - floor({0}))", position), types.FLOAT8)
     return composed(template, rows.key.type, first, second, proportion)
 
 
@@ -111,4 +113,4 @@ def _checked(fraction: Value) -> str:
         return fraction.sql
     check_repeatable(fraction)
     message = "the fraction of a percentile is out of range. It must be between 0 and 1"
-    return raising(f"{fraction.sql} NOT BETWEEN 0 AND 1", message, fraction.sql)
+    return raising(Sql("{} NOT BETWEEN 0 AND 1", fraction.sql), message, fraction.sql)

@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.sql.compose import Sql, concatenated, listed
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -43,7 +44,7 @@ from accel_dask.sql.frontends.postgres.translate.selects import (
 )
 from accel_dask.sql.frontends.postgres.translate.system import NAMED_BY, name_of_oid
 from accel_dask.sql.frontends.postgres.translate.tables import Tables
-from accel_dask.sql.frontends.postgres.translate.values import Value, listed, null
+from accel_dask.sql.frontends.postgres.translate.values import Value, null, sql_list
 from accel_dask.sql.frontends.postgres.types import Field
 
 SESSION_FUNCTIONS: Final = {
@@ -81,17 +82,17 @@ def translate(query: QueryTree, context: Context) -> Translation:
             name_of_oid(context, value) if value.type.name in NAMED_BY else value
             for _, value in rows.seen_as(alias)
         ]
-        numbered = f"SELECT *, row_number() OVER () AS _0 FROM ({sql})"
-        sql = f"SELECT {select_list(values)} FROM ({numbered}) AS {alias} ORDER BY _0"
+        numbered = Sql("SELECT *, row_number() OVER () AS _0 FROM ({})", sql)
+        sql = Sql("SELECT {} FROM ({}) AS {} ORDER BY _0", select_list(values), numbered, alias)
     if context.reads_catalog and context.datasets:
         raise not_supported(
             "a query that reads both the system catalog and a dataset",
             "use two separate statements",
         )
-    is_row = sql == f"SELECT {select_list(values)}" and all(
+    is_row = all(
         value.is_constant and (value.type.category in "SB" or value.type in types.INTEGERS)
         for value in values
-    )
+    ) and sql == "SELECT " + select_list(values)
     columns = tuple(
         Field(name, value.type) for (name, _), value in zip(rows.outputs, values, strict=True)
     )
@@ -161,11 +162,12 @@ class _Queries:
                 )
             case other:
                 assert_never(other)
-        sql = head + rows.sql
+        parts = [head, rows.sql] if head else [rows.sql]
         for keyword, count in ("LIMIT", query.limit), ("OFFSET", query.offset):
             if count is not None:
                 value = convert(self._context, self._expressions(scope).value(count), types.INT8)
-                sql += "" if value == null(types.INT8) else f" {keyword} {value.bare.sql}"
+                parts += () if value == null(types.INT8) else (f" {keyword} ", value.bare.sql)
+        sql = concatenated(*parts) if parts[1:] else rows.sql
         self._context.spend(len(sql))
         return replace(rows, sql=sql, is_sorted=rows.is_sorted or bool(query.order))
 
@@ -214,11 +216,9 @@ class _Queries:
         outputs = tuple(
             Output(f"column{at}", Value(f"_{at}", cell.type)) for at, cell in enumerate(rows[0], 1)
         )
-        written = ", ".join(f"({listed(row)})" for row in rows)
-        return Relation(
-            f"SELECT * FROM (VALUES {written}) AS {alias}({listed(cell for _, cell in outputs)})",
-            outputs,
-        )
+        written = listed(Sql("({})", sql_list(row)) for row in rows)
+        names = sql_list(cell for _, cell in outputs)
+        return Relation(Sql("SELECT * FROM (VALUES {}) AS {}({})", written, alias, names), outputs)
 
     def _aligned(self, rows: Sequence[Sequence[Value]]) -> list[tuple[Value, ...]]:
         if len(set(map(len, rows))) > 1 or len(rows[0]) > MAX_COLUMNS:
@@ -243,8 +243,8 @@ class _Queries:
             converted[0] = tuple(map(sortable, converted[0]))
         left, right = (
             side.sql
-            if listed(before) == listed(after)
-            else f"SELECT {select_list(after)} FROM ({side.sql}) AS {alias}"
+            if sql_list(before) == sql_list(after)
+            else side.projected(select_list(after), alias)
             for side, before, after in zip(sides, given, converted, strict=True)
         )
         outputs = tuple(
@@ -252,7 +252,7 @@ class _Queries:
             for at, (name, _) in enumerate(sides[0].outputs)
         )
         return Relation(
-            f"{left if is_chain else f'({left})'} {operator} ({right})",
+            Sql("{} {} ({})" if is_chain else "({}) {} ({})", left, operator, right),
             outputs,
             all(side.is_empty for side in sides),
         )
@@ -267,8 +267,8 @@ class _Queries:
             )
         for at in positions:
             sortable(rows.outputs[at - 1].value)
-        keys = ", ".join(map(sort_key, map(str, positions), order))
-        return replace(rows, sql=f"{rows.sql} ORDER BY {keys}") if order else rows
+        keys = listed(map(sort_key, map(str, positions), order))
+        return replace(rows, sql=Sql("{} ORDER BY {}", rows.sql, keys)) if order else rows
 
 
 def _continues_chain(left: QueryTree, operator: str) -> bool:

@@ -10,6 +10,7 @@ from msgspec import Struct, field
 
 from accel_dask.errors import InvalidQuery, UnknownTable
 from accel_dask.model.names import quoted
+from accel_dask.sql.compose import Sql, listed
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -47,9 +48,13 @@ class Relation(Struct, frozen=True):
 
     def seen_as(self, alias: str) -> tuple[Output, ...]:
         return tuple(
-            Output(name, Value(f"{alias}._{at}", value.type))
+            Output(name, Value(Sql("{}._{}", alias, at), value.type))
             for at, (name, value) in enumerate(self.outputs, 1)
         )
+
+    def projected(self, items: str, alias: str) -> str:
+        """Return a query that selects `items` from this relation, which it calls `alias`."""
+        return Sql("SELECT {} FROM ({}) AS {}", items, self.sql, alias)
 
 
 class NumberedRows(NamedTuple):
@@ -229,7 +234,7 @@ def renamed(columns: Sequence[Output], names: Sequence[str]) -> tuple[Output, ..
 
 
 def select_list(values: Iterable[Value]) -> str:
-    return ", ".join(f"{value.sql} AS _{at}" for at, value in enumerate(values, 1))
+    return listed(Sql("{} AS _{}", value.sql, at) for at, value in enumerate(values, 1))
 
 
 def column_name(node: Expression) -> str:

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from accel_dask.errors import InvalidQuery, QueryError, TextLimit
+from accel_dask.sql.compose import Sql, concatenated, joined, listed, walk
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -101,13 +102,13 @@ class SelectWriter:
         )
         if self._is_empty:
             return Relation(
-                f"SELECT {select_list(null(value.type) for _, value in outputs)} WHERE false",
+                Sql("SELECT {} WHERE false", select_list(null(value.type) for _, value in outputs)),
                 outputs,
                 True,
             )
         items = select_list(_checked_for_arrow(value) for _, value in outputs)
         return Relation(
-            f"SELECT {distinct}{items}{clauses}",
+            Sql("SELECT {}{}{}", distinct, items, clauses),
             outputs,
             is_sorted=bool(self._source.numbered) and not (self._node.groups or distinct),
         )
@@ -124,12 +125,11 @@ class SelectWriter:
         own = {value.sql for columns in self._source.tables.values() for _, value in columns}
         grouped = map(_TABLE_COLUMN.fullmatch, own.intersection(self._keys))
         tables = {found[1] for found in grouped if found}
-        keys = " ".join(self._keys)
         return frozenset(
             sql
             for sql in self._expressions.columns
-            if (found := _TABLE_COLUMN.fullmatch(sql)) and found[1] in tables and sql not in keys
-        )
+            if (found := _TABLE_COLUMN.fullmatch(sql)) and found[1] in tables
+        ).difference(*map(walk, self._keys))
 
     def _typed(self, value: Value) -> Value:
         """Give an output column its final type. A value whose type is still unknown becomes text.
@@ -170,17 +170,18 @@ class SelectWriter:
             else "",
             "GROUP BY": self._group_by(),
             "HAVING": condition(node.having) if node.having else "",
-            "ORDER BY": ", ".join(sort_key(self._sorted(key.value), key) for key in order),
+            "ORDER BY": listed(sort_key(self._sorted(key.value), key) for key in order),
         }
         if self._source.numbered and self._expressions.scope.usage.needs_positions:
             clauses["FROM"] = self._source.numbered.sql
         if not node.groups and self._has_lost_aggregates(clauses["HAVING"], clauses["ORDER BY"]):
-            clauses["HAVING"] = " AND ".join(filter(None, (clauses["HAVING"], "count(*) >= 0")))
-        return "".join(f" {keyword} {text}" for keyword, text in clauses.items() if text)
+            clauses["HAVING"] = joined(" AND ", filter(None, (clauses["HAVING"], "count(*) >= 0")))
+        parts = [part for key, sql in clauses.items() if sql for part in (f" {key} ", sql)]
+        return concatenated(*parts)
 
     def _group_by(self) -> str:
         self._keys = [self._group(key) for key in self._node.groups]
-        return ", ".join(self._keys)
+        return listed(self._keys)
 
     def _has_lost_aggregates(self, *clauses: str) -> bool:
         """Return whether the query has aggregates, but its translation has none.
@@ -188,9 +189,9 @@ class SelectWriter:
         This happens for `pg_typeof(sum(x))`, which is translated to a constant. The query must
         still return a single row, as any aggregate without GROUP BY does.
         """
-        aggregates = self._expressions.scope.usage.aggregates
-        sql = " ".join((*(value.sql for _, value in self._outputs), *clauses))
-        return bool(aggregates) and not any(one.sql in sql for one in aggregates)
+        aggregates = {one.sql for one in self._expressions.scope.usage.aggregates}
+        sql = concatenated(*(value.sql for _, value in self._outputs), *clauses)
+        return bool(aggregates) and aggregates.isdisjoint(walk(sql))
 
     def _reject_duplicate_keys(self) -> None:
         """Reject a ROLLUP, CUBE or GROUPING SETS that lists one expression as two keys.
@@ -210,7 +211,7 @@ class SelectWriter:
 
     def _distinct(self) -> str:
         if self._node.distinct:
-            return f"DISTINCT ON ({', '.join(map(self._key, self._node.distinct))}) "
+            return Sql("DISTINCT ON ({}) ", listed(map(self._key, self._node.distinct)))
         if self._node.distinct is None:
             return ""
         for _, value in self._outputs:
@@ -220,7 +221,7 @@ class SelectWriter:
     def _group(self, node: Expression) -> str:
         match node:
             case Operation(operator, operands) if operator in _GROUPINGS:
-                return f"{_GROUPINGS[operator]}({', '.join(map(self._group, operands))})"
+                return Sql("{}({})", _GROUPINGS[operator], listed(map(self._group, operands)))
             case Name((name,)) if any(name == column.name for column in self._source.columns):
                 # A column takes precedence over an alias.
                 return sortable(self._expressions.value(node)).sql
@@ -245,7 +246,7 @@ class SelectWriter:
         value = sortable(self._expressions.value(node))
         same = (at for at, output in enumerate(self._outputs, 1) if output.value.sql == value.sql)
         # DuckDB would interpret a bare constant as a column position.
-        return str(next(same, f"coalesce({value.sql})" if value.is_constant else value.sql))
+        return str(next(same, Sql("coalesce({})", value.sql) if value.is_constant else value.sql))
 
     def _position(self, node: Expression) -> int:
         self._context.spend(len(self._outputs))

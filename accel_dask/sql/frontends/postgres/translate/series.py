@@ -10,13 +10,14 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from accel_dask.sql.compose import Sql, has_syntax, number
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import read_interval
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import in_zone
 from accel_dask.sql.frontends.postgres.translate.context import Context
 from accel_dask.sql.frontends.postgres.translate.signatures import declare
-from accel_dask.sql.frontends.postgres.translate.values import Value, listed, null, raising
+from accel_dask.sql.frontends.postgres.translate.values import Value, cast, null, raising, sql_list
 
 MAX_VALUES: Final = 100_000
 _READS_DATA: Final = re.compile(r"\b_t\d|\(SELECT |count\(\*\)|OVER \(")
@@ -37,16 +38,17 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
         )
     is_local = is_instant and context.zone != "UTC" and bool(re.search("month|day", text or ""))
     # Catalog queries bypass the planner, so its restriction on series does not apply to them.
-    reads_data = not context.reads_catalog and _READS_DATA.search(listed(bounds))
+    reads_data = not context.reads_catalog and has_syntax(sql_list(bounds), _READS_DATA)
     if not (is_local or reads_data):
-        return Value(f"unnest(generate_series({listed(one.bare for one in bounds)}))", start.type)
+        arguments = sql_list(one.bare for one in bounds)
+        return Value(Sql("unnest(generate_series({}))", arguments), start.type)
     if step and step.known("a step of generate_series") is None:
-        return Value(f"unnest({null(types.array_of(start.type)).sql})", start.type)
+        return Value(Sql("unnest({})", null(types.array_of(start.type)).sql), start.type)
     if start.type in types.INTEGERS:
         rows = _integers(context, start, stop, int(text or 0))
     else:
         rows = _moments(context, start, stop, text or "", context.zone if is_local else "UTC")
-    return Value(f"unnest(ARRAY({rows}))", start.type)
+    return Value(Sql("unnest(ARRAY({}))", rows), start.type)
 
 
 def _steps(context: Context, start: Value, stop: Value, last: str, fails: str = "false") -> str:
@@ -56,12 +58,14 @@ def _steps(context: Context, start: Value, stop: Value, last: str, fails: str = 
     `last` is SQL that computes the number of the last step from `_1` and `_2`.
     """
     bounds, counted, numbers = (context.new_alias() for _ in range(3))
-    checked = raising(f"{fails} OR {last} >= {MAX_VALUES}", _TOO_LONG, last)
-    return (
-        f"SELECT {counted}._1, {counted}._2, {numbers}._3 FROM (SELECT _1, _2, {checked} AS _4 "
-        f"FROM (SELECT {start.sql} AS _1, {stop.sql} AS _2) AS {bounds}) AS {counted} "
-        f"JOIN range({MAX_VALUES}) AS {numbers}(_3) ON {numbers}._3 <= {counted}._4"
+    checked = raising(Sql("{} OR {} >= {}", fails, last, MAX_VALUES), _TOO_LONG, last)
+    rows = Sql("SELECT {} AS _1, {} AS _2", start.sql, stop.sql)
+    rows = Sql("SELECT _1, _2, {} AS _4 FROM ({}) AS {}", checked, rows, bounds)
+    template = (
+        "SELECT {1}._1, {1}._2, {2}._3 FROM ({0}) AS {1} JOIN range({3}) AS {2}(_3) "
+        "ON {2}._3 <= {1}._4"
     )
+    return Sql(template, rows, counted, numbers, MAX_VALUES)
 
 
 def _check_step(size: int) -> None:
@@ -71,11 +75,15 @@ def _check_step(size: int) -> None:
 
 def _integers(context: Context, start: Value, stop: Value, step: int) -> str:
     _check_step(step)
-    steps = _steps(context, start, stop, f"(CAST(_2 AS BIGINT) - _1) // ({step})")
-    return (
-        f"SELECT CAST(_1 + _3 * ({step}) AS {start.type.engine}) FROM ({steps}) AS "
-        f"{context.new_alias()} WHERE _1 {'<=' if step > 0 else '>='} _2 ORDER BY _3"
-    )
+    steps = _steps(context, start, stop, Sql("(CAST(_2 AS BIGINT) - _1) // ({})", number(step)))
+    result = cast(Sql("_1 + _3 * ({})", number(step)), start.type)
+    return _up_to_stop(context, result, steps, "_1", step)
+
+
+def _up_to_stop(context: Context, result: str, rows: str, value: str, step: int) -> str:
+    """Return a query of `result` for the `rows` in which `value` has not passed the stop."""
+    template = "SELECT {} FROM ({}) AS {} WHERE {} {} _2 ORDER BY _3"
+    return Sql(template, result, rows, context.new_alias(), value, "<=" if step > 0 else ">=")
 
 
 def _moments(context: Context, start: Value, stop: Value, step: str, zone: str) -> str:
@@ -92,29 +100,28 @@ def _moments(context: Context, start: Value, stop: Value, step: str, zone: str) 
     def local(sql: str) -> str:
         return in_zone(Value(sql, types.TIMESTAMPTZ), zone).sql if is_instant else sql
 
-    first, end = local("_1"), local("_2")
+    first, end, stride = local("_1"), local("_2"), number(months or size)
     if months:
-        last = f"date_diff('month', {first}, {end}) // ({months})"
+        last = Sql("date_diff('month', {}, {}) // ({})", first, end, stride)
         # PostgreSQL adds each step to the previous value: January 31, February 28, March 28.
-        plain = f"({first} + to_months(CAST(_3 * ({months}) AS INTEGER)))"
-        lost = f"day({plain}) - min(day({plain})) OVER (ORDER BY _3)"
-        moment = f"{plain} - to_days(CAST({lost} AS INTEGER))"
+        plain = Sql("({} + to_months(CAST(_3 * ({}) AS INTEGER)))", first, stride)
+        lost = Sql("day({0}) - min(day({0})) OVER (ORDER BY _3)", plain)
+        moment = Sql("{} - to_days(CAST({} AS INTEGER))", plain, lost)
     else:
         # A change of the clocks can make room for one more step.
-        last = f"(epoch_us({end}) - epoch_us({first})) // ({size}) + {int(zone != 'UTC')}"
-        moment = f"{first} + to_microseconds(_3 * ({size}))"
+        extra = int(zone != "UTC")
+        last = Sql("(epoch_us({}) - epoch_us({})) // ({}) + {}", end, first, stride, extra)
+        moment = Sql("{} + to_microseconds(_3 * ({}))", first, stride)
     value = result = in_zone(Value("_4", types.TIMESTAMP), zone).sql if is_instant else "_4"
     if zone != "UTC":
-        value = f"CASE WHEN _3 = 0 THEN _1 ELSE {value} END"
+        value = Sql("CASE WHEN _3 = 0 THEN _1 ELSE {} END", value)
         # After a skipped local time, PostgreSQL shifts all later values.
         message = "the series meets a local time that does not exist. Cast the bounds to timestamp"
-        result = f"CASE WHEN {raising(f'{local(value)} <> _4', message, '1')} = 1 THEN {value} END"
+        check = raising(local(value) + " <> _4", message, "1")
+        result = Sql("CASE WHEN {} = 1 THEN {} END", check, value)
     steps = _steps(context, start, stop, last, "isinf(_1) OR isinf(_2)")
-    return (
-        f"SELECT {result} FROM (SELECT _1, _2, _3, {moment} AS _4 FROM ({steps}) AS "
-        f"{context.new_alias()}) AS {context.new_alias()} "
-        f"WHERE {value} {'<=' if (months or size) > 0 else '>='} _2 ORDER BY _3"
-    )
+    rows = Sql("SELECT _1, _2, _3, {} AS _4 FROM ({}) AS {}", moment, steps, context.new_alias())
+    return _up_to_stop(context, result, rows, value, months or size)
 
 
 SERIES_FUNCTIONS: Final = (

@@ -6,7 +6,7 @@ import re
 from functools import partial
 from typing import Final
 
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, listed, number, string
 from accel_dask.sql.frontends.duckdb.sized_calls import MAX_WIDTH
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -18,11 +18,13 @@ from accel_dask.sql.frontends.postgres.translate.system import character_of_name
 from accel_dask.sql.frontends.postgres.translate.values import (
     Value,
     array,
+    check_repeatable,
     composed,
     constant,
-    listed,
     null,
+    only_if,
     raising,
+    sql_list,
     with_fast_paths,
 )
 from accel_dask.sql.frontends.postgres.types import PgType
@@ -89,7 +91,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
         else:
             pieces.append(piece)
             in_class = piece[0] == "[" or (in_class and piece != "]")
-    return quoted_text("(?s)" + "".join(pieces))
+    return string("(?s)" + "".join(pieces))
 
 
 def _matches(operator: str, _: Context, text: Value, pattern: Value) -> Value:
@@ -160,14 +162,14 @@ def _captures(
     if "g" in found[1]:
         text = _without_empty_match(text, regex)
     each = "{}[1]" if not is_set else "unnest({})" if "g" in found[1] else "unnest({}[1:1])"
-    items = ", ".join(
-        each.format(f"regexp_extract_all({{0}}, {{regex}}, {group})")
+    if count > 1 or not is_set:
+        check_repeatable(text)
+    items = listed(
+        Sql(each, Sql("regexp_extract_all({}, {}, {})", text.sql, regex, number(group)))
         for group in range(bool(count), count + 1)
     )
-    template = f"list_value({items})"
-    if not is_set:
-        template = f"CASE WHEN regexp_matches({{0}}, {{regex}}) THEN {template} END"
-    return composed(template, kind, text, regex=regex)
+    groups = Value(Sql("list_value({})", items), kind)
+    return groups if is_set else only_if(Sql("regexp_matches({}, {})", text.sql, regex), groups)
 
 
 def _split(_: Context, text: Value, pattern: Value, flags: Value | None = None) -> Value:
@@ -241,7 +243,7 @@ def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
         text,
         rest[1],
         regex=regex,
-        flags=quoted_text(flags),
+        flags=string(flags),
     )
 
 
@@ -258,7 +260,7 @@ def _first_match(group: int, _: Context, text: Value, pattern: Value) -> Value:
             "CASE WHEN regexp_matches({0}, {regex}) THEN regexp_extract({0}, {regex}, {group}) END"
         )
     regex = _regex(known, uses_match=True)
-    return composed(template, types.TEXT, text, regex=regex, group=str(group))
+    return composed(template, types.TEXT, text, regex=regex, group=number(group))
 
 
 def _substring(_: Context, text: Value, start: Value, length: Value | None = None) -> Value:
@@ -269,7 +271,7 @@ def _substring(_: Context, text: Value, start: Value, length: Value | None = Non
     """
     numbers = (start, length) if length else (start,)
     if all(value.text and int(value.text) > 0 for value in numbers):
-        return Value(f"substr({listed((text, *numbers))})", types.TEXT)
+        return Value(Sql("substr({})", sql_list((text, *numbers))), types.TEXT)
     bounds = "CASE WHEN {1} < 1 THEN 1 ELSE {1} END"
     if length:
         bounds += ", " + raising(
@@ -328,16 +330,16 @@ def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value
     else:
         path = f'$."{known}"'
     name = "json_extract" if kind != types.TEXT else "json_extract_string"
-    return composed(f"{name}({{0}}, {{path}})", kind, document, path=quoted_text(path))
+    return composed(f"{name}({{0}}, {{path}})", kind, document, path=string(path))
 
 
 def _quote_ident(_: Context, name: Value) -> Value:
     template = (
         "CASE WHEN NOT regexp_full_match({0}, '[a-z_][a-z0-9_]*') "
-        "OR regexp_full_match({0}, '{words}') "
+        "OR regexp_full_match({0}, {words}) "
         """THEN concat('"', replace({0}, '"', '""'), '"') ELSE {0} END"""
     )
-    return composed(template, types.TEXT, name, words="|".join(sorted(RESERVED)))
+    return composed(template, types.TEXT, name, words=string("|".join(sorted(RESERVED))))
 
 
 def _parse_ident(_: Context, name: Value) -> Value:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, joined, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.contents import (
     DATABASE,
@@ -118,12 +118,12 @@ def name_of_oid(context: Context, oid: Value) -> Value:
 
 def names_of_types(oids: Value) -> Value:
     """Translate a cast of `regtype[]` to `text[]`."""
-    cases = (f"WHEN {oid} THEN {quoted_text(str(kind))}" for oid, kind in types.BY_OID.items())
+    cases = (Sql("WHEN {} THEN {}", oid, string(str(kind))) for oid, kind in types.BY_OID.items())
     return composed(
         "list_transform({0}, lambda _o: CASE _o {cases} ELSE CAST(_o AS VARCHAR) END)",
         types.array_of(types.TEXT),
         oids,
-        cases=" ".join(cases),
+        cases=joined(" ", cases),
     )
 
 

@@ -8,8 +8,8 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
-from accel_dask.model.names import quoted
 from accel_dask.model.system_tables import system_table
+from accel_dask.sql.compose import Sql, excerpt, identifier, joined, number
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.contents import DATABASE, rows_query
 from accel_dask.sql.frontends.postgres.catalog.relations import (
@@ -56,7 +56,8 @@ class Tables:
         found = Source()
         for item in items:
             right = self._item(item, outer, outer.within(found))
-            found = self._combine(found, right, f"{found.sql}, {right.sql}") if found.sql else right
+            sql = Sql("{}, {}", found.sql, right.sql)
+            found = self._combine(found, right, sql) if found.sql else right
         return found
 
     def _combine(self, left: Source, right: Source, sql: str) -> Source:
@@ -89,20 +90,17 @@ class Tables:
                 name, found = call.name, self._function(call, node, alias, lateral)
             case query:
                 rows = self._subquery(query, lateral if node.is_lateral else outer)
-                sql = f"{'LATERAL ' if node.is_lateral else ''}({rows.sql})"
+                sql = Sql("LATERAL ({})" if node.is_lateral else "({})", rows.sql)
                 name, found = alias, _derived(sql, alias, rows)
         if node.sample:
-            found = Source(
-                f"{found.sql} TABLESAMPLE bernoulli({self._percentage(node.sample)} PERCENT)",
-                found.columns,
-                is_empty=found.is_empty,
-                qualifiable=found.qualifiable,
-            )
+            percentage = self._percentage(node.sample)
+            sql = Sql("{} TABLESAMPLE bernoulli({} PERCENT)", found.sql, percentage)
+            found = replace(found, sql=sql, numbered=None, table_oids={})
         presence = Presence()
         if (node.alias or name) in self._marked:
             # The marker's name is longer than the name of any column.
             marker = "_" * max((len(own) for own, _ in found.columns), default=0) + "_row"
-            sql = f"(SELECT *, true AS {marker} FROM {found.sql}) AS {alias}"
+            sql = Sql("(SELECT *, true AS {} FROM {}) AS {}", marker, found.sql, alias)
             found, presence = replace(found, sql=sql), Presence(f"{alias}.{marker}")
         columns = renamed(found.columns, node.columns)
         self._context.spend(50 * len(columns))
@@ -121,7 +119,7 @@ class Tables:
         text = coerce(self._context, value, types.FLOAT8).known("a sample size")
         if not 0 <= float(text or 0) <= 100:
             raise InvalidQuery("sample percentage must be between 0 and 100")
-        return f"{float(text or 0):.12f}"
+        return number(f"{float(text or 0):.12f}")
 
     def _named(self, parts: tuple[str, ...], alias: str, scope: Scope) -> Source:
         context, tenant = self._context, self._context.principal.tenant
@@ -135,7 +133,7 @@ class Tables:
         if (system := system_table(tenant, schema, name)) is not None:
             context.reads_catalog = True
             kinds = {column.name: types.of_engine(column.type) for column in system.columns}
-            table = _table(f"{schema}.{quoted(name)}", alias, kinds)
+            table = _table(Sql("{}.{}", schema, identifier(name)), alias, kinds)
             return replace(table, qualifiable=frozenset([name]))
         if schema not in (tenant, "public") and (schema or not searches(context.settings, tenant)):
             raise UnknownTable(
@@ -143,7 +141,7 @@ class Tables:
             )
         columns = context.datasets[name] = context.datasets.get(name) or context.columns_of(name)
         kinds = {column.name: types.of_engine(column.type) for column in columns}
-        table = _table(f"{quoted(tenant)}.{quoted(name)}", alias, kinds)
+        table = _table(Sql("{}.{}", identifier(tenant), identifier(name)), alias, kinds)
         return replace(table, qualifiable=frozenset([name]))
 
     def _catalog_table(self, key: str, alias: str) -> Source:
@@ -152,12 +150,12 @@ class Tables:
         # The OID must be NULL in the rows that an outer join adds. Only those rows have NULL in the
         # first column.
         first = table.columns[0].value.sql
-        oid = Value(f"CASE WHEN {first} IS NOT NULL THEN {relation.oid} END", types.OID)
+        oid = Value(Sql("CASE WHEN {} IS NOT NULL THEN {} END", first, relation.oid), types.OID)
         return table if relation.is_view else replace(table, table_oids={key: oid})
 
     def _catalog_rows(self, sql: str | None, alias: str, kinds: Mapping[str, PgType]) -> Source:
         self._context.reads_catalog = True
-        table = _table(sql or f"({rows_query(kinds, ())})", alias, kinds)
+        table = _table(sql or Sql("({})", rows_query(kinds, ())), alias, kinds)
         return replace(table, is_empty=sql is None)
 
     def _function(self, call: Call, node: Table, alias: str, scope: Scope) -> Source:
@@ -168,22 +166,22 @@ class Tables:
         if expands_nothing(call):
             return self._catalog_rows(None, alias, EXPANDING_FUNCTIONS[call.name])
         value = Expressions(self._context, scope, self._subquery).value(call)
-        sql = value.sql if call.name == "unnest" else f"(SELECT {value.sql})"
+        sql = value.sql if call.name == "unnest" else Sql("(SELECT {})", value.sql)
         if value.sql.startswith("unnest(generate_series("):
-            sql = value.sql.removeprefix("unnest(").removesuffix(")")
+            sql = excerpt(value.sql, len("unnest("), len(value.sql) - 1)
         elif node.has_ordinality and value.sql.startswith("unnest("):
             sql = value.sql
         columns = [Output(node.alias or call.name, Value(f"{alias}._1", value.type))]
         if not node.has_ordinality:
-            return Source(f"{sql} AS {alias}(_1)", tuple(columns))
+            return Source(Sql("{} AS {}(_1)", sql, alias), tuple(columns))
         columns.append(Output("ordinality", Value(f"{alias}._2", types.INT8)))
-        return Source(f"{sql} WITH ORDINALITY AS {alias}(_1, _2)", tuple(columns))
+        return Source(Sql("{} WITH ORDINALITY AS {}(_1, _2)", sql, alias), tuple(columns))
 
     def _join(self, node: Join, outer: Scope, lateral: Scope) -> Source:
         left = self._item(node.left, outer, lateral)
         right = self._item(node.right, outer, lateral.within(left))
-        other = f"({right.sql})" if isinstance(node.right, Join) else right.sql
-        both = self._combine(left, right, f"{left.sql} {node.kind} JOIN {other}")
+        other = Sql("({})", right.sql) if isinstance(node.right, Join) else right.sql
+        both = self._combine(left, right, Sql("{} {} JOIN {}", left.sql, node.kind, other))
         if node.kind == "CROSS":
             return both
         preserved = {"LEFT": [left], "RIGHT": [right], "FULL": [left, right]}.get(node.kind, [both])
@@ -200,7 +198,8 @@ class Tables:
                 )
                 condition = "false" if both.is_empty else written
         is_empty = all(side.is_empty for side in preserved)
-        return replace(both, sql=f"{both.sql} ON {condition}", columns=columns, is_empty=is_empty)
+        sql = Sql("{} ON {}", both.sql, condition)
+        return replace(both, sql=sql, columns=columns, is_empty=is_empty)
 
     def _using(self, node: Join, left: Source, right: Source) -> tuple[tuple[Output, ...], str]:
         """Return the columns and the condition of a USING or NATURAL join.
@@ -224,17 +223,20 @@ class Tables:
                 )
             )
         rest = (column for column in left.columns + right.columns if column.name not in names)
-        return (*shared, *rest), " AND ".join(conditions) or "true"
+        return (*shared, *rest), joined(" AND ", conditions) or "true"
 
 
 def _derived(sql: str, alias: str, rows: Relation) -> Source:
-    source = Source(f"{sql} AS {alias}", rows.seen_as(alias), is_empty=rows.is_empty)
+    source = Source(Sql("{} AS {}", sql, alias), rows.seen_as(alias), is_empty=rows.is_empty)
     if not rows.is_sorted:
         return source
-    numbered = f"(SELECT *, row_number() OVER () AS _0 FROM {sql}) AS {alias}"
+    numbered = Sql("(SELECT *, row_number() OVER () AS _0 FROM {}) AS {}", sql, alias)
     return replace(source, numbered=NumberedRows(numbered, f"{alias}._0"))
 
 
 def _table(sql: str, alias: str, kinds: Mapping[str, PgType]) -> Source:
-    columns = (Output(name, Value(f"{alias}.{quoted(name)}", kind)) for name, kind in kinds.items())
-    return Source(f"{sql} AS {alias}", tuple(columns))
+    columns = (
+        Output(name, Value(Sql("{}.{}", alias, identifier(name)), kind))
+        for name, kind in kinds.items()
+    )
+    return Source(Sql("{} AS {}", sql, alias), tuple(columns))

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from msgspec.structs import replace
 
 from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import string
 from accel_dask.sql.frontends.cache.translations import (
     Compiled,
     NotSeparable,
@@ -95,7 +96,7 @@ class Variable:
 
     def as_string(self) -> str:
         """Return the SQL that stands for this text as a string literal."""
-        return self._trace.mark(self._trace, -1) if self._step < 0 else quoted_text(str(self))
+        return self._trace.mark(self._trace, -1) if self._step < 0 else string(str(self))
 
     def _check(self, function: Callable[..., Any], *arguments: object) -> Any:
         if any(isinstance(argument, Variable) for argument in arguments):
@@ -124,7 +125,7 @@ class Variable:
 
 
 def string_literal(text: str | Variable) -> str:
-    return text.as_string() if isinstance(text, Variable) else quoted_text(text)
+    return text.as_string() if isinstance(text, Variable) else string(text)
 
 
 def traceable(function: _F) -> _F:
@@ -177,11 +178,11 @@ def compile_by_tracing(translate: Callable[[Values], str], values: Values) -> Co
 
 def _repeat(
     traces: Sequence[Sequence[Trace]],
-    sql: str,
+    start: str,
     outputs: Sequence[tuple[int, int, int, str]],
     values: Values,
 ) -> str | None:
-    """Return the SQL of a traced predicate for new values, or None if a check fails.
+    """Return the plain SQL of a traced predicate for new values, or None if a check fails.
 
     Each output names a value, an item of that value and a step, and has the SQL that follows.
     """
@@ -196,9 +197,10 @@ def _repeat(
         if None in items:
             return None
         results.append(items)
+    pieces = [start]
     for index, item, step, following in outputs:
         if item:
-            sql += ", ".join([one[step] for one in results[index][1:]]) + following
+            pieces += ", ".join([one[step] for one in results[index][1:]]), following
         else:
-            sql += results[index][0][step] + following
-    return sql
+            pieces += results[index][0][step], following
+    return "".join(pieces)

@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from accel_dask.errors import TextLimit
-from accel_dask.model.names import quoted_text
+from accel_dask.sql.compose import Sql, concatenated, excerpt, has_syntax, listed, number, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import (
     read_array,
@@ -38,6 +38,8 @@ from accel_dask.sql.lexer.rules import QUOTED_NAME
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
 _COLUMN: Final = re.compile(rf"_t\d+\.(?:_\d+|{QUOTED_NAME})")
+_USES_COLUMN: Final = re.compile(r"^(?!\(SELECT ).*_t\d+\.", re.DOTALL)
+_RANDOM: Final = re.compile(r"random\(\)")
 _ISO: Final = re.compile(
     r"\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d(?:\.0{1,6})?(?:Z|\+00(?::00)?)?)?",
     re.ASCII,
@@ -49,7 +51,8 @@ _NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|a
 class Value(Struct, frozen=True):
     """A translated expression, consisting of its DuckDB SQL and its PostgreSQL type.
 
-    The SQL can be embedded in a larger expression without adding parentheses.
+    The SQL can be embedded in a larger expression without adding parentheses. All SQL in the fields
+    is composed (see `accel_dask.sql.compose`), unless it is fixed syntax such as `NULL`.
     """
 
     sql: str
@@ -115,8 +118,12 @@ class Value(Struct, frozen=True):
     @property
     def uses_columns(self) -> bool:
         """Whether the value refers to a column, other than as a scalar subquery."""
-        is_fixed = self.is_constant or self.sql.startswith("(SELECT ")
-        return not is_fixed and _COLUMN.search(self.sql) is not None
+        return not self.is_constant and has_syntax(self.sql, _USES_COLUMN)
+
+    @property
+    def is_volatile(self) -> bool:
+        """Whether the value calls `random()`."""
+        return has_syntax(self.sql, _RANDOM)
 
     def is_worth_repeating(self, max_length: int) -> bool:
         """Return whether `sql` is cheap and safe to repeat in the generated SQL.
@@ -124,7 +131,7 @@ class Value(Struct, frozen=True):
         It must be short, and must not contain a subquery, an aggregate, a window function, `unnest`
         or `random()`.
         """
-        return len(self.sql) <= max_length and not _NOT_PER_ROW.search(self.sql)
+        return len(self.sql) <= max_length and not has_syntax(self.sql, _NOT_PER_ROW)
 
     def known(self, what: str) -> str | None:
         """Return the value of a constant in text format, or None for NULL.
@@ -163,20 +170,23 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
             "An expression is too large to translate. Move its subexpressions into a WITH clause."
         )
     for at, operand in enumerate(operands):
-        if "random()" in operand.sql and template.count(f"{{{at}}}") > 1:
+        if template.count(f"{{{at}}}") > 1:
             check_repeatable(operand)
     if (
         operands
         and operands[0].template == template
         and template in ("({0} + {1})", "({0} || {1})")
     ):
-        fragments[0] = fragments[0][1:-1]  # the planner limits the depth of parentheses
-    return Value(template.format(*fragments, **pieces), kind, template=template)
+        # Extend the chain, because the planner limits the depth of parentheses.
+        chain = excerpt(fragments[0], 0, len(fragments[0]) - 1).parts
+        sql = concatenated(*chain, f" {template.split()[1]} ", fragments[1], ")")
+        return Value(sql, kind, template=template)
+    return Value(Sql(template, *fragments, **pieces), kind, template=template)
 
 
 def check_repeatable(value: Value) -> None:
     """Raise UnsupportedQuery if evaluating `value` twice could give two different results."""
-    if "random()" in value.sql:
+    if value.is_volatile:
         raise not_supported(
             "random() in this expression, because the translated query would draw several "
             "random values instead of one",
@@ -184,7 +194,9 @@ def check_repeatable(value: Value) -> None:
         )
 
 
-def with_fast_paths(general: Value, operand: Value, paths: Mapping[str, str]) -> Value:
+def with_fast_paths(
+    general: Value, operand: Value, paths: Mapping[str, str], **pieces: str
+) -> Value:
     """Return `general`, a function of `operand`, with cheaper SQL for common values.
 
     `paths` maps conditions to SQL templates, in which `{0}` is the operand. If a condition is true,
@@ -194,33 +206,44 @@ def with_fast_paths(general: Value, operand: Value, paths: Mapping[str, str]) ->
     if not _COLUMN.fullmatch(operand.sql):
         return general
     branches = " ".join(f"WHEN {condition} THEN {sql}" for condition, sql in paths.items())
-    return Value(f"CASE {branches.format(operand.sql)} ELSE {general.sql} END", general.type)
+    sql = Sql(f"CASE {branches} ELSE {{1}} END", operand.sql, general.sql, **pieces)
+    return Value(sql, general.type)
 
 
-def listed(values: Iterable[Value]) -> str:
-    return ", ".join(value.sql for value in values)
+def sql_list(values: Iterable[Value]) -> str:
+    return listed(value.sql for value in values)
 
 
 def raising(condition: str, message: str, otherwise: str) -> str:
     """Return a SQL expression that fails with the error `message` if `condition` is true.
 
     If the condition is not true, the expression evaluates to `otherwise`, which must be SQL for a
-    number.
+    number. If the arguments are templates, the result is a template too.
     """
-    return f"CASE WHEN {condition} THEN {failing_cast(message, 'SMALLINT')} ELSE {otherwise} END"
+    failure = failing_cast(message, "SMALLINT")
+    return Sql("CASE WHEN {} THEN {} ELSE {} END", condition, failure, otherwise)
+
+
+def only_if(condition: str, value: Value) -> Value:
+    """Return `value` if the SQL `condition` is true, and NULL otherwise."""
+    return Value(Sql("CASE WHEN {} THEN {} END", condition, value.sql), value.type)
+
+
+def cast(sql: str, kind: PgType) -> str:
+    return concatenated("CAST(", sql, f" AS {kind.engine})")
 
 
 def null(kind: PgType) -> Value:
     kind = types.widened(kind)
-    return Value("NULL" if kind == types.UNKNOWN else f"CAST(NULL AS {kind.engine})", kind, True)
+    return Value("NULL" if kind == types.UNKNOWN else cast("NULL", kind), kind, True)
 
 
 @traceable
-def number(text: str) -> Value:
+def numeric_literal(text: str) -> Value:
     """Return a numeric literal with the type that PostgreSQL gives it."""
     if len(text) < 10 and text.isdecimal() and text.isascii():  # the common case
         digits = str(int(text))
-        return Value(digits, types.INT4, True, digits)
+        return Value(number(digits), types.INT4, True, digits)
     if re.fullmatch(r"-?\d{1,19}", text):
         for kind in types.INT4, types.INT8:
             if _fits(int(text), kind):
@@ -248,9 +271,8 @@ def array(items: Sequence[Value], element: PgType) -> Value:
     if element == types.NUMERIC:
         element = types.numeric(max((item.type.scale for item in items), default=0))
     kind = types.array_of(types.widened(element))
-    return Value(
-        f"CAST([{listed(item.bare for item in items)}] AS {kind.engine})", kind, items=tuple(items)
-    )
+    sql = Sql("[{}]", sql_list(item.bare for item in items))
+    return Value(cast(sql, kind), kind, items=tuple(items))
 
 
 def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
@@ -283,15 +305,15 @@ def _parsed(text: str, kind: PgType, zone: str) -> Value:
         raise State.INVALID_TEXT_REPRESENTATION.error(
             f'Invalid input syntax for type {kind}: "{text[:60]}" ({error}).'
         ) from error
-    sql = quoted_text(text)
+    sql = string(text)
     if kind is types.BOOL:
         sql = text
     elif kind is types.BYTEA:
-        sql = f"unhex('{text[2:]}')"
+        sql = Sql("unhex({})", string(text[2:]))
     elif kind is types.INTERVAL and text.count(" ") == 1:  # the form that the planner can evaluate
-        sql = f"INTERVAL {sql}"
+        sql = Sql("INTERVAL {}", sql)
     elif kind.engine != "VARCHAR":
-        sql = f"CAST({sql} AS {kind.engine})"
+        sql = cast(sql, kind)
     return Value(sql, kind, True, text)
 
 
@@ -346,14 +368,12 @@ def _number(text: str, kind: PgType) -> Value:
         is_short = (
             kind.engine == "DOUBLE" and text != "-0.0" and re.fullmatch(r"-?\d{1,9}\.\d{1,6}", text)
         )
-        return Value(
-            f"CAST({text if is_short else quoted_text(text)} AS {kind.engine})", kind, True, text
-        )
+        return Value(cast(number(text) if is_short else string(text), kind), kind, True, text)
     if not re.fullmatch(r"[-+]?[0-9]{1,30}", text) or not _fits(int(text), kind):
         raise ValueError("expected an integer within the range of the type")
     text = str(int(text))
     is_plain = kind == types.INT4 and int(text) != -(2**31)
-    return Value(_signed(text) if is_plain else f"CAST({text} AS {kind.engine})", kind, True, text)
+    return Value(_signed(text) if is_plain else cast(number(text), kind), kind, True, text)
 
 
 def _decimal(value: Decimal) -> Value:
@@ -363,7 +383,7 @@ def _decimal(value: Decimal) -> Value:
         if Decimal(repr(float(value))) != value:
             raise ValueError(f"expected at most {types.MAX_DIGITS} digits")
         return _number(text, types.INEXACT)
-    sql = _signed(text) if places else f"CAST({text} AS DECIMAL({len(whole)},0))"
+    sql = _signed(text) if places else Sql("CAST({} AS DECIMAL({},0))", number(text), len(whole))
     return Value(sql, types.numeric(len(places)), True, text)
 
 
@@ -373,7 +393,7 @@ def _digits(text: str) -> Value:
 
 
 def _signed(digits: str) -> str:
-    return f"({digits})" if digits.startswith("-") else digits
+    return Sql("({})", number(digits)) if digits.startswith("-") else number(digits)
 
 
 def _fits(value: int, kind: PgType) -> bool:
