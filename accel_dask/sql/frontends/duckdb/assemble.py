@@ -25,6 +25,8 @@ _ATOMS: Final[dict[type, Role]] = {Name: Role.NAME, String: Role.STRING, Number:
 _EXPRESSIONS: Final = frozenset(
     [Role.STRING, Role.NUMBER, Role.OPERAND, Role.PREDICATE, Role.CONDITION]
 )
+_FREE_LENGTH: Final = 2000
+"""The number of characters that can be compiled in vain for a part of any length."""
 
 
 class Assembled(NamedTuple):
@@ -38,12 +40,14 @@ class Assembled(NamedTuple):
 class _Flat:
     """A sequence of syntax and placeholders, and the value of each placeholder."""
 
-    __slots__ = ("length", "syntax", "values")
+    __slots__ = ("length", "syntax", "values", "wasted")
 
     def __init__(self) -> None:
         self.syntax: list[str | Role] = []
         self.values: list[_Value] = []
         self.length = 0
+        self.wasted = 0
+        """The total length of the parts that were compiled, but formed no node."""
 
     def add(self, parts: Sequence[str]) -> _Flat:
         """Append `parts`, with a placeholder for each one that is a node or a list by itself."""
@@ -59,10 +63,13 @@ class _Flat:
             else:
                 inner = _Flat().add(part.parts)
                 is_query = part[:5].lower() in {"selec", "with "}
-                unit = inner.unit(Position.QUERY if is_query else Position.EXPRESSION)
-                if unit is not None and unit.pattern.role:
+                position = Position.QUERY if is_query else Position.EXPRESSION
+                # Compiling every prefix of a long chain of joins would take quadratic time.
+                is_tried = inner.wasted <= 2 * inner.length + _FREE_LENGTH
+                if is_tried and (unit := inner.unit(position)) and unit.pattern.role:
                     self._add_value(unit.pattern.role, unit)
                 else:
+                    inner.wasted += inner.length * is_tried
                     self.extend(inner)
         return self
 
@@ -74,6 +81,7 @@ class _Flat:
         self.syntax += other.syntax
         self.values += other.values
         self.length += other.length
+        self.wasted += other.wasted
 
     def unit(self, position: Position) -> _Unit | None:
         """Return the node that this sequence forms at `position`, if it forms one."""

@@ -23,6 +23,7 @@ from accel_dask.sql.compose import (
     string,
     walk,
 )
+from accel_dask.sql.frontends.duckdb import patterns
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.source import Source
@@ -179,3 +180,17 @@ def test_new_names_and_literals_are_not_parsed(monkeypatch: pytest.MonkeyPatch) 
 def test_gate_checks_composed_statements(operand: str, error: type[QueryError]) -> None:
     with pytest.raises(error):
         parse(Sql("SELECT {}", operand), TENANT, Quota())
+
+
+def test_long_chain_of_joins_is_compiled_in_linear_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    sql, lengths = Sql("{}", identifier("t")), []
+    for at in range(100):
+        sql = Sql("{} JOIN {} ON {} = 1", sql, identifier(f"t{at}"), identifier("a"))
+
+    def compiled(position: patterns.Position, syntax: patterns.Syntax, length: int) -> object:
+        lengths.append(length)
+        return patterns.compiled(position, syntax, length)
+
+    monkeypatch.setattr("accel_dask.sql.frontends.duckdb.assemble.compiled", compiled)
+    assert checked_assemble(Sql("SELECT 1 FROM {}", sql))
+    assert sum(lengths) < 5 * len(sql)
