@@ -113,3 +113,32 @@ def test_contents_of_strings_and_names_are_not_code(first: str, second: str) -> 
 def test_special_string_hides_nothing(string: str, rest: str) -> None:
     with pytest.raises(UnsupportedQuery):
         check_select(f"SELECT {string} {rest} WHERE {string} <> ''")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT 1 FROM t WHERE x IN ('a', 'b.duckdb')",
+        "SELECT 1, 'b.duckdb', \"c.duckdb\" FROM t WHERE x IS DISTINCT FROM 'b.duckdb'",
+        "SELECT 'FROM \"b.duckdb\"', 'a'::ENUM('a', 'b.duckdb') FROM t",
+    ],
+)
+def test_value_can_look_like_a_shard_file(sql: str) -> None:
+    assert check_select(sql) == statement.Select(0, changes_connection=False)
+
+
+@pytest.mark.parametrize("file", ["'b.duckdb'", '"b.duckdb"', "'b.duckdb''s'"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT 1, 'a.duckdb' FROM {}",
+        "FROM t, {} AS u",
+        "FROM t JOIN{} ON x IN ('a', 'a.duckdb')",
+        "FROM t WHERE x IN (FROM u, {})",
+        "SELECT ', ', \", \" FROM t, {}",
+        "SELECT $a$'$a$ FROM t, {}",
+    ],
+)
+def test_shard_file_cannot_be_a_table(sql: str, file: str) -> None:
+    with pytest.raises(UnsupportedQuery):
+        check_select(sql.format(file))

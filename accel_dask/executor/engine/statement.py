@@ -28,8 +28,9 @@ _INTERNALS: Final = re.compile(
     re.IGNORECASE,
 )
 _SHARD_FILE: Final = re.compile(
-    r"""(?:\bFROM|\bJOIN|,)\s*(?:'[^']*\.duckdb\b|"[^"]*\.duckdb\b)""", re.IGNORECASE
+    r"""(?:\bFROM|\bJOIN|,)\s*(?='[^']*\.duckdb\b|"[^"]*\.duckdb\b)""", re.IGNORECASE
 )
+"""Matches the text before a string or a quoted name that might be a shard's file in FROM."""
 _STRING: Final = re.compile(r"""("[^"]*")|'[^']*(?:''[^']*)*'""")
 """Matches a string literal or a quoted name. Quoted names are matched so that an apostrophe in a
 name does not start a literal. Group 1 captures the name.
@@ -159,8 +160,24 @@ def _check_normalized(sql: bytes) -> Select | None:
         return None
 
 
+def _may_read_shard_file(sql: str) -> bool:
+    """Return whether the name of a shard's file might stand for a table in `sql`.
+
+    A comma or FROM can also precede a value, as in `x IN ('a', 'b.duckdb')`. The parser tells the
+    two apart, because it accepts a number in place of a value, but never in place of a table.
+    """
+    starts = {match.end() for match in _SHARD_FILE.finditer(sql)}
+    if not starts or has_special_strings(sql):
+        return bool(starts)
+    probe = _STRING.sub(lambda match: " 0 " if match.start() in starts else match[0], sql)
+    try:
+        return len(duckdb.extract_statements(probe)) != 1
+    except duckdb.Error:
+        return True
+
+
 def _reject_internals(sql: str, code: str) -> None:
-    if _SHARD_FILE.search(sql):
+    if _may_read_shard_file(sql):
         raise UnsupportedQuery(
             "Queries cannot read files directly. Query a dataset by its name instead."
         )
