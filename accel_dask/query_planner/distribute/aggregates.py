@@ -54,7 +54,7 @@ def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggrega
         return None
     nodes |= zip("xy", arguments, strict=False)
     parts = tuple(part + suffix for part in row.partial.parts)
-    return Aggregate(parts, nodes, row.partial.merged(["{0}", "{1}"]))
+    return Aggregate(parts, nodes, row.partial.formula.format("{0}", "{1}", filter=""))
 
 
 def aggregates_in_subquery(select: exp.Select, names: Names) -> bool:

@@ -29,10 +29,11 @@ from accel_dask.model.datasets.measures.syntax import (
     Expression,
     UnsupportedExpression,
     number,
-    sql_of,
+    pieces_of,
 )
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import quoted
+from accel_dask.sql import compose
+from accel_dask.sql.compose import Sql, String, concatenated, identifier, joined
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.types import Type
 
@@ -118,7 +119,7 @@ class AggregateRewrite:
         """
         results = [self._partial(measure) for measure in stored_measures(function, argument)]
         assert function.rollup is not None
-        return function.rollup.merged(results, suffix)
+        return Sql(function.rollup.formula, *results, filter=suffix)
 
     def _partial(self, measure: Measure) -> str:
         """Return SQL that computes `measure` for one rollup row, cast to the measure's type."""
@@ -149,14 +150,15 @@ class AggregateRewrite:
                 for result in (*operands[1::2], operands[-1])
             )
             arms = zip(map(self._fixed, operands[:-1:2]), results, strict=True)
-            return f"CASE {' '.join(f'WHEN {c} THEN {r}' for c, r in arms)} ELSE {otherwise} END"
+            cases = joined(" ", [Sql("WHEN {} THEN {}", *arm) for arm in arms])
+            return Sql("CASE {} ELSE {} END", cases, otherwise)
         if node.operator == "*" and node.type.is_exact and function in {"sum", "count"}:
             for factor, other in (operands, operands[::-1]):
                 if self._is_fixed(factor):
                     part, value = self._partial(Measure(function, other)), self._fixed(factor)
                     if function == "count":
                         return _unless_null(value, part)
-                    return f"CAST({part} * {value} AS {kind})"
+                    return Sql("CAST({} * {} AS {})", part, value, kind)
         raise UnsupportedExpression("it is not a measure of the rollup")
 
     def _stored(self, measure: Measure) -> str:
@@ -166,8 +168,7 @@ class AggregateRewrite:
         if not is_own or (column := self.contents.stored(measure)) is None:
             return ""
         self.measures.add(measure)
-        name = f"{quoted(self.table)}.{quoted(column.name)}"
-        return _converted(name, Type.of(column.type), measure.type)
+        return _converted(qualified(self.table, column.name), Type.of(column.type), measure.type)
 
     def _of_choice(self, function: str, choice: _Choice, kind: Type) -> str:
         """Return SQL for the count or sum of `choice` over the rows of one group."""
@@ -178,16 +179,18 @@ class AggregateRewrite:
             counts = (self._stored(measure_of(one, choice.condition)) for one in _COUNTS)
             if not (hits := next(filter(None, counts), "")):
                 raise UnsupportedExpression("the rollup does not count its condition")
-            hits = f"coalesce(CAST({hits} AS BIGINT), 0)"
-        arms = list(zip(values, (hits, f"({rows} - {hits})"), strict=True))
+            hits = Sql("coalesce(CAST({} AS BIGINT), 0)", hits)
+        arms = list(zip(values, (hits, Sql("({} - {})", rows, hits)), strict=True))
         if function == "count":
-            return f"({' + '.join(self._of_fixed(function, v, kind, n) for v, n in arms)})"
+            return Sql("({} + {})", *[self._of_fixed(function, v, kind, n) for v, n in arms])
         if kind.is_exact and all(map(self._is_never_null, values)):
             terms = [self._of_fixed(function, v, kind, n) for v, n in arms if v.key != "0"]
-            return f"({' + '.join(terms) or f'CAST(0 AS {kind})'})"
+            return Sql("({})", joined(" + ", terms) or f"CAST(0 AS {kind})")
         # A value that is NULL, or that no row has, must not contribute to the sum.
-        first, second = (self._of_fixed(function, v, kind, f"nullif({n}, 0)") for v, n in arms)
-        return f"coalesce({first} + {second}, {first}, {second})"
+        first, second = (
+            self._of_fixed(function, v, kind, Sql("nullif({}, 0)", n)) for v, n in arms
+        )
+        return Sql("coalesce({0} + {1}, {0}, {1})", first, second)
 
     def _of_fixed(self, function: str, node: Expression, kind: Type, rows: str = "") -> str:
         """Return SQL for `function(node)` over `rows` rows, or by default over the whole group."""
@@ -198,11 +201,11 @@ class AggregateRewrite:
             return f"CAST(NULL AS {kind})"
         if function == "sum":
             rows = rows or self._partial(COUNT)
-            is_one = node.key == "1"
-            return f"CAST({rows} AS {kind})" if is_one else f"(CAST({value} AS {kind}) * {rows})"
+            template = "CAST({2} AS {1})" if node.key == "1" else "(CAST({0} AS {1}) * {2})"
+            return Sql(template, value, kind, rows)
         if function == "var_pop":
             # The variance is NaN, not 0, if the value is infinite.
-            return f"(CAST({value} AS DOUBLE) - CAST({value} AS DOUBLE))"
+            return Sql("(CAST({0} AS DOUBLE) - CAST({0} AS DOUBLE))", value)
         return _converted(value, node.type, kind)
 
     def _is_never_null(self, node: Expression) -> bool:
@@ -217,12 +220,24 @@ class AggregateRewrite:
 
     def _fixed(self, node: Expression) -> str:
         self.dimensions.update(column.value for column in node.columns if not column.table)
-        return f"({sql_of(node, lambda c: f'{quoted(c.table or self.table)}.{quoted(c.value)}')})"
+        return concatenated("(", *map(self._piece, pieces_of(node)), ")")
+
+    def _piece(self, piece: str | Expression) -> str:
+        if isinstance(piece, str):
+            return piece
+        if piece.operator == "COLUMN":
+            return qualified(piece.table or self.table, piece.value)
+        return String(piece.value) if piece.operator == "STRING" else compose.number(piece.value)
+
+
+def qualified(table: str, column: str) -> str:
+    """Return the SQL that reads a column of `table`."""
+    return Sql("{}.{}", identifier(table), identifier(column))
 
 
 def _converted(sql: str, kind: Type, target: Type) -> str:
-    return sql if kind == target else f"CAST({sql} AS {target})"
+    return sql if kind == target else Sql("CAST({} AS {})", sql, target)
 
 
 def _unless_null(value: str, count: str) -> str:
-    return f"CASE WHEN {value} IS NULL THEN 0 ELSE {count} END"
+    return Sql("CASE WHEN {} IS NULL THEN 0 ELSE {} END", value, count)

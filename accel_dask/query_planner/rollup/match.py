@@ -25,8 +25,8 @@ from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
+from accel_dask.model.names import folded
+from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
 from accel_dask.query_planner.rollup.arguments import measure_argument
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_nodes
@@ -41,13 +41,14 @@ from accel_dask.sql.calls import (
     row_of,
     without_filter,
 )
+from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, called
+from accel_dask.sql.tree import Edit
 from accel_dask.sql.types import FLOATS
 
 _CLAUSES: Final = frozenset(
@@ -163,7 +164,7 @@ class RollupMatch:
         distinct = select.args.get("distinct")
         if distinct is not None and distinct.args.get("on"):
             raise NoMatch("the query uses DISTINCT ON")
-        is_random = any(called(node) in RANDOM_FUNCTIONS for node in self._text.parsed.nodes)
+        is_random = not RANDOM_FUNCTIONS.isdisjoint(self._text.parsed.calls)
         if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")
         self._check_joins()
@@ -340,9 +341,10 @@ class RollupMatch:
         if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL
             self._check_inside(argument, fact)
         self.measures.add(COUNT)
-        rows = f"{quoted(fact.name)}.{quoted(COUNT.column.name)}"
+        rows = qualified(fact.name, COUNT.column.name)
         value = self._text.cut(*self._span(argument))
-        return TOTAL_COUNT.merged([f"CASE WHEN ({value}) IS NOT NULL THEN {rows} END"], suffix)
+        counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, rows)
+        return Sql(TOTAL_COUNT.formula, counts, filter=suffix)
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):
@@ -369,7 +371,8 @@ class RollupMatch:
                 raise NoMatch("the name of a result column is unknown (add an alias with AS)")
             if folded(name) in self._scope.aliases:
                 raise NoMatch("two result columns have the same name")
-            yield Edit(start=end, end=end, replacement=f" AS {quoted(name)}", alias=quoted(name))
+            alias = identifier(name)
+            yield Edit(start=end, end=end, replacement=Sql(" AS {}", alias), alias=alias)
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         span = self._text.span(node)

@@ -59,10 +59,6 @@ class Decomposition:
     accepts: Callable[[Type], bool] = lambda _: True
     """Returns whether the two steps give the right result for the first argument's type."""
 
-    def merged(self, results: Sequence[str], suffix: str = "") -> str:
-        """Return `formula` over the SQL in `results`. `suffix` is a FILTER clause or is empty."""
-        return self.formula.format(*results, filter=suffix)
-
 
 @dataclass(frozen=True, slots=True)
 class Portable:

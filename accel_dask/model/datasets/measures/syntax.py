@@ -156,34 +156,54 @@ def call_of(name: str, arguments: tuple[Expression, ...]) -> Expression:
     return Expression(FUNCTIONS[name].name if name in FUNCTIONS else name, arguments)
 
 
+_Pieces = Sequence[str | Expression]
+
+
 def sql_of(node: Expression, name_of: Callable[[Expression], str]) -> str:
     """Return the SQL of `node`, calling `name_of` to get the SQL of each column reference."""
-    if node.operator == "COLUMN":
-        return name_of(node)
-    if node.operator in LITERALS:
-        return node.value
-    parts = [sql_of(operand, name_of) for operand in node.operands]
+    return "".join(
+        [
+            piece
+            if isinstance(piece, str)
+            else name_of(piece)
+            if piece.operator == "COLUMN"
+            else piece.value
+            for piece in pieces_of(node)
+        ]
+    )
+
+
+def pieces_of(node: Expression) -> _Pieces:
+    """Return the SQL of `node` as a sequence of syntax, columns and literals."""
+    if node.operator == "COLUMN" or node.operator in LITERALS:
+        return [node]
+    parts = list(map(pieces_of, node.operands))
     if node.operator == "CAST":
-        return f"CAST({parts[0]} AS {node.value})"
+        return ["CAST(", *parts[0], f" AS {node.value})"]
     if node.operator == "CASE":
-        arms = "".join(
-            f" WHEN {c} THEN {r}" for c, r in zip(parts[:-1:2], parts[1::2], strict=True)
-        )
-        return f"CASE{arms}{'' if parts[-1] == 'NULL' else f' ELSE {parts[-1]}'} END"
+        arms = [
+            [" WHEN ", *c, " THEN ", *r] for c, r in zip(parts[:-1:2], parts[1::2], strict=True)
+        ]
+        otherwise = [] if node.operands[-1].operator == "NULL" else [" ELSE ", *parts[-1]]
+        return ["CASE", *_joined("", arms), *otherwise, " END"]
     if node.operator.islower():
-        return f"{node.operator}({', '.join(parts)})"
+        return [f"{node.operator}(", *_joined(", ", parts), ")"]
     first, *others = (
-        part if _is_atom(operand) else f"({part})"
+        part if _is_atom(operand) else ["(", *part, ")"]
         for operand, part in zip(node.operands, parts, strict=True)
     )
-    forms = {
-        "NEGATE": f"-{first}",
-        "NOT": f"NOT {first}",
-        "IS NULL": f"{first} IS NULL",
-        "IN": f"{first} IN ({', '.join(others)})",
-        "BETWEEN": f"{first} BETWEEN {' AND '.join(others)}",
+    special: dict[str, _Pieces] = {
+        "NEGATE": ["-", *first],
+        "NOT": ["NOT ", *first],
+        "IS NULL": [*first, " IS NULL"],
+        "IN": [*first, " IN (", *_joined(", ", others), ")"],
+        "BETWEEN": [*first, " BETWEEN ", *_joined(" AND ", others)],
     }
-    return forms.get(node.operator) or f" {node.operator} ".join([first, *others])
+    return special.get(node.operator) or _joined(f" {node.operator} ", [first, *others])
+
+
+def _joined(separator: str, parts: Sequence[_Pieces]) -> _Pieces:
+    return [piece for part in parts for piece in (separator, *part)][1:]
 
 
 def plain_or_quoted(name: str) -> str:
