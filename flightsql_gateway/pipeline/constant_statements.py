@@ -8,7 +8,6 @@ a slot.
 from __future__ import annotations
 
 import datetime as dt
-import re
 from collections.abc import Callable
 from functools import lru_cache
 from importlib import metadata
@@ -22,13 +21,11 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan, Verdict
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import CATALOG, ParsedQuery
+from accel_dask.sql.tree import CATALOG, ParsedQuery, called, span_of
 
 _MAX_SQL_LENGTH: Final = 500
 _INT32, _INT64 = 2**31, 2**63
 _TIMESTAMP: Final = pa.timestamp("us", "UTC")
-_WORD: Final = re.compile(r"(\w+) *(\( *\))?")
 
 _Value = Callable[[TenantId], Any]
 
@@ -126,8 +123,7 @@ def _constant(projection: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
     Return None if the gateway's result could differ from DuckDB's.
     """
     node = projection.this if isinstance(projection, exp.Alias) else projection
-    span = SplicedText(parsed, ()).span(node)
-    constant = _literal(node) or (_session_function(parsed.text[slice(*span)]) if span else None)
+    constant = _literal(node) or _session_function(node, parsed)
     if constant is not None and isinstance(projection, exp.Alias):
         return constant._replace(name=projection.alias)
     return constant
@@ -150,12 +146,9 @@ def _literal(node: exp.Expr) -> _Constant | None:
     return _Constant(text, pa.int32() if number < _INT32 else pa.int64(), lambda _: number)
 
 
-def _session_function(text: str) -> _Constant | None:
-    match = _WORD.fullmatch(text)
-    if match is None:
-        return None
-    word = match[1].lower()
-    if match[2]:
-        return _CALLED.get(word)
-    plain = _PLAIN.get(word)
-    return None if plain is None else plain._replace(name=match[1])
+def _session_function(node: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
+    name = node.name.lower() if isinstance(node, exp.Column) else called(node)
+    start, end = span_of(node) or (0, 0)
+    if end - start == len(name):  # The name has no quotes, qualifier or parentheses.
+        return (plain := _PLAIN.get(name)) and plain._replace(name=parsed.text[start:end])
+    return None if any(node.iter_expressions()) else _CALLED.get(name)

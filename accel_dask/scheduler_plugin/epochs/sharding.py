@@ -13,6 +13,7 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -26,8 +27,10 @@ from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadTask
 from accel_dask.model.datasets.rollup import resolve_rollups
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SourceSnapshot
 from accel_dask.model.ids import ShardId
-from accel_dask.model.names import did_you_mean
+from accel_dask.model.names import did_you_mean, folded
 from accel_dask.sql.rewrites.enum_order import filter_with_enum_order
+
+_MAY_ORDER = re.compile(r"[<>]|between|greatest|least|max|min|sort")
 
 
 @dataclass(frozen=True, slots=True)
@@ -335,6 +338,11 @@ def _row_filter(dataset: Dataset, snapshot: SourceSnapshot) -> str | None:
     """Return the dataset's row filter, rewritten to compare ENUM values in their declared order."""
     if dataset.row_filter is None:
         return None
+    # The gate accepts less than a row filter can contain, so parse only if a cast might be needed.
+    names = (folded(column.name) for column in snapshot.columns if "ENUM(" in column.type)
+    text = folded(dataset.row_filter)
+    if not any(name in text for name in names) or not _MAY_ORDER.search(text):
+        return dataset.row_filter
     try:
         return filter_with_enum_order(dataset.dataset_id, dataset.row_filter, snapshot.columns)
     except QueryError as error:

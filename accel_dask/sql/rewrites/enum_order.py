@@ -8,7 +8,6 @@ rejects `<`, `>` and similar operators between an ENUM and any other type. Equal
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -28,6 +27,7 @@ from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.parse import parse
@@ -42,7 +42,6 @@ _OTHER: Final = Type("", Kind.OTHER)
 _ORDERING: Final = (exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.Greatest, exp.Least)
 _COMBINING: Final = (exp.Coalesce, exp.Case, exp.If, exp.Array, exp.Greatest, exp.Least)
 _NEVER_ENUM: Final = (exp.Add, exp.Avg, exp.Div, exp.Mul, exp.Sub)
-_MAY_ORDER: Final = re.compile(r"[<>]|between|greatest|least|max|min|sort", re.IGNORECASE)
 _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 
 
@@ -50,8 +49,7 @@ _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 class EnumCasts:
     """The casts that make one statement compare strings in the order of an ENUM."""
 
-    text: str
-    """The statement."""
+    parsed: ParsedQuery
     types: Mapping[tuple[int, int], str]
     """The type to cast to, by the start and end offsets of the operand."""
     depends_on_values: bool
@@ -64,11 +62,12 @@ class EnumCasts:
         """
         operands = {(edit.start, edit.end): edit.replacement for edit in edits}
         casts = [edit for edit in edits if (edit.start, edit.end) not in self.types]
+        text = SplicedText(self.parsed, ())
         for (start, end), kind in self.types.items():
-            operand = operands.get((start, end), self.text[start:end])
-            space = " " if self.text[start - 1].isalnum() else ""
-            sql = f"{space}CAST({operand} AS {kind})"
-            casts.append(Edit(start=start, end=end, replacement=sql))
+            operand = operands.get((start, end)) or text.cut(start, end)
+            casts.append(
+                Edit(start=start, end=end, replacement=Sql("CAST({} AS {})", operand, kind))
+            )
         return casts
 
 
@@ -80,7 +79,7 @@ def enum_casts(names: Names) -> EnumCasts:
     """
     has_cast = any(kind.this is exp.DType.ENUM for kind in names.parsed.find_all(exp.DataType))
     if not has_cast and not _has_enum(names.scans.values()):
-        return EnumCasts(names.parsed.text, {}, depends_on_values=False)
+        return EnumCasts(names.parsed, {}, depends_on_values=False)
     casts = _Casts(names).found()
     check_field_names(names.parsed, casts.added_to())
     return casts
@@ -129,9 +128,6 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
     Raises:
         QueryError: If the filter is invalid, is not allowed, or is rejected by `with_enum_order`.
     """
-    names = (folded(column.name) for column in columns if "ENUM(" in column.type)
-    if not (any(name in folded(row_filter) for name in names) and _MAY_ORDER.search(row_filter)):
-        return row_filter
     parsed = parse(_FILTER_QUERY + row_filter, dataset.tenant, Quota())
     route = DatasetRoute(
         dataset_id=dataset,
@@ -171,7 +167,7 @@ class _Casts(Inference):
             else:
                 self._unify(list(node.iter_expressions()), is_ordered=True)
         types = {self._span(node): kind.name for node, kind in self._casts.values()}
-        return EnumCasts(self._parsed.text, types, self._depends_on_values)
+        return EnumCasts(self._parsed, types, self._depends_on_values)
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         text = SplicedText(self._parsed, ())

@@ -14,19 +14,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import folded, quoted_text
+from accel_dask.model.names import folded
 from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.inference import Inference, declared_type
+from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
-from accel_dask.sql.lexer.tokens import tokens
-from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders
+from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.tree import Edit, ParsedQuery, called
 from accel_dask.sql.types import DATE, NULL, TIMESTAMP, TIMESTAMPTZ, TIMETZ, UNKNOWN, Kind, Type
 
@@ -43,10 +43,11 @@ _NOT_REWRITTEN: Final = frozenset(
     {*CLOCK_FUNCTIONS, *CLOCK_WORDS, "make_timestamptz", "timezone_hour", "timezone_minute"}
     - {*_NOW, *_LOCAL_NOW}
 )
-_ZONE_WORDS: Final = frozenset([
-    *_NOT_REWRITTEN, *_NOW, *_LOCAL_NOW, "zone", "timezone", "timestamptz", "timetz",
-    "to_timestamp", "time_bucket", "strptime", "try_strptime", "current_setting",
+ZONE_FUNCTIONS: Final = frozenset([
+    *_NOT_REWRITTEN, *_NOW, *_LOCAL_NOW, "timezone", "to_timestamp", "time_bucket", "strptime",
+    "try_strptime",
 ])  # fmt: skip
+"""The functions that can create an instant or read the time zone."""
 _FIELDS: Final = frozenset([
     "century", "day", "dayname", "dayofmonth", "dayofweek", "dayofyear", "decade", "dow", "doy",
     "hour", "isodow", "isoyear", "microsecond", "millisecond", "minute", "month", "monthname",
@@ -75,6 +76,18 @@ _OPAQUE: Final = (exp.Columns, exp.Pivot, exp.Summarize, exp.Lambda, exp.Dot)
 _MOMENT: Final = re.compile(
     r"\d{4}-\d\d?-\d\d?(?:[ T]\d\d?:\d\d(?::\d\d(?:\.\d+)?)?(Z|[+-]\d\d(?::?\d\d)?)?)?"
 )
+_CONVERTED: Final = "timezone({zone}, {0})"
+_FROM_LOCAL: Final = "timezone({zone}, CAST({0} AS TIMESTAMP))"
+
+
+class _Conversion(NamedTuple):
+    """A replacement of a range of the statement. In `template`, `{0}` stands for that range."""
+
+    start: int
+    end: int
+    template: str
+    operand: str = ""
+    """The SQL that `{1}` stands for."""
 
 
 def _has_zone(kind: Type) -> bool:
@@ -91,9 +104,13 @@ def _coarse(kind: Type) -> Type:
     return kind if kind in {DATE, TIMESTAMP, NULL} or _has_zone(kind) else _OTHER
 
 
-def mentions_zones(sql: str) -> bool:
-    """Return whether `sql` has a word that can create an instant or read the time zone."""
-    return any(folded(text.strip('"')) in _ZONE_WORDS for _, text in tokens(sql))
+def _may_use_zone(parsed: ParsedQuery) -> bool:
+    """Return whether the statement itself can create an instant or read the time zone."""
+    return (
+        any(map(parsed.mentions, ZONE_FUNCTIONS))
+        or any(kind.this in _ZONED for kind in parsed.find_all(exp.DataType))
+        or bool(parsed.find_all(exp.AtTimeZone))
+    )
 
 
 def not_in_zone(what: str, zone: str) -> UnsupportedQuery:
@@ -115,15 +132,21 @@ def in_zone(
         UnsupportedQuery: If the statement uses an instant in a way that cannot be rewritten.
     """
     kinds = {*parameters, *(Type.of(column.type) for column in columns)}
-    if not any(map(_has_zone, kinds)) and not mentions_zones(parsed.text):
-        return parsed.text
+    if not any(map(_has_zone, kinds)) and not _may_use_zone(parsed):
+        return SplicedText(parsed, ()).all()
     try:
-        edits = _Rewrite(parsed, zone, columns, parameters).edits()
+        conversions = _Rewrite(parsed, zone, columns, parameters).conversions()
     except RecursionError as error:
         raise not_in_zone("Such a deeply nested statement", zone) from error
-    check_field_names(parsed, edits)
+    changes = [Edit(start=one.start, end=one.end, replacement="") for one in conversions]
+    check_field_names(parsed, changes)
     aliases = [edit for edit in parsed.edits if edit.alias]
-    return apply_edits(parsed.text, [*edits, *aliases, *name_preserving_edits(parsed, edits)])
+    text = SplicedText(parsed, [*aliases, *name_preserving_edits(parsed, changes)])
+    for start, end, template, operand in conversions:
+        sql = Sql(template, text.cut(start, end), operand, zone=string(zone))
+        text.edits[:] = [edit for edit in text.edits if not start <= edit.start < end]
+        text.edits.append(Edit(start=start, end=end, replacement=sql))
+    return text.all()
 
 
 class _Rewrite(Inference):
@@ -148,9 +171,7 @@ class _Rewrite(Inference):
             },
         )
         self._text, self._zone, self._tree = SplicedText(parsed, ()), zone, parsed.tree
-        self._convert = f"timezone({quoted_text(zone)}, "
-        self._wrappers: list[tuple[int, int, str, str]] = []
-        self._replacements: list[Edit] = []
+        self._conversions: list[_Conversion] = []
         self._used: set[str] = set()
         self._columns: dict[str, set[Type]] = {}
         for column in columns:
@@ -162,7 +183,8 @@ class _Rewrite(Inference):
             folded(node.name) for node in self._tree.find_all(exp.Table, exp.TableAlias)
         }
 
-    def edits(self) -> list[Edit]:
+    def conversions(self) -> list[_Conversion]:
+        """Return the conversions. Those of operands precede those of the enclosing expressions."""
         self._kind(self._tree)
         for name in sorted(self._used):
             kinds = {*self._columns.get(name, ()), *map(self._kind, self._aliases.get(name, ()))}
@@ -171,12 +193,7 @@ class _Rewrite(Inference):
                     "has several types" if len(kinds) > 1 else "has a type that cannot be converted"
                 )
                 raise not_in_zone(f"The name {name[:60]}, which {what},", self._zone)
-        # Operands are wrapped before the expressions that contain them.
-        return [
-            *(Edit(start=end, end=end, replacement=text) for _, end, _, text in self._wrappers),
-            *(Edit(start=at, end=at, replacement=text) for at, _, text, _ in self._wrappers[::-1]),
-            *self._replacements,
-        ]
+        return self._conversions
 
     def _kind(self, node: exp.Expr) -> Type:
         return _coarse(self.of(node))
@@ -264,13 +281,11 @@ class _Rewrite(Inference):
         ):
             raise self._refusal(node)
         if kind == TIMESTAMPTZ and value.is_string and self._is_local_string(value):
-            start, end = self._span(node)
-            local = f"{self._convert}CAST({quoted_text(value.name)} AS TIMESTAMP))"
-            self._replacements.append(Edit(start=start, end=end, replacement=local))
+            self._wrap(node, "timezone({zone}, CAST({1} AS TIMESTAMP))", string(value.name))
         elif kind == TIMESTAMPTZ:
             self._to_instant(value)
         elif kind.is_time and self.of(value) == TIMESTAMPTZ:
-            self._wrap(value, self._convert, ")")
+            self._wrap(value)
         return kind.is_time
 
     def _shift(self, node: exp.Add | exp.Sub) -> bool:
@@ -281,8 +296,8 @@ class _Rewrite(Inference):
         if not amount.name.lstrip("-").isdecimal():
             return False
         if unit in _CALENDAR_UNITS:
-            self._wrap(node.this, self._convert, ")")
-            self._wrap(node, self._convert, ")")
+            self._wrap(node.this)
+            self._wrap(node)
         return unit in _CLOCK_UNITS | _CALENDAR_UNITS
 
     def _is_converted(self, node: exp.Expr, value: exp.Expr) -> bool:
@@ -311,7 +326,7 @@ class _Rewrite(Inference):
             part = next(node.iter_expressions())
             name = folded(part.name) if part.is_string or isinstance(part, exp.Var) else ""
         if name in _FIELDS or name in {"date", "strftime"}:
-            self._wrap(instants[0], self._convert, ")")
+            self._wrap(instants[0])
             return True
         return name in {"epoch", "epoch_ms", "epoch_us"}
 
@@ -320,22 +335,20 @@ class _Rewrite(Inference):
             raise self._refusal(node)
         if name in _NOW:
             return TIMESTAMPTZ
-        start, end = self._span(node)
-        local = f"{self._convert}now())"
-        local = f"CAST({local} AS DATE)" if _LOCAL_NOW[name] == DATE else local
-        self._replacements.append(Edit(start=start, end=end, replacement=local))
+        local = "timezone({zone}, now())"
+        self._wrap(node, f"CAST({local} AS DATE)" if _LOCAL_NOW[name] == DATE else local)
         return _LOCAL_NOW[name]
 
     def _truncate(self, node: exp.Expr) -> None:
         written = node.args["unit"]
         unit = folded(written.name) if isinstance(written, exp.Var | exp.Literal) else ""
-        self._wrap(node.this, self._convert, ")")
+        self._wrap(node.this)
         if unit in _CALENDAR_UNITS or unit == "hour":
-            self._wrap(node, self._convert, ")")
+            self._wrap(node)
         elif unit in _CLOCK_UNITS and isinstance(node.this, exp.Column):
             # A local minute can occur twice. For these units, DuckDB keeps the value's offset.
-            column = self._text.text[slice(*self._span(node.this))]
-            self._wrap(node, f"({column} - ({self._convert}{column}) - ", "))")
+            column = self._text.cut(*self._span(node.this))
+            self._wrap(node, "({1} - (timezone({zone}, {1}) - {0}))", column)
         else:
             raise self._refusal(node)
 
@@ -343,7 +356,7 @@ class _Rewrite(Inference):
         """Make DuckDB's implicit conversion of `node` to an instant explicit."""
         kind = self._kind(node)
         if kind in {DATE, TIMESTAMP} or (node.is_string and self._is_local_string(node)):
-            self._wrap(node, f"{self._convert}CAST(", " AS TIMESTAMP))")
+            self._wrap(node, _FROM_LOCAL)
         elif kind == _OTHER and not node.is_string:
             raise self._refusal(node.parent or node)
 
@@ -353,10 +366,10 @@ class _Rewrite(Inference):
             raise self._refusal(node)
         return moment[1] is None
 
-    def _wrap(self, node: exp.Expr, before: str, after: str) -> None:
+    def _wrap(self, node: exp.Expr, template: str = _CONVERTED, operand: str = "") -> None:
         while isinstance(node, exp.Paren):
             node = node.this
-        self._wrappers.append((*self._span(node), before, after))
+        self._conversions.append(_Conversion(*self._span(node), template, operand))
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         span = self._text.span(node)

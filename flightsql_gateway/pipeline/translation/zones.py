@@ -12,13 +12,16 @@ from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql import types
 from accel_dask.sql.frontends.duckdb.lazy import Statement
-from accel_dask.sql.rewrites.session_zone import in_zone, mentions_zones, not_in_zone
+from accel_dask.sql.lexer.tokens import tokens
+from accel_dask.sql.rewrites.session_zone import ZONE_FUNCTIONS, in_zone, not_in_zone
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import TranslationContext
+
+_ZONE_WORDS = ZONE_FUNCTIONS | {"current_setting", "timestamptz", "timetz", "zone"}
 
 
 def with_zone(
@@ -37,7 +40,9 @@ def with_zone(
     """
     parameters = _parameter_kinds(query.parameters)
     if flavor_of(query) is not None:
-        if system_statement(query) or mentions_zones(query.sql) or types.TIMESTAMPTZ in parameters:
+        # Only the catalog process parses such a statement, so there is no tree.
+        uses_zone = any(folded(text.strip('"')) in _ZONE_WORDS for _, text in tokens(query.sql))
+        if system_statement(query) or uses_zone or types.TIMESTAMPTZ in parameters:
             raise not_in_zone(
                 "A catalog query that involves timestamps or time zone settings", zone
             )
