@@ -1,0 +1,91 @@
+"""Tests that a statement is parsed at most once on its way from the client's text to a plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pytest
+from planner_spread_world import ACME
+from planning_gateway import ADMIN, PlanningGateway, planning_gateway
+
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
+from accel_dask.model.principal import Principal
+from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.mysql import translator as mysql
+from accel_dask.sql.frontends.postgres.syntax import tokens as postgres
+
+ROLLUPS: Final = {"sales": ["daily: sold, region, store, product; count(*), sum(price)"]}
+GRANTS: Final = {
+    "policy": Grant(table="sales", where="region = claim('region')"),
+    "mask": Grant(table="sales", masks=(Mask(column="store", expression="store % 2"),)),
+    "view": Grant(table="eastern", where="store > 0"),
+}
+ACCESS: Final = TenantAccess.of(
+    [Role(tenant=ACME, name=name, grants=(grant,)) for name, grant in GRANTS.items()],
+    [SqlView(tenant=ACME, name="eastern", sql="SELECT * FROM sales WHERE region = 'east'")],
+)
+USERS: Final = {
+    "none": ADMIN,
+    **{
+        role: Principal(user="ann", tenant=ACME, roles=(role,), claims=(("region", ("east",)),))
+        for role in GRANTS
+    },
+}
+TILE: Final = "SELECT store, sum(price) AS {alias} FROM {table} WHERE {conditions} GROUP BY store"
+CONDITIONS: Final = {
+    "period": "sold >= DATE '2024-01-{day}'",
+    "filters": "sold >= DATE '2024-01-{day}' AND store IN (1, {day}) AND product <> {day}",
+    "clock": "sold >= current_date - INTERVAL '30' DAY AND store IN (1, {day})",
+    "barrier": "sold >= DATE '2024-01-{day}' AND product * product > {day}",
+}
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["one host", "two hosts"])
+def gateway(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
+    with planning_gateway(request.param, ROLLUPS, ACCESS) as found:
+        yield found
+
+
+@pytest.fixture
+def parsed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Record the input of the three parsers."""
+    inputs: list[str] = []
+
+    def record(owner: object, name: str, position: int) -> None:
+        original = getattr(owner, name)
+
+        def recording(*arguments: Any) -> object:
+            inputs.append(arguments[position])
+            return original(*arguments)
+
+        monkeypatch.setattr(owner, name, recording)
+
+    record(Parser, "parse", -1)
+    record(mysql, "parse", 0)
+    record(postgres, "_tokenize", 0)
+    return inputs
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+@pytest.mark.parametrize("role", USERS)
+def test_statement_is_parsed_at_most_once(
+    gateway: PlanningGateway, parsed: list[str], dialect: str, role: str
+) -> None:
+    table = "eastern" if role == "view" else "sales"
+    for name, conditions in CONDITIONS.items():
+
+        def plan(number: int, day: int, conditions: str = conditions, name: str = name) -> str:
+            alias = f"{role}_{dialect}_{name}_{number}"
+            sql = TILE.format(alias=alias, table=table, conditions=conditions.format(day=day))
+            parsed.clear()
+            gateway.plan(sql, dialect, USERS[role])
+            return alias
+
+        # The first statement of its kind also compiles the syntax that the rewrites add.
+        alias = plan(1, 11)
+        assert sum(alias in text for text in parsed) == 1, parsed
+        alias = plan(2, 12)
+        assert [alias in text for text in parsed] == [True], parsed
+        plan(2, 13)
+        assert not parsed
