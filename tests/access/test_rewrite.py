@@ -327,6 +327,26 @@ def test_merged_statement_passes_the_gate(
     assert database.sql(sql).fetchall()
 
 
+@pytest.mark.parametrize(
+    ("statement", "grant", "lists_labels"),
+    [
+        ("FROM orders WHERE kind > 'a'", on_orders(masks=NO_EMAIL), True),
+        ("FROM orders WHERE kind = 'a'", on_orders(masks=NO_EMAIL), False),
+        ("FROM orders", on_orders(where="kind > 'a'"), True),
+        ("FROM orders", on_orders(where="kind = claim('kind')"), True),
+        ("FROM orders", on_orders(where=EU), False),
+        ("FROM ordered", Grant(table="ordered"), True),
+    ],
+)
+def test_rewrite_reports_whether_it_depends_on_labels(
+    statement: str, grant: Grant, lists_labels: bool
+) -> None:
+    access = definitions(grant, ordered="SELECT id FROM orders WHERE kind > 'a'")
+    schema = FullSchema(ACME, access, dataset_columns()).restricted_to(access.roles)
+    parsed = parse_definition(statement, ACME)
+    assert rewrite(parsed, [schema.lookup(parsed.tables[0])]).lists_labels is lists_labels
+
+
 def test_cte_cannot_read_a_column_of_the_select_that_uses_it(
     database: duckdb.DuckDBPyConnection,
 ) -> None:

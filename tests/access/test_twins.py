@@ -226,6 +226,8 @@ def test_every_module_that_edits_sql_is_listed() -> None:
     assert editing - {name.partition(":")[0] for name in REWRITES} == {
         "frontends/duckdb/parse",
         "frontends/duckdb/parameters",
+        "frontends/duckdb/policies",
+        "frontends/duckdb/source",
         "printers/duckdb",
     }
 
