@@ -38,7 +38,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.rewrites.clock import is_clock_call
-from accel_dask.sql.tree import Values, called
+from accel_dask.sql.tree import LEAVES, Values, called
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
@@ -85,6 +85,7 @@ _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ,
 )  # fmt: skip
 _MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
+_ALWAYS_ALLOWED: Final = LEAVES | {exp.Alias, exp.Paren, exp.Cast, exp.DataType, exp.Ordered}
 _NANOSECONDS: Final = Type.of("TIMESTAMP_NS")
 _NATIVE_TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
 """The types that date functions accept directly. Other types need a cast, which could overflow."""
@@ -204,7 +205,8 @@ class Conditions:
         the filters. Such an expression can run earlier if a condition refers to it. In that case,
         the condition itself does not count as leakproof, so the result is False anyway.
         """
-        return self._bindings.is_complete and all(map(self._allows, self._names.parsed.nodes))
+        nodes = (node for node in self._names.parsed.nodes if type(node) not in _ALWAYS_ALLOWED)
+        return self._bindings.is_complete and all(map(self._allows, nodes))
 
     def _allows(self, node: exp.Expr) -> bool:
         match node:

@@ -229,7 +229,7 @@ def _spliced(
             start = last
         return [*parts, sql[start - offset : end - offset]]
     parts, taken = [], 0
-    for part in sql.parts:
+    for part in filter(None, sql.parts):
         following = offset + len(part)
         inner = []
         while taken < len(replacements) and replacements[taken][0] < following:
@@ -242,8 +242,10 @@ def _spliced(
             else:
                 inner.append(replacements[taken])
             taken += 1
-        stop = min(end, following, *[first for first, _, _ in replacements[taken : taken + 1]])
-        if max(start, offset) < stop:
+        stop = min(end, following, replacements[taken][0] if taken < len(replacements) else end)
+        if start <= offset and stop == following and not inner:
+            parts.append(part)
+        elif max(start, offset) < stop:
             parts += _spliced(part, offset, max(start, offset), stop, inner)
         offset = following
     parts += [replacement for _, _, replacement in replacements[taken:]]

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Final, NamedTuple, TypeVar
+from functools import cache, cached_property
+from typing import Any, Final, NamedTuple, TypeVar
 
 from sqlglot import exp
 
@@ -40,6 +40,8 @@ The keyword there is SELECT, or FROM if the query uses DuckDB's FROM-first synta
 HAS_COMMA: Final = "has_comma"
 """The `meta` key that marks the last FROM or JOIN node of a SELECT if a comma follows it."""
 
+LEAVES: Final = frozenset([exp.Identifier, exp.Literal])
+"""The most common types of nodes that have no children."""
 _NEVER_CALLS: Final = frozenset([exp.Alias, exp.Column, exp.Identifier, exp.Literal])
 
 
@@ -194,12 +196,24 @@ class ParsedQuery:
 
     def find_all(self, *kinds: type[_T]) -> list[_T]:
         """Return the `nodes` that are instances of one of `kinds`."""
-        found = {kind for kind in self._kinds if issubclass(kind, kinds)}
-        return [node for node in self.nodes if type(node) in found] if found else []  # type: ignore[misc]
+        index = self._by_type
+        found = _subclasses(kinds).intersection(index)
+        if len(found) > 1:
+            return [node for node in self.nodes if type(node) in found]  # type: ignore[misc]
+        return [*index[next(iter(found))]] if found else []
 
     @cached_property
-    def _kinds(self) -> set[type]:
-        return set(map(type, self.nodes))
+    def _by_type(self) -> dict[type, list[Any]]:
+        index: dict[type, list[Any]] = defaultdict(list)
+        for node in self.nodes:
+            index[type(node)].append(node)
+        return index
+
+
+@cache
+def _subclasses(kinds: tuple[type, ...]) -> frozenset[type]:
+    """Return `kinds` and all their subclasses."""
+    return frozenset(kinds).union(*[_subclasses(tuple(kind.__subclasses__())) for kind in kinds])
 
 
 Values = Sequence[str]

@@ -96,10 +96,17 @@ class ConditionScanner:
     def __init__(self, lexicon: Lexicon, disjunctions: Sequence[str]) -> None:
         """Compile the rules. `disjunctions` are the connectives other than AND, in lower case."""
         self._disjunctions = frozenset(disjunctions)
+        words = {*_OTHER_CLAUSES, *_CONDITION_WORDS, *disjunctions, "case", "end"}
+        keyword = rf"(?i:{'|'.join(sorted(filter(str.isalpha, words)))})(?!{NAME_CHARACTER})"
+        name = rf"(?!\$){NAME_CHARACTER}++"
+        # Skip everything that cannot matter, so that Python code runs only for the other tokens.
         # A word after a dot or after AS is a name, even if it is spelled like a keyword.
+        skipped = (
+            rf"[ ,=<>\0]++|[0-9]++\.|(?:(?i:as\s|distinct\s++(?=from\b))\s*+|\.\s*+){name}"
+            rf"|(?!{keyword}){name}|(?=['\"`])(?:{lexicon.kept.replace('tag', 'skipped')})"
+        )
         self._token = re.compile(
-            rf"[0-9]++\.|(?:(?i:as\s|distinct\s++(?=from\b))\s*+|\.\s*+)?(?!\$){NAME_CHARACTER}++"
-            rf"|[()\[\]{{}}?;]|(?=['\"`$])(?:{lexicon.kept}|.)|--|/\*|#|\|\||&&",
+            rf"(?>(?:{skipped})*)(?P<token>{name}|(?=\$)(?:{lexicon.kept})|--|/\*|\|\||&&|.|\Z)",
             re.DOTALL | re.ASCII,
         )
 
@@ -111,30 +118,32 @@ class ConditionScanner:
         level = _Level("", is_eligible=True, allows_subqueries=True)
         outer: list[_Level] = []
         for token in self._token.finditer(code, 0, end):
-            word = token[0].lower()
-            if word == level.closer:
+            word = token["token"].lower()
+            if word == level.closer and outer:
                 operands, is_conjunction = level.operands, not (level.is_query or level.has_or)
-                found += level.end_condition(token.start())
+                found += level.end_condition(token.start("token"))
                 if operands and is_conjunction and len(outer) <= _MAX_DEPTH:
                     result.groups[operands[0][0] - 1, token.end()] = operands
                 level = outer.pop()
             elif word in _AMBIGUOUS:
                 return None
-            elif word == "?" or (word[0] == "$" and word[1:].isdecimal() and len(word) < 7):
-                parameters[token.start()] = len(parameters) if word == "?" else int(word[1:]) - 1
+            elif word == "?" or (word[:1] == "$" and word[1:].isdecimal() and len(word) < 7):
+                parameters[token.start("token")] = (
+                    len(parameters) if word == "?" else int(word[1:]) - 1
+                )
             elif word in _CLOSERS:
                 outer.append(level)
                 start = token.end() if word == "(" and level.start is not None else None
                 is_eligible = level.allows_subqueries
                 level = _Level(_CLOSERS[word], is_eligible, is_eligible, start)
             elif word in _OTHER_CLAUSES:
-                found += level.end_condition(token.start())
+                found += level.end_condition(token.start("token"))
                 level.is_query, level.allows_subqueries = True, False
                 result.selects += word == "select"
                 for one in outer:
-                    one.last_subquery = token.start()
+                    one.last_subquery = token.start("token")
             elif word in _CONDITION_WORDS or word in self._disjunctions:
-                result.froms += [token.start()] * (word == "from" and level.is_query)
+                result.froms += [token.start("token")] * (word == "from" and level.is_query)
                 self._advance(level, word, token)
         found += level.end_condition(end)
         return None if outer else result
@@ -150,4 +159,4 @@ class ConditionScanner:
             level.betweens -= 1
         elif (word == "and" or word in self._disjunctions) and level.start is not None:
             level.has_or |= word != "and"
-            level.end_operand(token.start(), token.end())
+            level.end_operand(token.start("token"), token.end())

@@ -4,12 +4,15 @@ The result is the same as that of parsing the text. Nodes of a statement that wa
 copied, names and literals become leaves, and the syntax between them is a compiled pattern.
 """
 
+# ruff: noqa: SLF001 - nodes are created without sqlglot's constructor
+
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.names import folded
@@ -19,12 +22,13 @@ from accel_dask.sql.frontends.duckdb.lexemes import check_name
 from accel_dask.sql.frontends.duckdb.patterns import Pattern, Position, Role, compiled, role_of
 from accel_dask.sql.lexer.rules import unquoted
 from accel_dask.sql.subtrees import Subtree
-from accel_dask.sql.tree import KEYWORD, SPAN, Omitted
+from accel_dask.sql.tree import KEYWORD, LEAVES, SPAN, Omitted
 
 _ATOMS: Final[dict[type, Role]] = {Name: Role.NAME, String: Role.STRING, Number: Role.NUMBER}
 _EXPRESSIONS: Final = frozenset(
     [Role.STRING, Role.NUMBER, Role.OPERAND, Role.PREDICATE, Role.CONDITION]
 )
+_NEW: Final = object.__new__
 _FREE_LENGTH: Final = 2000
 """The number of characters that can be compiled in vain for a part of any length."""
 
@@ -49,19 +53,20 @@ class _Flat:
         self.wasted = 0
         """The total length of the parts that were compiled, but formed no node."""
 
-    def add(self, parts: Sequence[str]) -> _Flat:
-        """Append `parts`, with a placeholder for each one that is a node or a list by itself."""
-        for part in parts:
+    def add(self, outer: Sequence[str]) -> _Flat:
+        """Append parts, with a placeholder for each one that is a node or a list by itself."""
+        for part in filter(None, outer):
             if not isinstance(part, Composed):
-                if part:
-                    self.syntax.append(part)
-                    self.length += len(part)
+                self.syntax.append(part)
+                self.length += len(part)
             elif role := _role(part):
                 self._add_value(role, part)
-            elif isinstance(part, Items):
+            elif type(part) is Items:
                 self._add_value(Role.LIST, [_Flat().add([item]) for item in part.parts[::2]])
+            elif len(parts := part.parts) == 1 and isinstance(parts[0], Composed):
+                self.add(parts)
             else:
-                inner = _Flat().add(part.parts)
+                inner = _Flat().add(parts)
                 is_query = part[:5].lower() in {"selec", "with "}
                 position = Position.QUERY if is_query else Position.EXPRESSION
                 # Compiling every prefix of a long chain of joins would take quadratic time.
@@ -91,6 +96,8 @@ class _Flat:
         while True:
             found = compiled(position, tuple(flat.syntax), flat.length)
             if isinstance(found, Pattern):
+                if not found.lists:
+                    return _Unit(found, flat.values, self)
                 values = list(flat.values)
                 for number, inner in found.lists.items():
                     values[number] = _items(values[number], inner)
@@ -127,7 +134,7 @@ def _role(part: Composed) -> Role | None:
     return role_of(part.origin[1], part) if isinstance(part, Subtree) else _ATOMS.get(type(part))
 
 
-class _Unit(NamedTuple):
+class _Unit(Struct, frozen=True):
     """A pattern with the values of its placeholders."""
 
     pattern: Pattern
@@ -202,17 +209,15 @@ class _Builder:
         self._length += len(sql)
 
     def _unit(self, pattern: Pattern, values: Sequence[_Value]) -> exp.Expr:
-        position, children = pattern.start, []
-        ends, shifts = [], [self._length - position]
-        for (start, end), value in zip(pattern.placeholders, values, strict=True):
-            self._print(pattern.text[position:start])
-            children.append(self.build(value))
-            ends.append(position := end)
+        given, shifts = {}, [self._length - pattern.start]
+        for (before, node, end), value in zip(pattern.placeholders, values, strict=True):
+            self.pieces.append(before)
+            self._length += len(before)
+            given[node] = self.build(value)
             shifts.append(self._length - end)
-        self._print(pattern.text[position:])
+        self._print(pattern.last)
         self.omitted.add(pattern.omitted)
-        given = {node: children[number] for node, number in pattern.nodes.items()}
-        return given.get(id(pattern.root)) or copied(pattern.root, ends, shifts, given)
+        return given.get(id(pattern.root)) or copied(pattern.root, pattern.ends, shifts, given)
 
 
 def _leaf(atom: Atom, start: int) -> exp.Expr:
@@ -224,7 +229,7 @@ def _leaf(atom: Atom, start: int) -> exp.Expr:
         node = exp.Literal(this=unquoted(atom), is_string=True)
     else:
         node = exp.Literal(this=atom.parts[0], is_string=False)
-    node._meta = {SPAN: (start, start + len(atom)), "start": start}  # noqa: SLF001
+    node._meta = {SPAN: (start, start + len(atom)), "start": start}
     return node
 
 
@@ -236,31 +241,46 @@ def copied(
     An item of a list can be replaced with a list of nodes. An offset moves by `shifts[n]` if `n` of
     the `ends` are at or before it.
     """
-    new = type(node)()
+    kind = type(node)
+    new = _NEW(kind)  # sqlglot's constructor and `copy` take several times as long.
+    new.parent = new.arg_key = new.index = new.comments = new._type = new._hash = None
     new.args = arguments = node.args.copy()
-    for key, value in arguments.items():
-        if isinstance(value, exp.Expr):
-            child = arguments[key] = given.get(id(value)) or copied(value, ends, shifts, given)
-            child.parent, child.arg_key = new, key
-        elif type(value) is list:
-            items = arguments[key] = []
-            for item in value:
-                if not isinstance(item, exp.Expr):
-                    items.append(item)
-                    continue
-                found = given[id(item)] if id(item) in given else copied(item, ends, shifts, given)
-                for child in found if type(found) is list else [found]:
-                    child.parent, child.arg_key, child.index = new, key, len(items)
-                    items.append(child)
-    if node._meta:  # noqa: SLF001
-        new._meta = meta = node._meta.copy()  # noqa: SLF001
-        if span := meta.get(SPAN):
-            start, end = span
-            meta[SPAN] = (
-                start + shifts[bisect_right(ends, start)],
-                end + shifts[bisect_right(ends, end)],
-            )
-        if KEYWORD in meta:
-            meta[KEYWORD] += shifts[bisect_right(ends, meta[KEYWORD])]
-        meta.pop(CTE, None)
+    if kind not in LEAVES:
+        for key, value in arguments.items():
+            if isinstance(value, exp.Expr):
+                child = arguments[key] = given.get(id(value)) or copied(value, ends, shifts, given)
+                child.parent = new
+                child.arg_key = key
+            elif type(value) is list:
+                arguments[key] = _copied_list(new, key, value, ends, shifts, given)
+    meta = node._meta
+    if meta and SPAN in meta:
+        start, end = meta[SPAN]
+        start += shifts[bisect_right(ends, start)]
+        meta = {**meta, SPAN: (start, end + shifts[bisect_right(ends, end)])}
+    elif meta:
+        meta = {key: value for key, value in meta.items() if key != CTE}
+    if kind is exp.Select and meta and KEYWORD in meta:
+        meta[KEYWORD] += shifts[bisect_right(ends, meta[KEYWORD])]
+    new._meta = meta or None
     return new
+
+
+def _copied_list(
+    parent: exp.Expr,
+    key: str,
+    items: list[Any],
+    ends: Sequence[int],
+    shifts: Sequence[int],
+    given: Mapping[int, Any],
+) -> list[Any]:
+    copies = []
+    for item in items:
+        if not isinstance(item, exp.Expr):
+            copies.append(item)
+            continue
+        found = given[id(item)] if id(item) in given else copied(item, ends, shifts, given)
+        for child in found if type(found) is list else [found]:
+            child.parent, child.arg_key, child.index = parent, key, len(copies)
+            copies.append(child)
+    return copies

@@ -203,7 +203,9 @@ def _largest_constant(node: exp.Expr) -> exp.Expr:
     while (parent := node.parent) is not None:
         if parent.arg_key == "ifs":  # the branch of a CASE is not an expression
             parent = parent.parent or parent
-        operands = operands_of(parent) or ()
+        # A comparison with a column is by far the most common case.
+        is_compared = isinstance(parent, _COMPARISONS) and type(parent.this) is exp.Column
+        operands = () if is_compared else operands_of(parent) or ()
         others = [operand for operand in operands if operand is not node]
         if len(others) == len(operands) or not all(is_constant(x, with_clock=True) for x in others):
             break

@@ -13,8 +13,9 @@ import re
 from collections.abc import Iterator, Sequence
 from enum import Enum, IntEnum, auto
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
@@ -53,18 +54,17 @@ class Position(Enum):
 Syntax = tuple[str | Role, ...]
 
 
-class Pattern(NamedTuple):
-    """A compiled pattern. The spans of its nodes refer to `text`."""
+class Pattern(Struct, frozen=True):
+    """A compiled pattern. Its offsets refer to the text that was parsed for it."""
 
-    text: str
     start: int
-    """The offset at which the pattern starts in `text`."""
     root: exp.Expr
     role: Role | None
-    placeholders: Sequence[tuple[int, int]]
-    """The span of each placeholder."""
-    nodes: dict[int, int]
-    """The index of each placeholder, by the ID of its sample's node."""
+    placeholders: Sequence[tuple[str, int, int]]
+    """For each placeholder, the SQL before it, the ID of its sample's node, and its end."""
+    ends: Sequence[int]
+    last: str
+    """The SQL after the last placeholder."""
     lists: dict[int, Position]
     """The position of the items, by the index of each placeholder for a list."""
     omitted: Omitted
@@ -150,7 +150,7 @@ def _compile(position: Position, syntax: Syntax) -> Pattern | frozenset[int]:
     starts = {one.start: at for one, at in zip(source.lexemes, source.starts, strict=True)}
     spans = [(at := starts.get(start, -1), at + end - start) for _, start, end in samples]
     by_span = {(type(node), node.meta_get(SPAN)): node for node in source.nodes}
-    nodes, lists = {}, {}
+    nodes, lists = [], {}
     for number, ((role, _, _), span) in enumerate(zip(samples, spans, strict=True)):
         node = by_span.get((_SAMPLES[role][1], span))
         if node is None or not _is_replaceable(node, role, source):
@@ -158,10 +158,16 @@ def _compile(position: Position, syntax: Syntax) -> Pattern | frozenset[int]:
             continue
         if role is Role.LIST:
             node, lists[number] = _list_item(node)
-        nodes[id(node)] = number
-    start = len(position.value)
-    whole = role_of(root, source.text[start:]) if id(root) not in nodes else None
-    return rejected or Pattern(source.text, start, root, whole, spans, nodes, lists, omitted)
+        nodes.append(id(node))
+    if rejected:
+        return rejected
+    text, start, ends = source.text, len(position.value), [end for _, end in spans]
+    pieces = [
+        text[a:b] for a, b in zip([start, *ends], [*[at for at, _ in spans], None], strict=True)
+    ]
+    whole = role_of(root, text[start:]) if id(root) not in nodes else None
+    placeholders = list(zip(pieces, nodes, ends, strict=False))
+    return Pattern(start, root, whole, placeholders, ends, pieces[-1], lists, omitted)
 
 
 _short, _long = lru_cache(maxsize=4096)(_compile), lru_cache(maxsize=32)(_compile)

@@ -22,7 +22,7 @@ from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
 from accel_dask.sql.frontends.duckdb.statement import nodes_of, parse_statement
 from accel_dask.sql.functions.table import CLOCK_WORDS, SIZED
-from accel_dask.sql.tree import CATALOG, SPAN, Edit, Omitted, ParameterMark, called
+from accel_dask.sql.tree import CATALOG, LEAVES, SPAN, Edit, Omitted, ParameterMark, called
 
 SESSION_CALLS: Final = frozenset(
     ["current_catalog", "current_database", "current_schema", "current_user", "session_user"]
@@ -115,6 +115,9 @@ class Source(Tokens):
         super().__init__(sql)
         self.tree: Final = parse_statement(sql, self._tokens, self.lexemes, self._spans)
         self.nodes: Final = nodes_of(self.tree)
+        for node in self.nodes:  # Most arguments are None, which slows every copy and traversal.
+            if type(node) not in LEAVES:
+                node.args = {key: value for key, value in node.args.items() if value is not None}
         self._at: Final = {lexeme.start: index for index, lexeme in enumerate(self.lexemes)}
         self._names: Final = [n for n in self.nodes if isinstance(n, exp.Identifier | exp.Star)]
         for name in self._names:

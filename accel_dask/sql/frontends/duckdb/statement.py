@@ -20,7 +20,7 @@ from accel_dask.sql.frontends.duckdb.lexemes import position
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
 from accel_dask.sql.frontends.duckdb.sized_calls import check_lambda, check_sized_call, is_generated
-from accel_dask.sql.tree import IS_PLUS
+from accel_dask.sql.tree import IS_PLUS, LEAVES
 
 MAX_IN_LIST: Final = 10_000
 MAX_TREE_DEPTH: Final = 600
@@ -338,6 +338,8 @@ def nodes_of(tree: exp.Expr) -> tuple[exp.Expr, ...]:
     for _ in range(MAX_TREE_DEPTH + 1):
         level, first = nodes[first:], len(nodes)
         for node in level:
+            if type(node) in LEAVES:
+                continue
             for value in node.args.values():
                 if isinstance(value, exp.Expr):
                     nodes.append(value)

@@ -45,6 +45,8 @@ _FRAME_WORDS: Final = (
     "rows", "range", "groups", "between", "and", "unbounded", "preceding", "following",
     "current row", "exclude", "group", "ties", "no others",
 )  # fmt: skip
+_AFTER_EXPRESSION: Final = frozenset([",", ")", "as", "from", "group", "order", "limit"])
+"""Common tokens that cannot continue an expression."""
 _INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 _LONG_TYPES: Final = ("double precision", "character varying")
 QUERY_WORDS: Final = ("select", "with", "values", "table")
@@ -116,7 +118,9 @@ class ExpressionParser:
 
     def _precedence(self) -> int:
         tokens = self._tokens
-        words = tokens.key(), tokens.key(1)
+        if (word := tokens.key()) in _AFTER_EXPRESSION:
+            return 0
+        words = word, tokens.key(1)
         if words == ("at", "time"):
             return _ZONE
         is_operator = tokens.peek().kind is Kind.OPERATOR or words == ("operator", "(")
@@ -186,6 +190,12 @@ class ExpressionParser:
 
     def _prefixed(self) -> Expression:
         tokens = self._tokens
+        if (
+            tokens.key(1) in _AFTER_EXPRESSION
+            and tokens.has_name
+            and tokens.key() not in _WITHOUT_PARENTHESES
+        ):
+            return Name((tokens.next(),))  # the most common case
         if tokens.take("not"):
             return Operation("not", (self.expression(_NOT),))
         if tokens.peek().kind is not Kind.OPERATOR:

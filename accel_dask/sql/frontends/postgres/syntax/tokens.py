@@ -77,17 +77,20 @@ _REWRITES: Final = {
 _NO_KEYS: Final = (Kind.STRING, Kind.QUOTED)
 _KINDS: Final = {kind.value: kind for kind in Kind}
 _END: Final = Token(Kind.END, "")
+_MAX_AHEAD: Final = 8
 
 
 def _tokenize(sql: str) -> Iterator[tuple[int, Token]]:
     """Yield each token with its offset in `sql`."""
     at = 0
     while at < len(sql):
-        found = _TOKEN.match(sql, at)
+        found = _TOKEN.match(sql, at := at + (sql[at] == " " and at + 1 < len(sql)))
         if found is None or found.lastgroup is None:
             raise State.SYNTAX_ERROR.error(f'syntax error at or near "{sql[at : at + 20]}"')
         text, at = found[found.lastgroup], found.end()
         match found.lastgroup:
+            case "word" | "mark" | "number" | "parameter" as group:
+                yield found.start(), Token(_KINDS[group], folded(text))
             case "space":
                 pass
             case "comment":
@@ -110,13 +113,9 @@ def _tokenize(sql: str) -> Iterator[tuple[int, Token]]:
 
 
 def _token(group: str, text: str) -> Token:
-    match group:
-        case "escaped":
-            return Token(Kind.STRING, _ESCAPE.sub(_unescaped, text[1:-1]))
-        case "string" | "quoted":
-            return Token(_KINDS[group], unquoted(text))
-        case _:
-            return Token(_KINDS[group], folded(text))
+    if group == "escaped":
+        return Token(Kind.STRING, _ESCAPE.sub(_unescaped, text[1:-1]))
+    return Token(_KINDS[group], unquoted(text))
 
 
 def _unescaped(found: re.Match[str]) -> str:
@@ -144,7 +143,8 @@ class Tokens:
 
     def __init__(self, sql: str) -> None:
         located = list(_tokenize(sql))
-        self._tokens = [token for _, token in located]
+        # The padding lets the parser look beyond the end.
+        self._tokens = [token for _, token in located] + [_END] * _MAX_AHEAD
         self._offsets = [*(offset for offset, _ in located), len(sql)]
         self._keys = ["" if kind in _NO_KEYS else text for kind, text in self._tokens]
         self.at = 0
@@ -159,16 +159,14 @@ class Tokens:
         return [token.text for token in self._tokens if token.kind is kind]
 
     def peek(self, ahead: int = 0) -> Token:
-        at = self.at + ahead
-        return self._tokens[at] if at < len(self._tokens) else _END
+        return self._tokens[self.at + ahead]
 
     def key(self, ahead: int = 0) -> str:
         """Return the text of an upcoming token, without consuming the token.
 
         `ahead` is the number of tokens to skip. The result is "" for a string or a quoted name.
         """
-        at = self.at + ahead
-        return self._keys[at] if at < len(self._keys) else ""
+        return self._keys[self.at + ahead]
 
     def next(self, *kinds: Kind) -> str:
         """Consume the next token and return its text.
@@ -187,9 +185,8 @@ class Tokens:
         The phrases are tried in order. A phrase can have several words, such as `group by`. Return
         "" if no phrase matches.
         """
-        at, keys = self.at, self._keys
-        for phrase, words in _by_first_word(phrases).get(keys[at], ()) if at < len(keys) else ():
-            if keys[at : at + len(words)] == words:
+        for phrase, words in _by_first_word(phrases).get(self._keys[self.at], ()):
+            if self._keys[self.at : self.at + len(words)] == words:
                 self.at += len(words)
                 return phrase
         return ""

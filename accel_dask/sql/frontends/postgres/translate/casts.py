@@ -6,6 +6,7 @@ import datetime as dt
 import zoneinfo
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from itertools import chain, combinations, product
 from typing import Final
 
 from msgspec.structs import replace
@@ -37,6 +38,13 @@ _PROMOTIONS: Final = (
     (types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ),
 )
 """Sequences of types. Each type converts implicitly to any later type in its sequence."""
+_IMPLICIT: Final = frozenset(
+    (source.name, to.name)
+    for source, to in chain(
+        product((*types.INTEGERS, *types.OIDS), types.OIDS),
+        *(combinations(sequence, 2) for sequence in _PROMOTIONS),
+    )
+)
 _EXACT: Final = (*types.INTEGERS, types.NUMERIC)
 _DOCUMENTS: Final = (types.JSON, types.JSONB)
 _DOUBLE_DIGITS: Final = 15
@@ -59,15 +67,11 @@ _INTERVAL_TEXT: Final = (
 
 def is_implicit(source: PgType, to: PgType) -> bool:
     """Return whether PostgreSQL implicitly converts `source` to `to`."""
-    if source in (to, types.UNKNOWN) or source.category == to.category == "S":
+    if source.name in (to.name, types.UNKNOWN.name) or source.category == to.category == "S":
         return True
     if source.element and to.element:
         return is_implicit(source.element, to.element)
-    if to in types.OIDS:
-        return source in (*types.INTEGERS, *types.OIDS)
-    return any(
-        to in sequence[sequence.index(source) :] for sequence in _PROMOTIONS if source in sequence
-    )
+    return (source.name, to.name) in _IMPLICIT
 
 
 def common_type(kinds: Iterable[PgType]) -> PgType:

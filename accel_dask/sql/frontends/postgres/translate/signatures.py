@@ -135,6 +135,9 @@ def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value
             + _remedy(name, candidates)
         )
 
+    if len(fitting) == 1:
+        return fitting[0]
+
     def rank(signature: Signature) -> tuple[bool, int, int]:
         pairs = list(zip(signature.parameters, kinds, strict=True))
         # An untyped operand of an operator is first assumed to have the type of the other operand.
