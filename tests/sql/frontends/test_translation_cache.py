@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import mysql_cases
@@ -272,6 +273,48 @@ def test_recurring_predicates_skip_the_rules(
             monkeypatch.setattr(translator, "_translate_predicate", None)
         sql = f"SELECT i FROM u WHERE {condition.format(day)}"
         assert_same_in_postgres(translator, sql, postgres_context())
+
+
+@pytest.mark.parametrize("collation", ["utf8mb4_bin", "utf8mb4_0900_ai_ci"])
+def test_mysql_computed_operands(collation: str) -> None:
+    rng, translator = random.Random(10), MySqlTranslator()
+    values = {
+        "n": ["1", "2", "30", "0", "1.5", "1e1", "20250101", "9999999"],
+        "s": ["Ab", "B", "b", "2025", "", "é", "it''s"],
+        "d": ["2025-03-31", "2024-02-29", "2025-03-30 02:30:00.5", "2025-02-29", "0000-00-00"],
+    }
+    conditions = (
+        "ts BETWEEN CURDATE() - INTERVAL {n} MONTH AND NOW()", "DATE(ts) IN (CURDATE(), '{d}')",
+        "d > CURDATE() - {n}", "d <= LAST_DAY(ADDDATE('{d}', {n}))", "-{n} < n / 3",
+        "d >= DATE_FORMAT(NOW() - INTERVAL {n} DAY, '%Y-%m-01')", "i > INSTR('{s}', '{s}')",
+        "id > UNIX_TIMESTAMP() - {n} OR YEAR(d) = {n}", "LEFT(s, {n}) IN ('{s}', '{s}')",
+        "LOWER(s) >= '{s}'", "s = UPPER('{s}')", "(i IN ({n}, {n})) = k",
+    )  # fmt: skip
+    for condition in conditions:
+        for day in range(1, 16):
+            where = re.sub(r"\{(.)\}", lambda found: rng.choice(values[found[1]]), condition)
+            now = partial(dt.datetime.fromisoformat, f"2026-01-{day:02} 10:00:{day:02}")
+            context = mysql_context(variable=lambda _: collation, now=now)
+            assert_same_in_mysql(translator, f"SELECT i FROM u WHERE {where}", context)
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "DATE(ts) >= DATE_SUB(CURDATE(), INTERVAL {0} DAY) AND ts < NOW() AND i > -{0}",
+        "d BETWEEN STR_TO_DATE('{0}.1.2025', '%d.%m.%Y') AND '2025-02-{0}' AND s IN ('a{0}', 'b')",
+    ],
+)
+def test_recurring_mysql_predicates_skip_the_rules(
+    condition: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    translator = MySqlTranslator()
+    for day in 10, 11, 12:
+        context = mysql_context(now=partial(dt.datetime.fromisoformat, f"2026-01-{day}"))
+        sql = f"SELECT i FROM u WHERE {condition.format(day)}"
+        if day == 12:
+            monkeypatch.setattr(translator, "_translate_predicate", None)
+        assert_same_in_mysql(translator, sql, context)
 
 
 def test_any_arrangement_of_predicates() -> None:

@@ -78,15 +78,15 @@ class Predicate:
 
 Values = Sequence[Any]
 """The values of a predicate's literals, followed by those of its parameters."""
-Compiled = Callable[[Values], str | None]
-"""Returns the SQL of a predicate, or None if these values need the ordinary rules."""
+Compiled = Callable[[Values, Any], str | None]
+"""Returns the SQL of a predicate in a context, or None if these values need the ordinary rules."""
 Bound = Sequence[Sequence[tuple[Predicate, Values]]]
 """The predicates of each condition of a query, with their values."""
 Defer = Callable[[int, Any], str]
 """Returns the SQL that stands for a condition, given the condition's index and its scope."""
 
 
-_NOT_COMPILED: Final[tuple[Compiled, Reads]] = (lambda _: None), ()
+_NOT_COMPILED: Final[tuple[Compiled, Reads]] = (lambda *_: None), ()
 
 
 class _Divided(NamedTuple):
@@ -325,7 +325,8 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             tests: list[str] = []
             for predicate, values in bound[clause.condition]:
                 for compiled, reads in clause.compiled.get(predicate, ()):
-                    if (not reads or are_unchanged(reads, context)) and (test := compiled(values)):
+                    is_valid = not reads or are_unchanged(reads, context)
+                    if is_valid and (test := compiled(values, context)):
                         break
                 else:
                     test = self._by_rules(predicate, clause, context, values)
@@ -373,7 +374,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             log, variant = ReadLog(self._NOT_INPUTS), _NOT_COMPILED
             with suppress(*_FAILURES):
                 new = self._compile_predicate(predicate.tree, clause.scope, context, values, log)
-                if log.is_repeatable and new(values) == sql:
+                if log.is_repeatable and new(values, context) == sql:
                     variant = new, log.reads
             variants.append(variant)
         return sql

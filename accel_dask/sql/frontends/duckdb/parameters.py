@@ -17,6 +17,7 @@ from sqlglot import exp
 
 from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.compose import Composed
 from accel_dask.sql.constants import is_constant, is_whole_string, operands_of
@@ -35,6 +36,7 @@ from accel_dask.sql.tree import (
     ParameterMark,
     ParsedQuery,
     TableReference,
+    called,
     parameter_of,
     span_of,
 )
@@ -181,10 +183,13 @@ def is_value(node: exp.Expr) -> bool:
     """Return whether the value of the constant `node` can change without a new compilation.
 
     It can if it is an operand of a condition, as in `x > 5`, or part of a constant operand, as in
-    `d > DATE '2024-01-01' + INTERVAL '3 days'`. Other function arguments cannot change, because
-    their values could affect parsing or validation.
+    `d > DATE '2024-01-01' + INTERVAL '3 days'`. The operand can also be the sort key of such a
+    constant. Other function arguments cannot change, because their values could affect parsing or
+    validation.
     """
     operand = _largest_constant(node)
+    if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
+        operand = operand.parent
     if isinstance(comparison := operand.parent, _COMPARISONS):
         node = comparison
         while isinstance(node.parent, _CONNECTIVES):

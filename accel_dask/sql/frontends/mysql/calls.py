@@ -177,13 +177,14 @@ _GEOMETRIES: Final = frozenset(["POINT", "LINESTRING", "POLYGON", "MBRCONTAINS",
 _signature: Final = cache(inspect.signature)
 
 
-def _apply(name: str, function: Callable[..., Value], *arguments: object) -> Value:
+def _checked(name: str, function: Callable[..., Value], count: int) -> Callable[..., Value]:
+    """Return the rule for a call of `name`, if its `function` accepts `count` arguments."""
     try:
-        _signature(function).bind(*arguments)
+        _signature(function).bind(*range(count))
     except TypeError:
         instead = "omit the optional arguments, and check the required ones"
         raise refused(f"{name} with this number of arguments", instead) from None
-    return (null_of if name in _STRICT and NULL in arguments else function)(*arguments)
+    return (lambda *x: (null_of if NULL in x else function)(*x)) if name in _STRICT else function
 
 
 def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
@@ -196,14 +197,15 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
     if name in context.facts and not nodes:
         return literal(context.facts[name])
     if name in _NOW:
-        return _apply(name, times.clock, context.now(), *map(scope.value, nodes))
+        return scope.apply(_checked(name, times.clock, 1 + len(nodes)), *nodes, with_clock=True)
     if name in _DERIVED_FROM_NOW and not nodes:
-        return SCALARS[_DERIVED_FROM_NOW[name]](times.clock(context.now()))
+        derive = SCALARS[_DERIVED_FROM_NOW[name]]
+        return scope.apply(lambda now: derive(times.clock(now)), with_clock=True)
     if name in _SHIFTS and len(nodes) == 2:
-        return shift(scope.value(nodes[0]), _SHIFTS[name], nodes[1], scope)
+        return shift(nodes[0], _SHIFTS[name], nodes[1], scope)
     if name in {"TIMESTAMPADD", "TIMESTAMPDIFF"} and len(nodes) == 3:
-        unit, a, b = times.unit_of(nodes[0].name), scope.value(nodes[1]), scope.value(nodes[2])
-        return times.shifted(b, "+", a, unit) if "ADD" in name else times.difference(unit, a, b)
+        function = times.added if name == "TIMESTAMPADD" else times.difference
+        return scope.apply(partial(function, times.unit_of(nodes[0].name)), *nodes[1:])
     if name.startswith("ST_") or name in _GEOMETRIES:
         raise refused(
             f"spatial functions such as {name[:64]}",
@@ -216,15 +218,14 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
         raise refused(
             f"the function {name[:64]}", _ALTERNATIVES.get(name, instead + hint.rstrip("?."))
         )
-    return _apply(name, SCALARS[name], *map(scope.value, nodes))
+    return scope.apply(_checked(name, SCALARS[name], len(nodes)), *nodes)
 
 
-def shift(start: Value, sign: str, interval: exp.Expr, scope: Scope) -> Value:
-    if not isinstance(interval, exp.Interval):
-        return times.shifted(start, sign, scope.value(interval), "DAY")
-    return times.shifted(
-        start, sign, scope.value(interval.this), times.unit_of(interval.text("unit"))
-    )
+def shift(start: exp.Expr, sign: str, amount: exp.Expr, scope: Scope) -> Value:
+    unit = "DAY"
+    if isinstance(amount, exp.Interval):
+        amount, unit = amount.this, times.unit_of(amount.text("unit"))
+    return scope.apply(lambda value, count: times.shifted(value, sign, count, unit), start, amount)
 
 
 def _argument_scope(scope: Scope) -> Scope:
@@ -297,7 +298,7 @@ def _aggregate(name: str, nodes: list[exp.Expr], scope: Scope, over: str) -> Val
             rounding.stores_arguments and not (rounding.accumulates and name in aggregates.SPREADS)
         )
     arguments = map(as_shown, values) if stores_arguments else values
-    result = _apply(name, aggregates.FUNCTIONS[name], rows, *arguments)
+    result = _checked(name, aggregates.FUNCTIONS[name], 1 + len(values))(rows, *arguments)
     return as_shown(result) if stores_result else result
 
 

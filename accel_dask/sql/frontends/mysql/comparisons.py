@@ -1,7 +1,9 @@
-"""Compiles comparisons of columns with literals and parameters into functions of their values.
+"""Compiles comparisons with constant operands into functions of the literals and parameters.
 
 The rules evaluate constants, so in general the SQL of a predicate depends on its values in many
-ways. In a comparison with a column, it does not, as long as each value has the column's kind.
+ways. In a comparison with a column or an expression over columns, it does not, as long as each
+operand has the kind of that subject. A literal is then printed directly. An operand such as
+`NOW() - INTERVAL 7 DAY` is computed by repeating the calls that the rules pass to `Scope.apply`.
 """
 
 from __future__ import annotations
@@ -10,30 +12,55 @@ import datetime as dt
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
+from msgspec.structs import replace
 from sqlglot import exp
 
 from accel_dask.model.names import quoted_text
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
+from accel_dask.sql.cache import MAX_INLINE_LENGTH
 from accel_dask.sql.compose import plain
 from accel_dask.sql.frontends.cache.translations import (
     Compiled,
     NotSeparable,
     Values,
 )
-from accel_dask.sql.frontends.mysql.casts import cast
 from accel_dask.sql.frontends.mysql.coercions import date_literal
 from accel_dask.sql.frontends.mysql.collations import has_quotation_mark, is_caseless
-from accel_dask.sql.frontends.mysql.scope import Scope
-from accel_dask.sql.frontends.mysql.values import MOMENTS, Kind, literal
+from accel_dask.sql.frontends.mysql.expressions import translate_expression, written
+from accel_dask.sql.frontends.mysql.scope import Context, Scope
+from accel_dask.sql.frontends.mysql.values import MOMENTS, NULL, Kind, Value, literal
 from accel_dask.sql.templates import SqlTemplate, marker
 
 _COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE, exp.Between, exp.In)
 _NUMBER: Final = re.compile(r"(?:0|[1-9][0-9]{0,17})(?:\.[0-9]{1,18})?")
+_EXACT: Final = (Kind.INTEGER, Kind.DECIMAL)
+_APPLIED: Final = Value("", NULL.type)
 
 _Printer = Callable[[Any], str | None]
 """Returns the SQL of a value, or None if the value needs the ordinary rules."""
+_Evaluator = Callable[[Values, Context], Value]
+_Operand = tuple[exp.Expr, _Evaluator | None]
+"""A node, with an evaluator unless it is a literal, a parameter or an IN list of literals."""
+
+
+class _ConstantScope(Scope, frozen=True, kw_only=True):
+    """Records the function that a rule applies, and rejects a rule that needs anything else."""
+
+    calls: list[tuple[Callable[..., Value], tuple[exp.Expr, ...], bool]]
+
+    def apply(
+        self, function: Callable[..., Value], *operands: exp.Expr, with_clock: bool = False
+    ) -> Value:
+        self.calls.append((function, operands, with_clock))
+        return _APPLIED
+
+    def value(self, *_: object) -> NoReturn:
+        raise NotSeparable
+
+    def lookup(self, *_: object) -> NoReturn:
+        raise NotSeparable
 
 
 def compile_comparisons(
@@ -41,38 +68,49 @@ def compile_comparisons(
     indexes: Mapping[int, int],
     scope: Scope,
     values: Values,
-    translate: Callable[[Values], str],
+    translate: Callable[[Values, Mapping[int, Value]], str],
 ) -> Compiled:
     """Return a function that gives the result of `translate` for the predicate `tree`.
 
-    `indexes` maps the `id` of each literal, list and parameter to the index of its value.
+    `indexes` maps the `id` of each literal, list and parameter to the index of its value. The
+    second argument of `translate` has values that replace nodes.
 
     Raises:
         NotSeparable: If the predicate uses a value in another way.
     """
-    samples, printers = list(values), {}
-    for column, operand in _comparisons(tree):
-        node = operand.this if isinstance(operand, exp.Cast) else operand
-        if (index := indexes.get(id(node))) is not None:
-            printer, sample = _printer(scope.value(column), operand, index)
-            is_list = isinstance(node, exp.In)
-            printers[index] = partial(_list, printer) if is_list else printer
-            samples[index] = (sample,) if is_list else sample
-    if len(printers) < len(indexes):
+    samples, replaced, unused = list(values), {}, set(indexes)
+    outputs: list[Compiled] = []
+    printed = []
+    for subject, operands in _comparisons(tree, indexes, scope):
+        for operand, evaluate in operands:
+            sql = marker(len(outputs))
+            if evaluate is not None:
+                unused -= set(map(id, operand.walk()))
+                replaced[id(operand)] = Value(sql, subject.type)
+                outputs.append(partial(_computed, subject.kind in MOMENTS, evaluate))
+                continue
+            unused.remove(id(operand))
+            printer, sample = _printer(subject, operand, index := indexes[id(operand)])
+            if isinstance(operand, exp.In):
+                printer, sample = partial(_list, printer), (sample,)
+            samples[index] = sample
+            printed.append((printer(sample) or "", sql))
+            outputs.append(partial(_given, printer, index))
+    if unused:
         raise NotSeparable
-    sql = plain(translate(samples))
-    for index, printer in printers.items():
-        if sql.count(sample := printer(samples[index]) or "") != 1:
+    sql = plain(translate(samples, replaced))
+    for text, replacement in printed:
+        if sql.count(text) != 1:
             raise NotSeparable
-        sql = sql.replace(sample, marker(index))
+        sql = sql.replace(text, replacement)
     template = SqlTemplate.parse(sql)
     start, *pieces = template.pieces[::2]
-    outputs = [(n, printers[n], text) for n, text in zip(template.slots, pieces, strict=True)]
+    steps = [(outputs[n], text) for n, text in zip(template.slots, pieces, strict=True)]
 
-    def compiled(new: Values) -> str | None:
+    def compiled(new: Values, context: Context) -> str | None:
         sql = start
-        for index, printer, following in outputs:
-            if (text := printer(new[index])) is None:
+        for output, following in steps:
+            if (text := output(new, context)) is None:
                 return None
             sql += text + following
         return sql
@@ -80,34 +118,82 @@ def compile_comparisons(
     return compiled
 
 
-def _comparisons(node: exp.Expr) -> Iterator[tuple[exp.Expr, exp.Expr]]:
-    """Yield each column and each operand with which it is compared. An IN list is one operand."""
+def _comparisons(
+    node: exp.Expr, indexes: Mapping[int, int], scope: Scope
+) -> Iterator[tuple[Value, list[_Operand]]]:
+    """Yield the subject and the constant operands of each comparison that can be compiled."""
     children = [child.unnest() for child in node.iter_expressions()]
-    columns = [child for child in children if isinstance(child, exp.Column)]
     if isinstance(node, exp.And | exp.Or | exp.Not | exp.Paren):
         for child in children:
-            yield from _comparisons(child)
-    elif isinstance(node, _COMPARISONS) and len(columns) == 1:
-        others = [child for child in children if child is not columns[0]]
-        bare = [other.this if isinstance(other, exp.Cast) else other for other in others]
-        is_first = columns[0] is node.this.unnest() or isinstance(node, exp.Binary)
-        if is_first and all(isinstance(one, exp.Literal | exp.Placeholder) for one in bare):
-            yield from ((columns[0], other) for other in (node, *others))
+            yield from _comparisons(child, indexes, scope)
+    elif isinstance(node, _COMPARISONS):
+        operands: list[_Operand] = [(node, None)] if id(node) in indexes else []
+        subjects = []
+        for child in [node.this.unnest()] if operands else children:
+            is_given = id(child) in indexes and not isinstance(child, exp.In)
+            try:
+                operands.append((child, None if is_given else _evaluator(child, indexes, scope)))
+            except NotSeparable:
+                subjects.append(child)
+        if len(subjects) == 1 and (subjects[0] is node.this.unnest() or len(children) == 2):
+            subject, is_computed = scope.value(subjects[0]), any(x for _, x in operands)
+            if not subject.is_constant and (subject.kind in {*MOMENTS, *_EXACT} or not is_computed):
+                yield subject, operands
 
 
-def _printer(column: Any, operand: exp.Expr, index: int) -> tuple[_Printer, object]:
-    """Return the printer for a value that is compared with `column`, and a distinctive value."""
+def _evaluator(node: exp.Expr, indexes: Mapping[int, int], scope: Scope) -> _Evaluator:
+    """Return a function that translates the constant expression `node`, or raise NotSeparable."""
+    node, found = node.unnest(), _ConstantScope(translator=scope.translator, calls=[])
+    function: Callable[..., Value]
+    operands: list[Callable[[Values, Context], Any]] = []
+    index, with_clock = indexes.get(id(node)), False
+    if index is not None and not isinstance(node, exp.In):
+        function = literal if isinstance(node, exp.Placeholder) else partial(written, node)
+        operands = [lambda values, _: values[index]]
+    elif (result := translate_expression(node, found)) is _APPLIED:
+        ((function, nodes, with_clock),) = found.calls
+        operands = [_evaluator(operand, indexes, scope) for operand in nodes]
+    elif found.calls:
+        raise NotSeparable
+    else:
+        function = partial(replace, result)
+    collation = scope.translator.session_collation
+
+    def evaluate(values: Values, context: Context) -> Value:
+        arguments = [operand(values, context) for operand in operands]
+        value = function(context.now(), *arguments) if with_clock else function(*arguments)
+        if len(value.sql) > MAX_INLINE_LENGTH:  # Only the ordinary rules limit their work.
+            raise NotSeparable
+        return replace(value, collation=collation) if value.type.kind is Kind.TEXT else value
+
+    return evaluate
+
+
+def _computed(
+    is_moment: bool, evaluate: _Evaluator, values: Values, context: Context
+) -> str | None:
+    value = evaluate(values, context)
+    if value.kind in (MOMENTS if is_moment else _EXACT):
+        return plain(value.sql)
+    return _moment(value.constant) if is_moment and value.kind is Kind.TEXT else None
+
+
+def _given(printer: _Printer, index: int, values: Values, _: Context) -> str | None:
+    return printer(values[index])
+
+
+def _printer(subject: Value, operand: exp.Expr, index: int) -> tuple[_Printer, object]:
+    """Return the printer for a value that is compared with `subject`, and a distinctive value."""
     first = operand.expressions[0] if isinstance(operand, exp.In) else operand
-    if column.kind in MOMENTS and not first.is_number:
-        to = operand.args["to"] if isinstance(operand, exp.Cast) else None
-        return partial(_moment, to), str(dt.date(2345, 6, 7) + dt.timedelta(index))
-    if column.kind in (Kind.INTEGER, Kind.DECIMAL):
+    if subject.kind in MOMENTS and not first.is_number:
+        return _moment, str(dt.date(2345, 6, 7) + dt.timedelta(index))
+    if subject.kind in _EXACT:
         if isinstance(first, exp.Placeholder):
             return _integer, 7 * 10**17 + index
         if first.is_number:
             return _number, str(7 * 10**17 + index)
-    if column.kind is Kind.TEXT and (first.is_string or isinstance(first, exp.Placeholder)):
-        return _word if column.collation.ignores_case else _string, f"Sample {index}"
+    if subject.kind is Kind.TEXT and (first.is_string or isinstance(first, exp.Placeholder)):
+        return _word if subject.collation.ignores_case else _string, f"Sample {index}"
     raise NotSeparable
 
 
@@ -136,8 +222,6 @@ def _word(value: object) -> str | None:
     return None if is_special else f"{SORT_KEY}('{value.lower()}', '{COLLATOR}')"
 
 
-def _moment(to: exp.DataType | None, value: Any) -> str | None:
+def _moment(value: Any) -> str | None:
     moment = date_literal(value) if type(value) is str else literal(value)
-    if moment and to:
-        moment = cast(literal(value), to)
     return plain(moment.sql) if moment and moment.kind in MOMENTS else None

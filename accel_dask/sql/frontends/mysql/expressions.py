@@ -114,8 +114,12 @@ def _column(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _literal(node: exp.Expr, scope: Scope) -> Value:
-    text = str(scope.translator.literals.get(id(node), node.this))
-    return literal(text if node.args["is_string"] else parse_number(text))
+    return written(node, scope.translator.literals.get(id(node), node.this))
+
+
+def written(node: exp.Expr, text: object) -> Value:
+    """Translate the literal `node` as if it had the given text."""
+    return literal(str(text) if node.args["is_string"] else parse_number(str(text)))
 
 
 def _parameter(node: exp.Expr, scope: Scope) -> Value:
@@ -167,15 +171,15 @@ def _xor(left: Value, right: Value) -> Value:
 
 
 def _binary(function: Callable[[Value, Value], Value], node: exp.Expr, scope: Scope) -> Value:
-    return function(scope.value(node.this), scope.value(node.expression))
+    return scope.apply(function, node.this, node.expression)
 
 
 def _sum(sign: str, node: exp.Expr, scope: Scope) -> Value:
     if sign == "+" and isinstance(node.this, exp.Interval):
-        return calls.shift(scope.value(node.expression), sign, node.this, scope)
+        return calls.shift(node.expression, sign, node.this, scope)
     if isinstance(node.expression, exp.Interval):
-        return calls.shift(scope.value(node.this), sign, node.expression, scope)
-    return numbers.arithmetic(sign, scope.value(node.this), scope.value(node.expression))
+        return calls.shift(node.this, sign, node.expression, scope)
+    return _binary(partial(numbers.arithmetic, sign), node, scope)
 
 
 def _comparison(node: exp.Expr, scope: Scope) -> Value:
@@ -336,7 +340,7 @@ def _case(node: exp.Expr, scope: Scope) -> Value:
 
 def _cast(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "to")
-    return cast(scope.value(node.this), node.args["to"])
+    return scope.apply(partial(cast, to=node.args["to"]), node.this)
 
 
 def _extract(node: exp.Expr, scope: Scope) -> Value:
@@ -404,7 +408,7 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Mod: partial(_binary, partial(numbers.arithmetic, "%")),
     exp.Mul: partial(_binary, partial(numbers.arithmetic, "*")),
     exp.National: lambda node, _: literal(node.name),
-    exp.Neg: lambda node, scope: numbers.negative(scope.value(node.this)),
+    exp.Neg: lambda node, scope: scope.apply(numbers.negative, node.this),
     exp.Not: lambda node, scope: _negated(scope.value(node.this)),
     exp.Null: lambda *_: NULL,
     exp.Or: partial(_connective, "OR"),

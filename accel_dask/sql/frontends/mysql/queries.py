@@ -98,7 +98,7 @@ class QueryTranslator:
         """The strongest collation among the translated operands of the current expression."""
 
     @cached_property
-    def _session_collation(self) -> Collation:
+    def session_collation(self) -> Collation:
         is_binary = collations.is_binary(self.context.variable("collation_connection"))
         return Collation.DEFAULT if is_binary else Collation.IGNORES_CASE
 
@@ -154,7 +154,7 @@ class QueryTranslator:
             return value
         if not isinstance(node, exp.Collate | exp.Column | exp.Subquery):
             value = replace(
-                value, collation=max(value.collation, inherited, self._session_collation)
+                value, collation=max(value.collation, inherited, self.session_collation)
             )
         if collations.passes_collation(node):
             self._operand_collation = max(siblings, value.collation)
@@ -472,7 +472,7 @@ class QueryTranslator:
             enum=column.enum,
             collation=Collation.IGNORES_CASE
             if column.type.ignores_case
-            else self._session_collation,
+            else self.session_collation,
             has_one_spelling=bool(labels) and collations.have_one_spelling(labels),
         )
 

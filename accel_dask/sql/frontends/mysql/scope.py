@@ -107,6 +107,9 @@ class Translator(Protocol):
     def literals(self) -> Mapping[int, LiteralValue]:
         """The values that replace those of literals and IN lists, by the `id` of the node."""
 
+    @property
+    def session_collation(self) -> Collation: ...
+
     def value(self, node: exp.Expr, scope: Scope) -> Value: ...
 
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation: ...
@@ -184,6 +187,16 @@ class Scope(Struct, frozen=True, kw_only=True):
 
     def value(self, node: exp.Expr) -> Value:
         return self.translator.value(node, self)
+
+    def apply(
+        self, function: Callable[..., Value], *operands: exp.Expr, with_clock: bool = False
+    ) -> Value:
+        """Translate `operands`, and pass them to the pure `function`, after the time if requested.
+
+        A compiled predicate repeats these calls for new values, without the rules that chose them.
+        """
+        now = [self.translator.context.now()] if with_clock else []
+        return function(*now, *map(self.value, operands))
 
     def lookup(self, table: str, name: str) -> Value:
         """Return the column with the given name.

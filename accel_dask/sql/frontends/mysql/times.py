@@ -101,6 +101,10 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
     return kind.value("({} {} {})", start, sign, interval).cast(kind)
 
 
+def added(unit: str, amount: Value, value: Value) -> Value:
+    return shifted(value, "+", amount, unit)
+
+
 def _shifted_string(text: Value, sign: str, amount: Value, unit: str) -> Value:
     """Add an interval to a string. The result is a string, whose format depends on each row."""
     if unit == "MICROSECOND":

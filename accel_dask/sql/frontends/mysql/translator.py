@@ -102,6 +102,11 @@ class _ClauseScope(Scope, frozen=True, kw_only=True):
     """The scope of a predicate that is translated after the rest of its query."""
 
     clause: _Clause
+    operands: Mapping[int, Value]
+    """The values that replace expressions, by the `id` of the node."""
+
+    def value(self, node: exp.Expr) -> Value:
+        return self.operands.get(id(node)) or self.translator.value(node, self)
 
     def lookup(self, table: str, name: str) -> Value:
         key = folded(table), folded(name)
@@ -266,6 +271,7 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         scope: _Clause,
         context: Context,
         values: Values,
+        operands: Mapping[int, Value] | None = None,
         log: ReadLog | None = None,
     ) -> str:
         if tree.parameters:
@@ -273,7 +279,7 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
             context = dataclasses.replace(context, parameters=_by_offset(tree.parameters, given))
         translator = QueryTranslator(log.observe(context) if log else context)
         translator.literals = {node: values[index] for node, index in tree.literals}
-        names = _ClauseScope(translator=translator, clause=scope)
+        names = _ClauseScope(translator=translator, clause=scope, operands=operands or {})
         sql = as_condition(translator.value(tree.tree, names)).sql
         if names.usage.has_aggregates:
             raise NotSeparable
@@ -285,7 +291,8 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         indexes, first = dict(tree.literals), len(values) - len(tree.parameters)
         for node in tree.tree.find_all(exp.Placeholder):
             indexes[id(node)] = first + tree.parameters.index(node.meta[OFFSET])
-        names = _ClauseScope(translator=QueryTranslator(context), clause=scope)
+        translator = QueryTranslator(log.observe(context))
+        names = _ClauseScope(translator=translator, clause=scope, operands={})
         translate = partial(self._translate_predicate, tree, scope, context, log=log)
         return compile_comparisons(tree.tree, indexes, names, values, translate)
 

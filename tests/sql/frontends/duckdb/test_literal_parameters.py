@@ -102,6 +102,8 @@ def test_only_values_of_conditions_may_differ() -> None:
         ("GROUP BY a HAVING sum(b) > 5 AND (n < 6 OR a IN (7, 8))", []),
         ("QUALIFY rank() OVER (ORDER BY a + 1) <= 3", ["1"]),
         ("GROUP BY a > 5 HAVING a > 5 AND sum(b + 6) > 7", ["5", "5", "6"]),
+        ("WHERE icu_sort_key(s, 'de') IN (icu_sort_key('a', 'fr'))", ["'de'", "'fr'"]),
+        ("ORDER BY icu_sort_key(s, 'cs') = icu_sort_key('b', 'cs')", ["'cs'", "'b'", "'cs'"]),
         ("GROUP BY a + 1 HAVING a + 1 > 3", ["1", "1"]),
         ("WHERE a + INTERVAL 1 DAY > now() - INTERVAL 2 DAY AND lpad('x', 3, 'y') = b", [
             "1", "'x'", "3", "'y'",

@@ -181,6 +181,7 @@ def _repeat(
     start: str,
     outputs: Sequence[tuple[int, int, int, str]],
     values: Values,
+    _context: object,
 ) -> str | None:
     """Return the plain SQL of a traced predicate for new values, or None if a check fails.
 
