@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, cached_property
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from sqlglot import exp
 
@@ -197,7 +197,7 @@ class ParsedQuery:
     def find_all(self, *kinds: type[_T]) -> list[_T]:
         """Return the `nodes` that are instances of one of `kinds`."""
         index = self._by_type
-        found = _subclasses(kinds).intersection(index)
+        found = _subclasses(cast("Hashable", kinds)).intersection(index)
         if len(found) > 1:
             return [node for node in self.nodes if type(node) in found]  # type: ignore[misc]
         return [*index[next(iter(found))]] if found else []
@@ -211,9 +211,9 @@ class ParsedQuery:
 
 
 @cache
-def _subclasses(kinds: tuple[type, ...]) -> frozenset[type]:
+def _subclasses(kinds: Any) -> frozenset[type]:
     """Return `kinds` and all their subclasses."""
-    return frozenset(kinds).union(*[_subclasses(tuple(kind.__subclasses__())) for kind in kinds])
+    return frozenset(kinds).union(*[_subclasses((*kind.__subclasses__(),)) for kind in kinds])
 
 
 Values = Sequence[str]

@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Callable
-from functools import lru_cache
 from importlib import metadata
+from threading import Lock
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
+from cachetools import LRUCache, cached
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan, Verdict
-from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.tree import CATALOG, ParsedQuery, called, span_of
 
 _MAX_SQL_LENGTH: Final = 500
@@ -85,14 +86,17 @@ def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) 
     )
 
 
-def constants(sql: str, tenant: TenantId, quota: Quota) -> tuple[QueryPlan, pa.RecordBatch] | None:
+def constants(
+    statement: Statement, tenant: TenantId, quota: Quota
+) -> tuple[QueryPlan, pa.RecordBatch] | None:
     """Evaluate a constant query such as `SELECT 1`, and return its plan and its only row.
 
-    Return None if `sql` is not a constant query.
+    Return None if `statement` is not a constant query.
     """
+    sql = statement.text
     if len(sql) > _MAX_SQL_LENGTH or "from" in sql.lower():  # the common case
         return None
-    columns = _constants(sql)
+    columns = _constants(statement, tenant, quota)
     if columns is None:
         return None
     plan = local_plan(sql, tenant, quota, "constants", 1)
@@ -102,10 +106,12 @@ def constants(sql: str, tenant: TenantId, quota: Quota) -> tuple[QueryPlan, pa.R
     )
 
 
-@lru_cache(maxsize=500)
-def _constants(sql: str) -> tuple[_Constant, ...] | None:
+@cached(LRUCache(500), key=lambda statement, *_: statement.text, lock=Lock())
+def _constants(
+    statement: Statement, tenant: TenantId, quota: Quota
+) -> tuple[_Constant, ...] | None:
     try:
-        parsed = parse(sql, TenantId(""), Quota())
+        parsed = statement.parsed(tenant, quota)
     except AccelError:
         return None  # The planner reports the error.
     tree = parsed.tree

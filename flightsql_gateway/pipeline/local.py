@@ -51,7 +51,7 @@ def evaluate_locally(
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:
         return None
-    result = constants(query.sql, query.principal.tenant, quota)
+    result = constants(query.statement(), query.principal.tenant, quota)
     return None if result is None else LocalStream(*result)
 
 

@@ -10,13 +10,14 @@ import pytest
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
+from accel_dask.sql.frontends.duckdb.lazy import Statement
 from flightsql_gateway.pipeline.constant_statements import constants
 
 ACME = TenantId("acme")
 
 
 def evaluate(sql: str) -> pa.Table | None:
-    found = constants(sql, ACME, Quota())
+    found = constants(Statement(sql), ACME, Quota())
     return None if found is None else pa.Table.from_batches([found[1]])
 
 

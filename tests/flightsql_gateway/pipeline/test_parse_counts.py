@@ -89,3 +89,23 @@ def test_statement_is_parsed_at_most_once(
         assert [alias in text for text in parsed] == [True], parsed
         plan(2, 13)
         assert not parsed
+
+
+@pytest.mark.parametrize("role", USERS)
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT sum(price) AS {alias} FROM {table}",
+        "SELECT\n  store AS {alias} -- a comment\nFROM {table}\nWHERE id = 1  AND store<-1;",
+        "SELECT current_user, max(price) AS {alias} FROM {table} s WHERE s.id < 5",
+        "WITH t AS (FROM {table}) SELECT count(DISTINCT note) AS {alias} FROM t WHERE id < $1",
+        "SELECT id AS {alias} FROM {table} UNION ALL SELECT 1 FROM {table} ORDER BY 1 LIMIT 5",
+    ],
+    ids=range(5),
+)
+def test_rewrites_parse_no_name_again(
+    gateway: PlanningGateway, parsed: list[str], statement: str, role: str
+) -> None:
+    alias, table = f"once_{role}", "eastern" if role == "view" else "sales"
+    gateway.plan(statement.format(alias=alias, table=table), user=USERS[role])
+    assert sum(alias in text for text in parsed) == 1, parsed

@@ -82,5 +82,9 @@ class Statement:
         sql = compose()
         self._compose = sql.__str__
         # The caches identify the statement by its text, so the parts must not differ from it.
-        is_same = sql == self.text or "".join(sql.split()) == "".join(self.fingerprint.text.split())
+        is_same = sql == self.text or _unspaced(sql) == _unspaced(self.fingerprint.text)
         return sql if is_same and isinstance(sql, Composed) else None
+
+
+def _unspaced(sql: str) -> str:
+    return "".join(sql.split()).rstrip(";")

@@ -135,7 +135,7 @@ def _compile(position: Position, syntax: Syntax) -> Pattern | frozenset[int]:
             samples.append((piece, len(text), len(text := text + _SAMPLES[piece][0])))
         else:
             text += piece
-    if (own := text[len(position.value) :]) != own.strip():
+    if position is not Position.QUERY and (own := text[len(position.value) :]) != own.strip():
         return frozenset()
     if rejected := frozenset(n for n, one in enumerate(samples) if not _fits(text, *one)):
         return rejected
