@@ -8,7 +8,7 @@ in the SELECT is resolved and keeps its meaning.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,19 +19,11 @@ from accel_dask.access.relations import Relation, Selection, column_value
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import is_aggregate
-from accel_dask.sql.compose import Sql, identifier, joined
-from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.functions.table import CLOCK_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
-from accel_dask.sql.tree import HAS_COMMA, Edit, TableReference, names_function, span_of
-
-_CLAUSES: Final = (
-    "with_", "distinct", "expressions", "from_", "joins", "where", "group", "having", "qualify",
-    "windows", "order", "limit", "offset",
-)  # fmt: skip
-_COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
-"""The clauses in which a column takes precedence over an alias of the same name."""
+from accel_dask.sql.rewrites.inlining import CLAUSES, can_replace, outer_sort_keys, where_offset
+from accel_dask.sql.tree import Edit, TableReference, names_function, span_of
 
 
 class Table:
@@ -77,7 +69,7 @@ class Table:
 
 def _filtering_select(table: exp.Table, names: Names) -> exp.Select | None:
     select = own_select(table)
-    if select is None or not names.bindings.is_complete or not has_only(select, *_CLAUSES):
+    if select is None or not names.bindings.is_complete or not has_only(select, *CLAUSES):
         return None
     is_certain = SelectScope(select, names).is_plain and names.bindings.keeps_rows(table, select)
     return select if is_certain else None
@@ -100,7 +92,7 @@ class Merge:
 def merge(table: Table, text: SplicedText) -> Merge | None:
     """Return the changes that merge `table` into its SELECT, or None if they would be unsafe."""
     select, selection = table.select, table.selection
-    if select is None or _where_offset(select, text) is None:
+    if select is None or where_offset(select, text) is None:
         return None
     alias = table.reference.node.alias_or_name
     if _may_capture(table, select) or (selection.is_join and not _is_alone(table, select)):
@@ -195,7 +187,7 @@ def _values(
     bindings = table.names.bindings
     if id(table.reference.node) in bindings.whole or opaque_part(select):
         return None
-    if any(id(key) not in bindings.item_names for key in _outer_sort_keys(select)):
+    if any(id(key) not in bindings.item_names for key in outer_sort_keys(select)):
         return None
     values: list[tuple[exp.Column, Edit]] = []
     pending: list[exp.Expr] = [one for one in select.iter_expressions() if one.arg_key != "with_"]
@@ -207,8 +199,8 @@ def _values(
             edit = (
                 table.value_edit(node, text) if folded(node.name) in table.changed_names else None
             )
-            if edit is not None and _can_replace(node, select, table.names):
-                if not _keeps_groups(node, select, table):
+            if edit is not None and can_replace(node, select, table.names):
+                if _is_parenthesized_item(node, select) or not _keeps_groups(node, select, table):
                     return None
                 values.append((node, edit))
                 continue
@@ -218,40 +210,12 @@ def _values(
     return values
 
 
-def _outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
-    """Yield the ORDER BY expressions outside `select` that might read the tables inside it.
-
-    An example is `x` in `(SELECT y FROM t) ORDER BY x`.
-    """
-    node = select.parent
-    while node is not None and not isinstance(node, exp.Select):
-        # In a function's argument, the parser makes ORDER BY the parent of the query.
-        order = node if isinstance(node, exp.Order) else node.args.get("order")
-        if order is not None:
-            yield from (ordered.this for ordered in order.expressions)
+def _is_parenthesized_item(column: exp.Column, select: exp.Select) -> bool:
+    """Return whether `column` names a result column from inside parentheses, as in `SELECT (x)`."""
+    node = column.parent
+    while isinstance(node, exp.Paren):
         node = node.parent
-
-
-def _can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
-    if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
-        return False
-    scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if len(clause) > 1 and all(isinstance(node, exp.Paren) for node in clause[1:]):
-        return False  # The result column would lose its name.
-    if any(map(_follows_function_name, clause)):
-        return False
-    if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
-        return True
-    return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
-
-
-def _follows_function_name(node: exp.Expr) -> bool:
-    """Return whether the gate would take a parenthesis at the start of `node` for a call.
-
-    This applies after GLOB and in a window's frame, because `glob` and `range` are also functions.
-    """
-    is_pattern = isinstance(node.parent, exp.Glob) and node.arg_key == "expression"
-    return is_pattern or isinstance(node, exp.WindowSpec)
+    return node is select and column.parent is not select
 
 
 def _keeps_groups(column: exp.Column, select: exp.Select, table: Table) -> bool:
@@ -266,12 +230,6 @@ def _keeps_groups(column: exp.Column, select: exp.Select, table: Table) -> bool:
     # constants and outer columns would belong to the outer query.
     is_by_all = group is not None and bool(group.args.get("all"))
     return not is_by_all and table.names.bindings.scopes[id(select)].outer is None
-
-
-def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
-    while node.parent is not None and node.parent is not select:
-        node = node.parent
-        yield node
 
 
 def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
@@ -293,37 +251,3 @@ def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
         return False
     scope = SelectScope(select, table.names)
     return scope.resolve(node) is not None or (scope.is_known and scope.is_alias(node))
-
-
-def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | None:
-    """Return the start and end offsets of the WHERE condition in the statement's text.
-
-    If `select` has no WHERE clause, both offsets are the position at which to insert one. Return
-    None if the position cannot be determined.
-    """
-    source = text.span(select.args["from_"])
-    if source is None:
-        return None
-    if (where := select.args.get("where")) is not None:
-        span = text.span(where)
-        return (span[0] + len("WHERE"), span[1]) if span else None
-    last = (select.args.get("joins") or [select.args["from_"]])[-1]
-    span = text.span(last)
-    if span is None or text.start_of(select) in {None, source[0]}:  # FROM can precede SELECT.
-        return None
-    return None if last.meta_get(HAS_COMMA) else (span[1], span[1])
-
-
-def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText) -> list[Edit]:
-    """Return the edits that add `conditions` to the WHERE clause of `select`."""
-    if not conditions:
-        return []
-    span, added = _where_offset(select, text), joined(" AND ", conditions)
-    assert span is not None
-    start, end = span
-    if start == end:
-        return [Edit(start=end, end=end, replacement=Sql(" WHERE {} ", added))]
-    return [
-        Edit(start=start, end=start, replacement=Sql(" {} AND (", added)),
-        Edit(start=end, end=end, replacement=")"),
-    ]

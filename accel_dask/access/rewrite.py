@@ -23,7 +23,7 @@ from sqlglot import exp
 
 from accel_dask.access import holes
 from accel_dask.access.leakproof import Assumption, Conditions, Constant
-from accel_dask.access.merging import Table, merge, where_edits
+from accel_dask.access.merging import Table, merge
 from accel_dask.access.relations import Relation, column_value, names_of
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import conjuncts_of
@@ -45,6 +45,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts
+from accel_dask.sql.rewrites.inlining import where_edits
 from accel_dask.sql.tree import Edit, ParsedQuery, called
 
 _SOURCE: Final = "policy_source"

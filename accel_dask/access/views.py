@@ -24,17 +24,12 @@ from accel_dask.model.access.roles import SqlView
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded, quoted
-from accel_dask.sql.bind.nodes import bare, has_only, opaque_part
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
-from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, concatenated
-from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
-from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, ParsedQuery
-
-_NOT_ROW_WISE = (exp.Window, exp.Unnest, exp.Explode, exp.Query, exp.Dot, exp.Lambda)
+from accel_dask.sql.rewrites.inlining import projection_of
+from accel_dask.sql.tree import ParsedQuery
 
 
 def parse_view(view: SqlView) -> ParsedQuery:
@@ -127,7 +122,7 @@ def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
     Return None if the view does anything other than join, filter and project.
     """
     select, text = names.parsed.tree, SplicedText(names.parsed, ())
-    if not isinstance(select, exp.Select) or not _is_row_wise(select, names):
+    if not isinstance(select, exp.Select) or len(names.parsed.find_all(exp.Query)) > 1:
         return None
     scope, joins = SelectScope(select, names), select.args.get("joins") or ()
 
@@ -135,38 +130,20 @@ def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
         spelling = source.columns[name].spelling
         return f"{quoted(source.name)}.{quoted(spelling)}" if joins else column_value(spelling)
 
-    edits = []
-    for column in names.parsed.find_all(exp.Column):
-        key, span = names.bindings.find(column), text.span(column)
-        if key is None and column.is_star:
-            continue
-        if key is None or span is None:
-            return None
-        edits.append(Edit(start=span[0], end=span[1], replacement=value_of(*key)))
-    qualified, values = SplicedText(names.parsed, edits), list[str | None]()
-    for item in select.expressions:
-        if item.is_star:
-            keys = _starred(item, select, names)
-            values += [value_of(*key) if key else None for key in keys]
-        else:
-            values.append(_item_sql(item, qualified))
-    where = select.args.get("where")
-    condition = text.span(where.this) if where is not None else (0, 0)
-    start, end = names.parsed.tables[0].start, text.span(joins[-1]) if joins else (0, 0)
-    if len(values) != len(columns) or None in values or condition is None or end is None:
+    found = projection_of(select, names, value_of)
+    if found is None or len(found.values) != len(columns) or len(scope.scans) < len(scope.sources):
         return None
     table = names.parsed.tables[0]
-    reads = zip(columns, _read_columns(select, names), strict=True)
-    constants = frozenset(folded(column.name) for column, is_computed in reads if not is_computed)
+    constants = frozenset(folded(columns[index].name) for index in found.constants)
     return Selection(
-        source=qualified.cut(start, end[1]) if joins else text.cut(table.start, table.end),
+        source=found.source if joins else text.cut(table.start, table.end),
         values={
             # A bare constant would be a position in GROUP BY, and a bare string has no type yet.
             name: f"CAST({value} AS {column.type})" if name in constants else value
-            for column, value in zip(columns, map(str, values), strict=True)
+            for column, value in zip(columns, found.values, strict=True)
             for name in [folded(column.name)]
         },
-        conditions=(f"({qualified.cut(*condition)})",) if where is not None else (),
+        conditions=found.conditions,
         names=(
             *(name for source in scope.sources for name in source.columns),
             *(source.name for source in scope.sources if joins),
@@ -174,52 +151,3 @@ def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
         is_join=bool(joins),
         constants=constants,
     )
-
-
-def _is_row_wise(select: exp.Select, names: Names) -> bool:
-    if not has_only(select, "expressions", "from_", "joins", "where") or opaque_part(select):
-        return False
-    scope = SelectScope(select, names)
-    return (
-        bool(scope.sources)
-        and names.bindings.is_complete
-        and scope.is_plain
-        and scope.is_known
-        and len(scope.scans) == len(scope.sources)
-        and not any(
-            isinstance(node, _NOT_ROW_WISE) or is_aggregate(node) or is_unnamed_field(node)
-            for node in names.parsed.nodes[1:]
-        )
-        and not any(map(names.parsed.mentions, RANDOM_FUNCTIONS))
-    )
-
-
-def _starred(item: exp.Expr, select: exp.Select, names: Names) -> list[tuple[Source, str] | None]:
-    """Return the source and name of each column that `*` or `t.*` expands to.
-
-    If the columns cannot be determined, the list contains None.
-    """
-    star = item if isinstance(item, exp.Star) else item.this
-    joined = names.bindings.scopes[id(select)]
-    if not isinstance(star, exp.Star) or not has_only(star) or joined.star is None:
-        return [None]
-    if item is star:
-        return [key for _, key in joined.starred()]
-    sources = joined.named(folded(item.text("table")))
-    return [(sources[0], name) for name in sources[0].columns] if sources else [None]
-
-
-def _item_sql(item: exp.Expr, text: SplicedText) -> str | None:
-    span = text.span(bare(item))
-    if span is None:
-        return None
-    return text.cut(*span) if isinstance(bare(item), exp.Column) else f"({text.cut(*span)})"
-
-
-def _read_columns(select: exp.Select, names: Names) -> Iterator[bool]:
-    """For each result column of `select`, yield whether its expression refers to any column."""
-    for item in select.expressions:
-        if item.is_star:
-            yield from (True for _ in _starred(item, select, names))
-        else:
-            yield item.find(exp.Column) is not None

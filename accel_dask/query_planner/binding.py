@@ -12,6 +12,7 @@ from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
 from accel_dask.sql.rewrites.enum_order import with_enum_order
+from accel_dask.sql.rewrites.pull_up import pulled_up
 from accel_dask.sql.rewrites.session import session_edits
 
 
@@ -39,4 +40,6 @@ def bound_statement(
     if edits := session_edits(names, tenant):
         parsed = replace(rewritten(names.parsed, edits, tenant, quota), fixed=fixed)
         names = bound(parsed, routes, has_definitions=has_definitions)
+    if (flat := pulled_up(names, tenant, quota, context.routing)) is not names:
+        return flat, resolve(flat.parsed, tenant, context.routing)
     return names, routes

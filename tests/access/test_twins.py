@@ -44,6 +44,8 @@ SEED = int(os.environ.get("ACCEL_TWINS_SEED", "1"))
 REWRITES = {
     "rewrites/clock: constants for the clock": r"day < CAST\('20[^']+' AS TIMESTAMP\)",
     "rewrites/session: session values": r"'acme' AS VARCHAR\) AS u",
+    "rewrites/inlining: the condition of a subquery": r'"wrapped"\."fee" > ',
+    "rewrites/pull_up: a subquery that is pulled up": r'max\("wrapped"\."region"\)',
     "rewrites/session_zone: the session's time zone": r"Asia/Tokyo",
     "bind/scopes: names without the tenant": r" visits\.fee > ",
     "rewrites/enum_order: casts to an ENUM": r"CAST\('\w+' AS ENUM",
@@ -213,6 +215,15 @@ def test_twins_agree_under_every_rewrite(twins: Twins) -> None:
     findings = compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + 5000)))
     assert_twins_agree(findings)
     assert findings.rewrites == {(name, side) for name in REWRITES for side in (0, 1)}
+
+
+def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:
+    sql = "SELECT max({}) AS m FROM (SELECT region AS born FROM {} t WHERE fee > 3) wrapped"
+    names, tables = ("born", "diagnosis", "wrapped"), ("visits", "notes")
+    findings = compare(twins, requests_for(sql.format(n, t) for n in names for t in tables))
+    assert not findings.differences, "\n".join(findings.differences)
+    applied = {name.partition(":")[0] for name, _ in findings.rewrites}
+    assert applied >= {"rewrites/inlining", "rewrites/pull_up"}
 
 
 def test_every_module_that_edits_sql_is_listed() -> None:

@@ -240,7 +240,6 @@ def test_other_values_need_no_parsing(worlds: list[World], monkeypatch: pytest.M
         seen["parsed"] += 1
         return parse(*arguments)
 
-    monkeypatch.setattr(Parser, "parse", counted)
     rng = random.Random(5)
     tables = [distributed(worlds[0], hosts) for hosts in (1, 2)]
     forms = [
@@ -252,6 +251,9 @@ def test_other_values_need_no_parsing(worlds: list[World], monkeypatch: pytest.M
         for number in range(11)
     ]
     forms = [form.replace("BY 1", "BY ALL").replace(" LIMIT 10", "") for form in forms]
+    for form in forms:  # The syntax that a rewrite adds is parsed once per process.
+        compiled(Statement(form), PlanContext(tenant=ACME, routing=tables[0]))
+    monkeypatch.setattr(Parser, "parse", counted)
     for context in (PlanContext(tenant=ACME, routing=one) for one in tables):
         cache = StatementCache()
         for form in forms:

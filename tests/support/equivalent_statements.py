@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import random
 from collections.abc import Callable, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from planning_gateway import NOW
@@ -52,8 +52,21 @@ VARIATIONS: Final = {
     "order by alias": DIALECTS,
     "join with USING": DIALECTS,
     "join in WHERE": DIALECTS,
+    "table in a subquery": DIALECTS,
+    "table in a CTE": DIALECTS,
+    "columns renamed by a subquery": DIALECTS,
+    "filter in a subquery": DIALECTS,
 }
 """The ways to vary a statement without changing its rows, and the dialects that have them."""
+_WRAPPING: Final = frozenset(name for name in VARIATIONS if name.endswith(("subquery", "CTE")))
+_RENAMED: Final = {
+    "sales": {"sold": "day_sold", "price": "quantity", "quantity": "price", "region": "area"},
+    "requests": {"started": "event_time", "bytes": "size_in_bytes", "status": "http_status"},
+}
+_UNCHANGED: Final = {
+    "sales": ("id", "store", "product", "discount"),
+    "requests": ("service", "latency", "visitor"),
+}
 _MIRRORED: Final = {"=": "=", "<>": "<>", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 _NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">": "<=", "<=": ">", ">=": "<"}
 
@@ -84,7 +97,23 @@ class Writer:
     def qualified(self, table: str, column: str) -> str:
         return f"{table[0] if self.has('table alias') else self.name(table)}.{self.name(column)}"
 
+    def wrapped(self, conditions: Sequence[Expression]) -> tuple[str, str]:
+        """Return the WITH clause, if any, and the source that wraps the table in a SELECT."""
+        inner, items = replace(self, variations=self.variations - _WRAPPING), ["*"]
+        if self.has("columns renamed by a subquery"):
+            names = _RENAMED[self.table].items()
+            items = [f"{inner.column(old)} AS {self.name(new)}" for old, new in names]
+            items += map(inner.column, _UNCHANGED[self.table])
+        query = f"SELECT {', '.join(items)} FROM {self.source(self.table)}"
+        query += f" WHERE {conditions[0](inner)}" if conditions else ""
+        alias = self.table[0] if self.has("table alias") else self.name(self.table)
+        if self.has("table in a CTE"):
+            return f"WITH wrapped AS ({query})", f"wrapped AS {alias}"
+        return "", f"({query}) AS {alias}"
+
     def column(self, name: str) -> str:
+        if self.has("columns renamed by a subquery"):
+            name = _RENAMED[self.table].get(name, name)
         if self.has("table alias") or self.has("qualified columns"):
             table = "products" if name == "category" else self.table
             return self._enclosed("columns", self.qualified(table, name))
@@ -333,7 +362,9 @@ class Statement:
             return ", ".join(w.name(f"r{index}") if is_named else items[index] for index in indexes)
 
         named = (f"{item} AS {w.name(f'r{index}')}" for index, item in enumerate(items))
-        source, conditions = w.source(w.table), [condition(w) for condition in self.filters]
+        inside = self.filters[: w.has("filter in a subquery")]
+        with_, source = w.wrapped(inside) if variations & _WRAPPING else ("", w.source(w.table))
+        conditions = [condition(w) for condition in self.filters[len(inside) :]]
         if _category in self.keys:
             on = w.compare(w.qualified(w.table, "product"), "=", w.qualified("products", "product"))
             if w.has("join in WHERE"):
@@ -342,6 +373,8 @@ class Statement:
                 on = "USING (product)" if w.has("join with USING") else f"ON {on}"
                 source += f" JOIN {w.source('products')} {on}"
         clauses = [f"SELECT {', '.join(named if has_aliases else items)}", f"FROM {source}"]
+        if with_:
+            clauses.insert(0, with_)
         if conditions:
             clauses.append(f"WHERE {w.all_of(conditions)}")
         if keys := range(len(self.keys)):
@@ -361,7 +394,7 @@ def random_variations(rng: random.Random) -> set[str]:
     """Return a third of the variations, with one spelling of dates."""
     dates = [name for name in VARIATIONS if name.startswith("date ")]
     others = {name for name in VARIATIONS if name not in dates and rng.random() < 1 / 3}
-    return {*others, rng.choice(dates)}
+    return {*(others if rng.random() < 1 / 2 else others - _WRAPPING), rng.choice(dates)}
 
 
 def random_statement(rng: random.Random, subject: Subject) -> Statement:

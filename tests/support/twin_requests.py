@@ -44,6 +44,7 @@ _GRAMMAR: Final = {
         dpm SELECT count(*) AS n FROM (SELECT {value} AS v FROM {table} t WHERE {filter} LIMIT {count}) s
         dpm SELECT ward FROM {table} t WHERE {filter} EXCEPT SELECT ward FROM wards w WHERE {ward}
         dpm SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t) s WHERE {hidden} > {label}
+        d!  SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t WHERE fee > {count}) wrapped
         d   SELECT {measure} FROM {table} t UNION ALL SELECT max(n) + 1 FROM shared ORDER BY max(n) + 1
         d   SELECT day, max({value}) AS v FROM spread t GROUP BY day
         d   SELECT {measure}, {measure} FROM {table} t

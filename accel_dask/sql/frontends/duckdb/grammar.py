@@ -115,6 +115,19 @@ class Parser(SpanParser):
         self._last_source = node or self._last_source
         return node
 
+    def _parse_table(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        # Inside parentheses, joins and other clauses are added to the node later.
+        first, is_enclosed = self._index, self._prev.token_type is TokenType.L_PAREN
+        node = super()._parse_table(*args, **kwargs)
+        is_source = isinstance(node, exp.Table | exp.Subquery) and not is_enclosed
+        return self._with_span(first, node) if is_source else node
+
+    def _parse_with(self, *args: Any, **kwargs: Any) -> exp.With | None:
+        return self._with_span(self._index, super()._parse_with(*args, **kwargs))
+
+    def _parse_cte(self) -> Any:
+        return self._with_span(self._index, super()._parse_cte())
+
     def _parse_where(self, *args: Any, **kwargs: Any) -> exp.Where | None:
         return self._with_span(self._index, super()._parse_where(*args, **kwargs))
 

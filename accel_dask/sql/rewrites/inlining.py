@@ -1,0 +1,198 @@
+"""The steps that inlining a view, a grant or a subquery into a SELECT have in common.
+
+See `accel_dask.access.merging` for views and grants, and `pull_up` for subqueries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.sql.bind.nodes import (
+    bare,
+    clauses_of,
+    has_only,
+    opaque_part,
+    own_nodes,
+    unparenthesized,
+)
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import Key, Source
+from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.compose import Sql, joined
+from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.tree import HAS_COMMA, Edit, span_of
+
+CLAUSES: Final = (
+    "with_", "distinct", "expressions", "from_", "joins", "where", "group", "having", "qualify",
+    "windows", "order", "limit", "offset",
+)  # fmt: skip
+"""The clauses that a SELECT can have if a table is to be inlined into it."""
+_COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
+"""The clauses in which a column takes precedence over an alias of the same name."""
+_NOT_ROW_WISE: Final = (exp.Window, exp.Unnest, exp.Explode, exp.Dot, exp.Lambda)
+
+
+class Projection(NamedTuple):
+    """The clauses of a SELECT that only joins, filters and projects, with qualified columns."""
+
+    source: str
+    """The SQL after FROM."""
+    values: Sequence[str]
+    """The SQL of each result column. It needs no parentheses when it is used as an operand."""
+    constants: frozenset[int]
+    """The indexes of the `values` that read no column."""
+    conditions: tuple[str, ...]
+
+
+def projection_of(
+    select: exp.Expr, names: Names, value_of: Callable[[Source, str], str]
+) -> Projection | None:
+    """Return the clauses of `select`, or None if it does more than join, filter and project.
+
+    `value_of` returns the SQL for a column of one of its sources, which are not examined.
+    """
+    if not isinstance(select, exp.Select) or not _is_row_wise(select, names):
+        return None
+    edits = numbered_marks(names.parsed)
+    for column in own_nodes(select):
+        if isinstance(column, exp.Column) and not (column.is_star and column.parent is select):
+            known, span = names.bindings.columns.get(id(column)), span_of(column)
+            if known is None or span is None or (key := known[1].key_of(column)) is None:
+                return None
+            edits.append(Edit(start=span[0], end=span[1], replacement=value_of(*key)))
+    text, values, constants = SplicedText(names.parsed, edits), list[str](), set[int]()
+    for item in select.expressions:
+        if item.is_star:
+            keys = _starred(item, select, names)
+            if not all(key and key[1] for key in keys):
+                return None
+            values += [value_of(*key) for key in keys if key]
+        elif span := span_of(value := unparenthesized(bare(item))):
+            constants |= set() if item.find(exp.Column) else {len(values)}
+            sql = text.cut(*span)
+            values.append(sql if isinstance(value, exp.Column) else Sql("({})", sql))
+        else:
+            return None
+    sources = [select.args["from_"].this, *clauses_of(select, "joins")]
+    where = select.args.get("where")
+    first, last = span_of(sources[0]), span_of(sources[-1])
+    condition = span_of(where.this) if where is not None else (0, 0)
+    if first is None or last is None or condition is None:
+        return None
+    conditions = (Sql("({})", text.cut(*condition)),) if where is not None else ()
+    return Projection(text.cut(first[0], last[1]), values, frozenset(constants), conditions)
+
+
+def _is_row_wise(select: exp.Select, names: Names) -> bool:
+    if not has_only(select, "expressions", "from_", "joins", "where") or opaque_part(select):
+        return False
+    scope, nodes = SelectScope(select, names), list(own_nodes(select))
+    children = (child for node in nodes for child in node.iter_expressions())
+    return (
+        bool(scope.sources)
+        and names.bindings.is_complete
+        and scope.is_plain
+        and scope.is_known
+        and not any(
+            isinstance(node, _NOT_ROW_WISE) or is_aggregate(node) or is_unnamed_field(node)
+            for node in nodes
+        )
+        and all(id(one) in names.bindings.sources for one in children if isinstance(one, exp.Query))
+        and not any(map(names.parsed.mentions, RANDOM_FUNCTIONS))
+    )
+
+
+def _starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None]:
+    """Return the source and name of each column that `*` or `t.*` expands to.
+
+    If the columns cannot be determined, the list contains None.
+    """
+    star = item if isinstance(item, exp.Star) else item.this
+    scope = names.bindings.scopes[id(select)]
+    if not isinstance(star, exp.Star) or not has_only(star) or scope.star is None:
+        return [None]
+    if item is star:
+        return [key for _, key in scope.starred()]
+    sources = scope.named(folded(item.text("table")))
+    return [(sources[0], name) for name in sources[0].columns] if sources else [None]
+
+
+def outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
+    """Yield the ORDER BY expressions outside `select` that might read the tables inside it.
+
+    An example is `x` in `(SELECT y FROM t) ORDER BY x`.
+    """
+    node = select.parent
+    while node is not None and not isinstance(node, exp.Select):
+        # In a function's argument, the parser makes ORDER BY the parent of the query.
+        order = node if isinstance(node, exp.Order) else node.args.get("order")
+        if order is not None:
+            yield from (ordered.this for ordered in order.expressions)
+        node = node.parent
+
+
+def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
+    """Return whether an expression can take the place of `column`, an input of `select`."""
+    if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
+        return False
+    scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
+    if any(map(_follows_function_name, clause)):
+        return False
+    if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
+        return True
+    return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
+
+
+def _follows_function_name(node: exp.Expr) -> bool:
+    """Return whether the gate would take a parenthesis at the start of `node` for a call.
+
+    This applies after GLOB and in a window's frame, because `glob` and `range` are also functions.
+    """
+    is_pattern = isinstance(node.parent, exp.Glob) and node.arg_key == "expression"
+    return is_pattern or isinstance(node, exp.WindowSpec)
+
+
+def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
+    while node.parent is not None and node.parent is not select:
+        node = node.parent
+        yield node
+
+
+def where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | None:
+    """Return the start and end offsets of the WHERE condition in the statement's text.
+
+    If `select` has no WHERE clause, both offsets are the position at which to insert one. Return
+    None if the position cannot be determined.
+    """
+    source = text.span(select.args["from_"])
+    if source is None:
+        return None
+    if (where := select.args.get("where")) is not None:
+        span = text.span(where)
+        return (span[0] + len("WHERE"), span[1]) if span else None
+    last = (select.args.get("joins") or [select.args["from_"]])[-1]
+    span = text.span(last)
+    if span is None or text.start_of(select) in {None, source[0]}:  # FROM can precede SELECT.
+        return None
+    return None if last.meta_get(HAS_COMMA) else (span[1], span[1])
+
+
+def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText) -> list[Edit]:
+    """Return the edits that add `conditions` to the WHERE clause of `select`."""
+    if not conditions:
+        return []
+    span, added = where_offset(select, text), joined(" AND ", conditions)
+    assert span is not None
+    start, end = span
+    if start == end:
+        return [Edit(start=end, end=end, replacement=Sql(" WHERE {} ", added))]
+    return [
+        Edit(start=start, end=start, replacement=Sql(" {} AND (", added)),
+        Edit(start=end, end=end, replacement=")"),
+    ]

@@ -1,0 +1,246 @@
+"""Pulls up a subquery or CTE that only joins, filters and projects into the SELECT that reads it.
+
+`SELECT sum(x) FROM (SELECT a * b AS x FROM t WHERE c) AS s` becomes
+`SELECT sum(s.a * s.b) FROM t AS s WHERE s.c`, which can read a rollup of `t`. This brings all
+columns of `t` into scope, including hidden ones, so every name must be known to keep its meaning.
+A subquery with `OFFSET 0`, the barrier of a row policy, is never pulled up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Set
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import QueryError
+from accel_dask.model.ids import TenantId
+from accel_dask.model.names import folded
+from accel_dask.model.routing import RoutingTable
+from accel_dask.model.tenant import Quota
+from accel_dask.sql.bind.nodes import clauses_of, has_only, opaque_part, unparenthesized
+from accel_dask.sql.bind.resolve import bound, resolve
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import Source
+from accel_dask.sql.calls import calls_in
+from accel_dask.sql.compose import Sql, identifier
+from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.names import derived_name
+from accel_dask.sql.frontends.duckdb.parameters import rewritten
+from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.rewrites.inlining import (
+    CLAUSES,
+    can_replace,
+    outer_sort_keys,
+    projection_of,
+    where_edits,
+    where_offset,
+)
+from accel_dask.sql.tree import Edit, names_function, span_of
+
+_MAX_SUBQUERIES: Final = 6
+"""The most subqueries that are pulled up in one statement, which is bound again after each."""
+
+
+class _Unsafe(Exception):
+    """Raised if pulling up a subquery might change the statement's meaning."""
+
+
+def pulled_up(names: Names, tenant: TenantId, quota: Quota, routing: RoutingTable) -> Names:
+    """Return the statement with the simple subqueries of its aggregating SELECTs pulled up."""
+    with suppress(QueryError):  # The new statement can exceed a limit of the gate.
+        for _ in range(_MAX_SUBQUERIES):
+            if (edits := next(_alternatives(names), None)) is None:
+                break
+            parsed = replace(
+                rewritten(names.parsed, edits, tenant, quota), fixed=names.parsed.fixed
+            )
+            routes = resolve(parsed, tenant, routing)
+            names = bound(parsed, routes, has_definitions=names.has_definitions)
+    return names
+
+
+def _alternatives(names: Names) -> Iterator[list[Edit]]:
+    """Yield the edits for each subquery that can be pulled up."""
+    selects = names.parsed.find_all(exp.Select)
+    for select in selects if selects[1:] and names.bindings.is_complete else ():
+        calls = (call for item in select.expressions for call in calls_in(item))
+        if not clauses_of(select, "group", "having", "distinct") and next(calls, None) is None:
+            continue
+        for clause in clauses_of(select, "from_", "joins"):
+            if (body := _body(clause.this)) is not None:
+                with suppress(_Unsafe):
+                    yield _edits(select, clause.this, body, names)
+
+
+def _body(node: exp.Expr) -> exp.Select | None:
+    """Return the SELECT that a subquery in FROM or a reference to a CTE stands for."""
+    owner = cte_of(node) if isinstance(node, exp.Table) else node
+    if not isinstance(owner, exp.Subquery | exp.CTE) or is_recursive(owner):
+        return None
+    is_plain = has_only(node, "this", "alias") and has_only(owner, "this", "alias")
+    return owner.this if is_plain and isinstance(owner.this, exp.Select) else None
+
+
+def _only_wraps(node: exp.Expr, names: Names, depth: int = 0) -> bool:
+    """Return whether a source is a dataset, or only joins, filters and projects such sources."""
+    body = _body(node)
+    if body is None or depth == _MAX_SUBQUERIES:
+        return id(node) in names.scans
+    return projection_of(body, names, lambda _, name: name) is not None and all(
+        _only_wraps(clause.this, names, depth + 1) for clause in clauses_of(body, "from_", "joins")
+    )
+
+
+def _require(condition: object) -> None:
+    if not condition:
+        raise _Unsafe
+
+
+def _span(node: exp.Expr) -> tuple[int, int]:
+    if (span := span_of(node)) is None:
+        raise _Unsafe
+    return span
+
+
+def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -> list[Edit]:
+    """Return the edits that pull up `body`, which is the source `node` of `select`."""
+    bindings, text = names.bindings, SplicedText(names.parsed, numbered_marks(names.parsed))
+    scope, source = bindings.scopes[id(select)], bindings.sources[id(node)]
+    joins, is_join = clauses_of(select, "joins"), bool(body.args.get("joins"))
+    _require(any(member.source is source and member.is_certain for member in scope.members))
+    _require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
+    _require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
+    _require(not (is_join and joins) and not any(join.args.get("method") for join in joins))
+    _require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
+    _require(
+        not any(item.find(exp.Placeholder) for item in body.expressions)
+    )  # It might be unused.
+    inputs, first = SelectScope(body, names).sources, body.args["from_"].this
+    alias = node.alias_or_name or first.alias_or_name
+    _require(
+        sum(member.source.name in {source.name, folded(alias)} for member in scope.members) == 1
+    )
+
+    def value_of(owner: Source, name: str) -> str:
+        table, column = owner.name if is_join else alias, owner.columns[name].spelling
+        return Sql("{}.{}", identifier(table), identifier(column))
+
+    found = projection_of(body, names, value_of)
+    if found is None or len(found.values) != len(source.output.columns):
+        raise _Unsafe
+    values = {
+        name: value
+        for index, (name, value) in enumerate(zip(source.output.names, found.values, strict=True))
+        if index not in found.constants  # A constant would be a position in GROUP BY.
+    }
+    changed = {*source.columns, *(name for one in inputs for name in one.columns)}
+    if is_join:
+        changed.update(one.name for one in inputs)
+    else:
+        changed -= {
+            name
+            for name, column in inputs[0].columns.items()
+            if values.get(name) == value_of(inputs[0], name)
+            and source.columns[name].spelling == column.spelling
+        }
+    changed |= set() if source.name else {folded(alias)}
+    keywords = filter(names.parsed.mentions, CLOCK_WORDS | SESSION_WORDS)
+    _require(not any(word in changed or scope.may_have(word) for word in keywords))
+    omitted = names.parsed.omitted.words if names.has_definitions else names.parsed.omitted.operands
+    _require(omitted.isdisjoint([*changed, folded(alias), "*"]))
+
+    edits = list(_column_edits(select, node, values, changed, names))
+    group = select.args.get("group")
+    # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
+    _require(not (edits and group and group.find(exp.Rollup, exp.Cube, exp.GroupingSets)))
+    edits += list(_aliases(select, edits, text, names))
+    if isinstance(first, exp.Table):
+        table = text.cut(_span(first.parts[0])[0], _span(first.parts[-1])[1])
+    else:
+        table = Sql("({})", text.cut(*_span(first.this)))
+    start, end = _span(node)
+    sql = found.source if is_join else Sql("{} AS {}", table, identifier(alias))
+    edits += [
+        Edit(start=start, end=end, replacement=sql),
+        *where_edits(select, found.conditions, text),
+    ]
+    return [*edits, _removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
+
+
+def _column_edits(
+    select: exp.Select, source: exp.Expr, values: Mapping[str, str], changed: Set[str], names: Names
+) -> Iterator[Edit]:
+    """Yield the edits that replace the columns of `source` whose names are among `changed`.
+
+    Those are the names whose meaning differs between the subquery and its own sources.
+    """
+    bindings, wrapper = names.bindings, names.bindings.sources[id(source)]
+    pending = [clause for clause in select.iter_expressions() if clause.arg_key != "with_"]
+    while pending:
+        node = pending.pop()
+        if node is source or id(node) in bindings.item_names or isinstance(node, exp.TableAlias):
+            continue
+        if isinstance(node, exp.Identifier):  # such as a key of USING, or `x` in `x.lower()`
+            is_own = isinstance(node.parent, exp.Alias | exp.Table) or names_function(node)
+            _require(is_own or folded(node.name) not in {*changed, wrapper.name})
+        elif isinstance(node, exp.Star) and node.parent_select is select:
+            _require(isinstance(node.parent, exp.Count))
+        elif not isinstance(node, exp.Column):
+            pending += node.iter_expressions()
+        elif (key := bindings.find(node)) is not None and key[0] is wrapper:
+            if key[1] in changed:
+                _require(key[1] in values and can_replace(node, select, names))
+                start, end = _span(node)
+                yield Edit(start=start, end=end, replacement=values[key[1]])
+        elif (known := bindings.columns.get(id(node))) is None:
+            raise _Unsafe
+        elif key is None:  # DuckDB's error for an unknown name would suggest hidden columns.
+            is_alias = not node.table and folded(node.name) in known[1].aliases
+            _require(is_alias and folded(node.name) not in {*changed, wrapper.name})
+        elif folded(node.parts[0].name) in changed:
+            # A nested query's own table takes precedence. With hidden columns, do not rely on it.
+            is_nested = node.parent_select is not select and known[1].key_of(node)
+            _require(is_nested and not names.has_definitions)
+
+
+def _aliases(
+    select: exp.Select, edits: list[Edit], text: SplicedText, names: Names
+) -> Iterator[Edit]:
+    """Yield the edits that keep the names of result columns when `edits` are applied."""
+    scope, named = (
+        SelectScope(select, names),
+        {edit.end for edit in names.parsed.edits if edit.alias},
+    )
+    for item in select.expressions:
+        start, end = _span(item)
+        if item.alias or end in named or not any(start <= edit.start < end for edit in edits):
+            continue
+        column, written = unparenthesized(item), text.cut(start, end)
+        name = scope.spelling_of(column) if type(column) is exp.Column else derived_name(written)
+        if name is None or folded(name) in scope.aliases:
+            raise _Unsafe
+        yield Edit(start=end, end=end, replacement=Sql(" AS {}", identifier(name)))
+
+
+def _removal(cte: exp.CTE, text: SplicedText) -> Edit:
+    """Return the edit that removes `cte`, whose body moves to its only reference."""
+    parsed, clause, index = text.parsed, cte.parent, cte.index or 0
+    _require(sum(cte_of(table) is cte for table in parsed.find_all(exp.Table)) == 1)
+    for table in cte.this.find_all(exp.Table):  # Another CTE could hide a table of the body.
+        alike = (one for one in parsed.find_all(exp.CTE) if folded(one.alias) == folded(table.name))
+        _require(table.db or all(one is cte or one is cte_of(table) for one in alike))
+    assert clause is not None
+    spans = [_span(one) for one in clause.expressions]
+    if index:
+        start, end = spans[index - 1][1], spans[index][1]
+    elif spans[1:]:
+        start, end = spans[0][0], spans[1][0]
+    else:
+        start, end = _span(clause)
+        end += isinstance(clause.parent, exp.Select) and text.start_of(clause.parent) == end + 1
+    return Edit(start=start, end=end, replacement="")

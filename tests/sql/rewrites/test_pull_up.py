@@ -1,0 +1,139 @@
+"""Pulling up a subquery changes neither the rows nor the column names, and exposes no column."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+
+import duckdb
+import pytest
+from planner_spread_world import SpreadWorld, world_of
+from query_results import without_rewrites
+from sqlglot import exp
+
+from accel_dask.query_planner.binding import bound_statement
+from accel_dask.sql.frontends.duckdb.lazy import Statement
+
+pytestmark = pytest.mark.property
+
+COUNT = int(os.environ.get("ACCEL_PULL_UP_QUERIES", "250"))
+TABLES = {
+    "t": "SELECT i % 3 AS a, nullif(i % 4, 0) AS b, i % 5 AS c, i AS hidden FROM range(30) r(i)",
+    "u": "SELECT i AS a, i % 2 AS d FROM range(1, 5) r(i)",
+}
+# The few names collide often, so that many statements are invalid or have surprising meanings.
+GRAMMAR = {
+    "statement": (
+        "SELECT {tail0} FROM {source} {tail1}",
+        "WITH w AS ({inner}) SELECT {tail0} FROM w s {join} {tail1}",
+        "WITH t AS ({inner}), u AS (SELECT 7 a, 1 d) SELECT {tail0} FROM t s {join} {tail1}",
+        "WITH v AS (SELECT * FROM t), w AS (SELECT {items} FROM v) SELECT {tail0} FROM w s {tail1}",
+    ),
+    "source": (
+        "({inner}) s {join}", "({inner}) s", "({inner})", "({inner}) s(b, a)",
+        "u JOIN ({inner}) s ON u.d = s.b", "u LEFT JOIN ({inner}) s ON u.d = s.b",
+    ),
+    "join": ("", "", "JOIN u USING (a)", "LEFT JOIN u ON s.b = d", "RIGHT JOIN u ON s.b = d"),
+    "inner": (
+        "SELECT {items} FROM t", "SELECT {items} FROM t WHERE c > 1 OR b = 2",
+        "SELECT {items} FROM t LEFT JOIN u USING (a) WHERE c <> 2",
+        "SELECT {items} FROM (SELECT a, c AS b, b AS c FROM t WHERE hidden > 3) q",
+    ),
+    "items": (
+        "*", "a, b, c", "b AS a, a AS b, c", "a + c AS b, a AS A, 2 AS c", "a, coalesce(b, 9) AS b",
+        "a, b, -a AS c, c AS d", "a, b, a AS c",
+    ),
+    "x": ("a", "b", "a", "b", "c", "s.a", "s.b", "B", "(b)", "a - b", "{rare}"),
+    "rare": (
+        "d", "hidden", "s", "s.hidden", "(SELECT max(d) FROM u WHERE d < b)",
+        "list_transform([a], lambda b: b * 2)[1]",
+    ),
+    "name": ("a", "b", "n", "hidden"),
+}  # fmt: skip
+TAILS = (
+    ("sum({x}), count(*)", "WHERE {x} > 0"),
+    ("{x}, sum({x})", "GROUP BY 1"),
+    ("{x}, {x}, count({x}) AS {name}", "GROUP BY ALL HAVING {name} > 0"),
+    ("{x} AS {name}, max({x})", "GROUP BY {name}"),
+    ("b, sum({x}) AS {name}", "WHERE {x} < 2 GROUP BY b ORDER BY {name}, 1 LIMIT 2"),
+    ("s.a, c, count(*)", "GROUP BY ROLLUP (s.a, c)"),
+    ("DISTINCT {x}", "WHERE {x} IN (SELECT {name} FROM u)"),
+)
+
+
+@pytest.fixture(scope="module")
+def world() -> Iterator[SpreadWorld]:
+    with duckdb.connect(config={"threads": "1"}) as plain:
+        without_rewrites(plain)
+        for name, select in TABLES.items():
+            plain.execute(f"CREATE TABLE {name} AS {select}")
+        shards = {name: [plain.sql(f"FROM {name}").to_arrow_table()] for name in TABLES}
+        found = world_of(random.Random(1), plain, shards, {*TABLES}, 1, set())
+        # Otherwise the planner would reject an unknown column before the rewrite sees it.
+        yield replace(found, context=replace(found.context, has_definitions=True))
+        found.sharded.close()
+
+
+def random_statement(rng: random.Random) -> str:
+    tail = rng.choice(TAILS)
+    rules = {**GRAMMAR, "tail0": tail[:1], "tail1": tail[1:]}
+    sql = "{statement}"
+    while "{" in sql:
+        sql = re.sub(r"\{(\w+)\}", lambda found: rng.choice(rules[found[1]]), sql)
+    return sql
+
+
+def selects(world: SpreadWorld, sql: str) -> int:
+    """Return the number of SELECTs that remain after the rewrite."""
+    return len(bound_statement(Statement(sql), world.context)[0].parsed.find_all(exp.Select))
+
+
+def result(relation: duckdb.DuckDBPyRelation) -> tuple[object, ...]:
+    return relation.columns, relation.types, sorted(map(repr, relation.fetchall()))
+
+
+def test_random_statements_give_duckdbs_results(world: SpreadWorld) -> None:
+    rng, pulled = random.Random(1), 0
+    for sql in (random_statement(rng) for _ in range(COUNT)):
+        try:
+            expected = result(world.plain.sql(sql))
+        except duckdb.Error as error:
+            if re.search("not found|does not have|mbiguous", str(error)):
+                with pytest.raises(duckdb.BinderException):
+                    world.relation(world.plan(sql))
+            continue
+        plan = world.plan(sql)
+        assert result(world.relation(plan)) == expected, (sql, plan.fragments[0].sql)
+        assert plan.statement is not None
+        pulled += len(plan.statement.parsed.find_all(exp.Select)) < sql.count("SELECT")
+    assert pulled > COUNT / 8
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT a FROM (SELECT * FROM t) s",
+        "SELECT sum(a) FROM (SELECT * FROM t OFFSET 0) s",
+        "SELECT sum(a) FROM (SELECT * FROM (SELECT * FROM t OFFSET 0) q) s",
+        "SELECT sum(r - r) FROM (SELECT random() AS r FROM t) s",
+        "SELECT sum(n) FROM (SELECT count(*) OVER () AS n FROM t) s WHERE n > 1",
+        "SELECT count(*) FROM (SELECT a, ? AS p FROM t) s",
+        "SELECT count(*) FROM (SELECT a FROM t) s WHERE a IN (SELECT hidden AS hidden)",
+        "SELECT max(hidden.abs()) FROM (SELECT a FROM t) s",
+        "SELECT max(s.to_json()) FROM (SELECT a FROM t) s",
+        "(SELECT DISTINCT a FROM (SELECT a FROM t) s) ORDER BY hidden",
+        "WITH w AS MATERIALIZED (SELECT * FROM t) SELECT sum(a) FROM w",
+        "WITH w AS (SELECT * FROM t) SELECT count(*) FROM w, w AS v",
+    ],
+)
+def test_subquery_is_not_pulled_up(world: SpreadWorld, sql: str) -> None:
+    assert selects(world, sql) == sql.count("SELECT")
+
+
+def test_parameters_keep_their_numbers(world: SpreadWorld) -> None:
+    sql = "WITH w AS (SELECT b AS x FROM t WHERE c = ?) SELECT sum(x) + ? AS n FROM w WHERE x > ?"
+    parsed = bound_statement(Statement(sql), world.context)[0].parsed
+    assert [mark.number for mark in parsed.marks] == [1, 0, 2]
