@@ -126,10 +126,13 @@ class DatasetRoute:
 
     def schema_only(self) -> DatasetRoute:
         """Return this route without its shards, statistics, executors and rollups."""
-        return DatasetRoute(
-            dataset_id=self.dataset_id, epoch=self.epoch, snapshot_id=None, columns=self.columns,
-            shards=(), executors=(), table=self.table,
-        )  # fmt: skip
+        found: DatasetRoute | None = self.derived.get(DatasetRoute)
+        if found is None:
+            found = self.derived[DatasetRoute] = DatasetRoute(
+                dataset_id=self.dataset_id, epoch=self.epoch, snapshot_id=None,
+                columns=self.columns, shards=(), executors=(), table=self.table,
+            )  # fmt: skip
+        return found
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route's epoch and the given `epoch` contain identical rows."""

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
-from typing import Final
+from functools import cache
+from typing import Any, Final
 
 from sqlglot import exp
 
 from accel_dask.query_planner.plan import Series, Verdict
-from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.nodes import count_of, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
@@ -24,6 +23,8 @@ from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
 _MAX_DEPTH: Final = 64
+_GROUPING_SETS: Final = (exp.Cube, exp.Rollup, exp.GroupingSets)
+_UNNESTS: Final = (exp.Unnest, exp.Explode)
 
 
 class _Unbounded(Exception):
@@ -39,8 +40,8 @@ class Estimator:
     """Estimates the cost of the runs of one compiled statement. Thread-safe."""
 
     def __init__(self, names: Names) -> None:
-        self._shape = _shape(frozenset(map(type, names.parsed.nodes)))
-        bounds = _Bounds(names.bindings)
+        self._shape = _shape(set(map(type, names.parsed.nodes)))
+        bounds = _Bounds(names)
         self._bound, self._ctes = bounds.of(names.parsed.tree, 0), bounds.ctes
 
     def verdict(self, scans: Sequence[Scan], series: Sequence[Series] = ()) -> Verdict:
@@ -90,10 +91,15 @@ _WORK: Final[tuple[tuple[str, tuple[type[exp.Expr], ...]], ...]] = (
 )
 
 
-@lru_cache(maxsize=1000)
-def _shape(nodes: frozenset[type[exp.Expr]]) -> str:
+@cache
+def _work_of(node: type[exp.Expr]) -> frozenset[str]:
+    return frozenset(name for name, kinds in _WORK if issubclass(node, kinds))
+
+
+def _shape(nodes: set[Any]) -> str:
     """Summarize a statement's operations, such as "join, group by", from its syntax node types."""
-    found = [name for name, kinds in _WORK if any(issubclass(node, kinds) for node in nodes)]
+    work = frozenset[str]().union(*map(_work_of, nodes))
+    found = [name for name, _ in _WORK if name in work]
     if {"sort", "limit"} <= set(found):
         found = [*(name for name in found if name not in {"sort", "limit"}), "top-n"]
     return ", ".join(found) or "rows"
@@ -116,8 +122,9 @@ def _unbounded(reason: str, clause: str) -> _Bound:
 class _Bounds:
     """Compiles queries into upper bounds on their row counts."""
 
-    def __init__(self, bindings: Bindings) -> None:
-        self._bindings = bindings
+    def __init__(self, names: Names) -> None:
+        self._bindings = names.bindings
+        self._may_repeat_rows = bool(names.parsed.find_all(*_GROUPING_SETS, *_UNNESTS))
         self.ctes: list[tuple[int, _Bound]] = []
         """The node ID and the bound of each CTE. A CTE comes after those that it reads."""
 
@@ -143,11 +150,10 @@ class _Bounds:
         return lambda rows: min(bound(rows), limit)
 
     def _select(self, select: exp.Select, depth: int) -> _Bound:
-        unbounded, is_one = _kind_of(select)
-        if unbounded is not None:
-            return _unbounded(*unbounded)
+        if self._may_repeat_rows and (unbounded := _repetition(select)):
+            return unbounded
         from_ = select.args.get("from_")
-        if is_one or from_ is None:
+        if from_ is None or _is_single_group(select):
             return lambda _: 1
         return self._joined(self._source(from_.this, depth), select.args.get("joins") or (), depth)
 
@@ -228,20 +234,21 @@ def _pivoted(source: _Bound, pivot: exp.Pivot) -> _Bound:
     return lambda rows: source(rows) * len((pivot.fields[0] if pivot.fields else pivot).expressions)
 
 
-def _kind_of(select: exp.Select) -> tuple[tuple[str, str] | None, bool]:
-    """Return a pair (unbounded, is_single_row) that classifies the row count of `select`.
-
-    `unbounded` is usually None. It is (reason, clause) if the row count has no known maximum, for
-    example because of UNNEST. `is_single_row` is true for an aggregation without GROUP BY.
-    """
+def _repetition(select: exp.Select) -> _Bound | None:
+    """Return why `select` can return any number of rows for each of its input rows, or None."""
     group = select.args.get("group")
-    if group is not None and group.find(exp.Cube, exp.Rollup, exp.GroupingSets):
-        return ("grouping sets repeat rows", "GROUP BY"), False
-    for node in (node for item in select.expressions for node in own_nodes(item)):
-        if isinstance(node, exp.Unnest | exp.Explode):
-            return ("an unnested list can have any length", "UNNEST"), False
-    calls = (call for item in select.expressions for call in calls_in(item))
-    return None, group is None and bool(select.args.get("having") or any(calls))
+    if group is not None and group.find(*_GROUPING_SETS):
+        return _unbounded("grouping sets repeat rows", "GROUP BY")
+    if any(isinstance(node, _UNNESTS) for item in select.expressions for node in own_nodes(item)):
+        return _unbounded("an unnested list can have any length", "UNNEST")
+    return None
+
+
+def _is_single_group(select: exp.Select) -> bool:
+    """Return whether `select` aggregates without GROUP BY."""
+    if select.args.get("group") is not None:
+        return False
+    return bool(select.args.get("having")) or any(map(calls_in, select.expressions))
 
 
 def _limit_of(node: exp.Expr) -> int:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Container, Iterator
+from typing import Any, Final
 
 from sqlglot import exp
 
@@ -14,7 +14,10 @@ from accel_dask.sql.tree import called
 _WRAPPERS: Final = (exp.Filter, exp.IgnoreNulls, exp.RespectNulls, exp.WithinGroup)
 """Nodes that can wrap a function call."""
 _MODIFIERS: Final = (exp.Distinct, exp.HavingMax, exp.Kwarg, exp.Limit, exp.Order, exp.PropertyEQ)
-_GROUPING: Final = FUNCTIONS["grouping"]
+_AGGREGATES: Final = frozenset(
+    name for name, row in FUNCTIONS.items() if row.is_aggregate and row is not FUNCTIONS["grouping"]
+)
+_WITHOUT_CALLS: Final = (exp.Identifier, exp.Literal, exp.DataType, exp.Query)
 
 
 def function_of(call: exp.Expr) -> exp.Expr:
@@ -34,8 +37,7 @@ def is_aggregate(node: exp.Expr) -> bool:
 
     `grouping` does not count, because its arguments are grouping keys rather than values of rows.
     """
-    row = row_of(node)
-    return row is not None and row.is_aggregate and row is not _GROUPING
+    return called(function_of(node) if isinstance(node, _WRAPPERS) else node) in _AGGREGATES
 
 
 def without_filter(call: exp.Expr) -> exp.Expr:
@@ -85,12 +87,29 @@ def below(node: exp.Expr, is_windowed: bool = False) -> Iterator[tuple[exp.Expr,
         yield child, is_around and child is node.this
 
 
-def calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the aggregate calls in `part`, excluding those in subqueries."""
-    pending = [(part, False)]
+def calls_and_columns(part: exp.Expr, skipped: Container[int] = ()) -> list[exp.Expr]:
+    """Return the aggregate calls in `part`, and the column references outside those calls.
+
+    Subqueries are excluded, and so are the nodes whose IDs are `skipped`.
+    """
+    found: list[exp.Expr] = []
+    pending: list[Any] = [part]
+    windowed: set[int] = set()
     while pending:
-        node, is_windowed = pending.pop()
-        if not is_windowed and is_aggregate(node):
-            yield node
-        elif not isinstance(node, exp.Query):
-            pending += below(node, is_windowed)
+        node = pending.pop()
+        if type(node) is list:
+            pending += node
+        elif not isinstance(node, exp.Expr) or isinstance(node, _WITHOUT_CALLS):
+            continue
+        elif isinstance(node, exp.Column) or (is_aggregate(node) and id(node) not in windowed):
+            found += () if id(node) in skipped else (node,)
+        elif id(node) not in skipped:
+            if isinstance(node, exp.Window) or (id(node) in windowed and type(node) in _WRAPPERS):
+                windowed.add(id(node.this))
+            pending += filter(None, node.args.values())
+    return found
+
+
+def calls_in(part: exp.Expr) -> list[exp.Expr]:
+    """Return the aggregate calls in `part`, excluding those in subqueries."""
+    return [node for node in calls_and_columns(part) if not isinstance(node, exp.Column)]

@@ -152,7 +152,8 @@ def prune_shards(
 
     `tables` must list every dataset reference in `tree`, but no CTE references.
     """
-    pruning = Pruning(bind(tree, tables), [node for node, _ in tables])
+    bindings = bind(tree, tables, lambda *kinds: [*tree.find_all(*kinds)])
+    pruning = Pruning(bindings, [node for node, _ in tables])
     return remaining_shards([(pruning, ())], [route for _, route in tables])
 
 

@@ -163,7 +163,7 @@ class BucketProof:
         match node:
             case exp.Column():
                 return self._time if self._is_column(node) else _CONSTANT
-            case exp.Query():
+            case exp.Query() | exp.DataType() | exp.Identifier() | exp.Var():
                 return _CONSTANT  # the caller has checked that subqueries are not correlated
             case exp.Paren():
                 return self._of(node.this)
@@ -307,7 +307,7 @@ class BucketProof:
         is_cast = isinstance(node, exp.Cast) and node.to.this in {exp.DType.INT, exp.DType.BIGINT}
         if is_cast and numbers[0] in {0, 1}:  # such as the result of a comparison
             return _Constant(numbers[0], is_integer=True)
-        known = constant_of(node)
+        known = None if node.is_string else constant_of(node)
         if known is None or known.kind not in {"boolean", "integer", "decimal", "double"}:
             return _CONSTANT
         number = int(known.value)

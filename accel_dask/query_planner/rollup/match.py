@@ -33,10 +33,9 @@ from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
-    below,
+    calls_and_columns,
     calls_in,
     distinct_argument,
-    is_aggregate,
     plain_arguments,
     row_of,
     without_filter,
@@ -64,7 +63,6 @@ _REFUSED: Final = (
     exp.IgnoreNulls,
     exp.RespectNulls,
 )
-_NEVER_REFUSED: Final = (exp.Identifier, exp.DataType)
 
 
 class NoMatch(Exception):
@@ -109,13 +107,14 @@ class RollupMatch:
         self._text = text
         self._bound = names
         self._scope = SelectScope(select, names)
-        self.times: Final = TimeUses(select, scan, text, names)
+        self.times: Final = TimeUses(self._scope, scan, text, names)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self._arguments: dict[int, Expression | None] = {}
         """The typed argument of each aggregate call, by node ID."""
         self.measures: set[Measure] = set()
         """The measures that the edits so far read."""
+        self._has_subqueries = len(text.parsed.find_all(exp.Query)) > 1
         self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
@@ -155,25 +154,26 @@ class RollupMatch:
     # Checks that do not depend on the rollup
 
     def _check_shape(self) -> None:
-        select = self._select
+        select, parsed = self._select, self._text.parsed
         for clause, value in select.args.items():
             if value and clause not in _CLAUSES:
                 raise NoMatch(f"the query uses {clause.rstrip('_').upper()}")
-        if may_be_opaque(self._text.parsed.nodes) and (opaque := opaque_part(select)):
+        if may_be_opaque(parsed.nodes) and (opaque := opaque_part(select)):
             raise NoMatch(f"the query uses {opaque}")
         distinct = select.args.get("distinct")
         if distinct is not None and distinct.args.get("on"):
             raise NoMatch("the query uses DISTINCT ON")
-        is_random = not RANDOM_FUNCTIONS.isdisjoint(self._text.parsed.calls)
+        is_random = not RANDOM_FUNCTIONS.isdisjoint(parsed.calls)
         if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")
         self._check_joins()
-        nodes = list(self._own_nodes())
-        for node in nodes:
-            if not isinstance(node, _NEVER_REFUSED):
+        suspects = parsed.find_all(*_REFUSED, exp.Star, exp.Dot, exp.Struct)
+        are_harmless = all(type(x) is exp.Star and type(x.parent) is exp.Count for x in suspects)
+        if not are_harmless or "struct_pack" in parsed.calls:
+            for node in self._own_nodes():
                 self._check_node(node)
-        if len(self._text.parsed.find_all(exp.Query)) > 1:
-            for query in (child for node in nodes for child in node.iter_expressions()):
+        if self._has_subqueries:
+            for query in (child for node in self._own_nodes() for child in node.iter_expressions()):
                 if isinstance(query, exp.Query) and not self._is_closed(query):
                     raise NoMatch("a subquery might be correlated")
 
@@ -211,7 +211,8 @@ class RollupMatch:
         return [*self._select.expressions, *(args[k] for k in ("having", "order") if args.get(k))]
 
     def _has_window(self) -> bool:
-        return any(isinstance(node, exp.Window) for node in self._own_nodes())
+        nodes = self._own_nodes() if self._text.parsed.find_all(exp.Window) else ()
+        return any(isinstance(node, exp.Window) for node in nodes)
 
     def _own_nodes(self) -> Iterator[exp.Expr]:
         for part in self._parts():
@@ -230,17 +231,9 @@ class RollupMatch:
     @cached_property
     def _grouped_columns(self) -> list[exp.Column]:
         """The column references outside aggregates. The list is the same for every rollup."""
-        columns = []
-        pending = [(part, False) for part in reversed(self._parts())]
-        while pending:
-            node, is_windowed = pending.pop()
-            if id(node) in self._bound.bindings.item_names or isinstance(node, exp.Query):
-                continue
-            if isinstance(node, exp.Column):
-                columns.append(node)
-            elif is_windowed or not is_aggregate(node):
-                pending += below(node, is_windowed)
-        return columns
+        items = self._bound.bindings.item_names
+        nodes = [node for part in self._parts() for node in calls_and_columns(part, items)]
+        return [node for node in nodes if isinstance(node, exp.Column)]
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
         found = self._scope.resolve(column)
@@ -271,7 +264,7 @@ class RollupMatch:
         """Return the edit that computes `call` from the rollup, or None if it needs no change."""
         row, function = row_of(call), without_filter(call)
         assert row is not None
-        if call.find(exp.Query):
+        if self._has_subqueries and call.find(exp.Query):
             raise NoMatch("an aggregate contains a subquery")
         arguments, distinct = plain_arguments(call), distinct_argument(function)
         if arguments is None and distinct is None:

@@ -21,7 +21,7 @@ from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS,
 from accel_dask.model.names import folded
 from accel_dask.query_planner.prune.bounds import bounds_of, value_range
 from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
+from accel_dask.sql.bind.nodes import conjuncts_of, has_only, names_in
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
@@ -90,12 +90,11 @@ class Cut(Struct, frozen=True):
 class TimeUses:
     """The ways in which one SELECT uses the time columns of one of its tables."""
 
-    def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
-        self._select = select
+    def __init__(self, scope: SelectScope, scan: Scan, text: SplicedText, names: Names) -> None:
         self._scan = scan
         self._text = text
         self._names = names
-        self._scope = SelectScope(select, names)
+        self._scope = scope
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
@@ -112,10 +111,11 @@ class TimeUses:
     def limits(self, name: str) -> tuple[Limit, ...]:
         """Return the constants that the SELECT compares the time column `name` with."""
         if name not in self._column_limits:
+            key = self._key(name)
             self._column_limits[name] = tuple(
                 limit
-                for node in own_nodes(self._select)
-                if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
+                for node in names_in(self._scope.select.args.values())
+                if isinstance(node, exp.Column) and self._scope.resolve(node) == key
                 for limit in self._limits_of(node) or ()
             )
         return self._column_limits[name]

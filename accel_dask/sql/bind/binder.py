@@ -14,7 +14,7 @@ filter nothing. This module performs no I/O.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from dataclasses import replace
 from types import MappingProxyType
@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.nodes import (
@@ -30,7 +31,6 @@ from accel_dask.sql.bind.nodes import (
     has_only,
     is_by_chance,
     names_in,
-    parts_of,
 )
 from accel_dask.sql.bind.result_columns import (
     all_columns,
@@ -73,7 +73,7 @@ A CTE counts once per reference. Shard pruning is skipped if a statement exceeds
 _MAX_COLUMNS: Final = 100_000
 """Pruning is skipped if a statement and its subqueries have more output columns than this.
 """
-
+_MAX_STORED_INSTANCES: Final = 4
 
 _EXPRESSION_ARGS: Final = (
     "expressions", "distinct", "where", "group", "having", "qualify", "windows", "order", "limit",
@@ -82,6 +82,15 @@ _EXPRESSION_ARGS: Final = (
 _SELECT_ARGS: Final = ("with_", "from_", "joins", "sample", *_EXPRESSION_ARGS)
 _SOURCE_ARGS: Final = ("joins", "pivots", "sample")
 _TAIL_ARGS: Final = ("order", "limit", "offset")
+
+_SPECIAL: Final = (
+    exp.Star, exp.Columns, exp.Unnest, exp.Explode, exp.Window, exp.Rollup, exp.Cube,
+    exp.GroupingSets, exp.Tuple, exp.Collate,
+)  # fmt: skip
+"""The nodes that can change the columns of a select list, or prevent the pushdown of filters."""
+
+FindAll = Callable[..., Sequence[exp.Expr]]
+"""A function that returns all nodes of the given types in a tree, outermost first."""
 
 
 class Filter(NamedTuple):
@@ -158,12 +167,14 @@ class Bindings(NamedTuple):
         return any(member.source.node is table and member.is_certain for member in joined.members)
 
 
-def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]) -> Bindings:
+def bindings_of(
+    tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]], find_all: FindAll
+) -> Bindings:
     """Resolve the names in `tree`. `tables` pairs each table node with its dataset's route.
 
     The result depends only on the datasets' columns, so it stays valid until the columns change.
     """
-    binder = _Binder({id(node): route for node, route in tables})
+    binder = _Binder({id(node): route for node, route in tables}, find_all)
     try:
         binder.read(tree)
     except RecursionError:
@@ -182,13 +193,15 @@ def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]
     )
 
 
-def bind(tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]]) -> Bindings:
+def bind(
+    tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], find_all: FindAll
+) -> Bindings:
     """Resolve the names in `tree` with `bindings_of`.
 
     If name resolution fails, the error is logged and empty bindings are returned.
     """
     try:
-        return bindings_of(tree, tables)
+        return bindings_of(tree, tables, find_all)
     except Exception as error:
         logger.exception(
             "Name resolution failed for a query on %s, so all shards are read.",
@@ -206,8 +219,14 @@ def datasets_of(routes: Iterable[DatasetRoute]) -> str:
 class _Binder:
     """Collects the table instances of a query. It visits FROM before WHERE."""
 
-    def __init__(self, routes: Mapping[int, DatasetRoute]) -> None:
+    def __init__(self, routes: Mapping[int, DatasetRoute], find_all: FindAll) -> None:
         self._routes = routes
+        self._find_all = find_all
+        self._has_special = any(
+            type(node) is not exp.Star or type(node.parent) is not exp.Count
+            for node in find_all(*_SPECIAL)
+        )
+        """If false, as it is for most statements, no expression has to be searched."""
         self._seen: set[int] = set()
         self._used: set[int] = set()
         self._recursive: dict[int, Output] = {}
@@ -226,7 +245,7 @@ class _Binder:
 
     def read(self, tree: exp.Expr) -> None:
         self._query(tree)
-        nodes = parts_of(tree, exp.CTE, exp.Table)
+        nodes = self._find_all(exp.CTE, exp.Table)
         for cte in nodes:
             if type(cte) is exp.CTE and id(cte) not in {*self._used, *self._recursive}:
                 self._cte_output(cte)
@@ -299,8 +318,9 @@ class _Binder:
         self._apply([*joined.certain, *(Condition(part, joined) for part in conjuncts)], joined)
         self._record_order_items(node, joined.aliases)
         self._nested(node, _EXPRESSION_ARGS, joined)
-        output = self._record_output(node, selected(node, joined, self._types_of))
-        return output if _is_transparent(node) else output.sealed()
+        has_special = self._has_special
+        output = self._record_output(node, selected(node, joined, self._types_of, has_special))
+        return output if _is_transparent(node, has_special) else output.sealed()
 
     def _record_order_items(self, query: exp.Expr, names: Iterable[str]) -> None:
         order = query.args.get("order")
@@ -424,17 +444,10 @@ class _Binder:
         number = len(self.nodes)
         self.nodes.append(node)
         self.links.append([])
-        places = (Place(number, index) for index in range(len(route.columns)))
-        return output_of(
-            OutputColumn(
-                folded(column.name),
-                Type.of(column.type),
-                (Origin(at),),
-                copy_of=(at,),
-                spelling=column.name,
-            )
-            for at, column in zip(places, route.columns, strict=True)
-        )
+        if number >= _MAX_STORED_INSTANCES:
+            return _table_output(number, route.columns)
+        output: Output | None = route.derived.get(key := (Output, number))
+        return output or route.derived.setdefault(key, _table_output(number, route.columns))
 
     def _parenthesized_joins(self, item: exp.Subquery) -> Joined:
         """Resolve the names in a parenthesized join, `(a JOIN b ON ...)`.
@@ -548,6 +561,20 @@ class _Binder:
                     self.links[origin.place.table].extend(links)
 
 
+def _table_output(instance: int, columns: tuple[Column, ...]) -> Output:
+    places = (Place(instance, index) for index in range(len(columns)))
+    return output_of(
+        OutputColumn(
+            folded(column.name),
+            Type.of(column.type),
+            (Origin(at),),
+            copy_of=(at,),
+            spelling=column.name,
+        )
+        for at, column in zip(places, columns, strict=True)
+    )
+
+
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
     """Return `joined` with filter pushdown disabled, if a sample clause on `node` requires that.
 
@@ -618,7 +645,7 @@ def _members_of(join_type: str, left: Joined, right: Joined) -> tuple[Member, ..
             return left.members
 
 
-def _is_transparent(node: exp.Select) -> bool:
+def _is_transparent(node: exp.Select, has_special: bool) -> bool:
     """Return whether an outer query's filter can be pushed down through the SELECT `node`.
 
     Pushdown applies only to columns that the SELECT returns unchanged. In a grouped query, these
@@ -632,11 +659,11 @@ def _is_transparent(node: exp.Select) -> bool:
     if group is None:
         if node.args.get("having"):
             return False
-    elif not has_only(group, "expressions", "all") or group.find(
-        exp.Rollup, exp.Cube, exp.GroupingSets, exp.Tuple, exp.Collate
+    elif not has_only(group, "expressions", "all") or (
+        has_special and group.find(exp.Rollup, exp.Cube, exp.GroupingSets, exp.Tuple, exp.Collate)
     ):
         return False
-    return all(projection.find(exp.Window) is None for projection in node.expressions)
+    return not (has_special and any(item.find(exp.Window) for item in node.expressions))
 
 
 def _is_limited(node: exp.Expr) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any, Final
 
 from sqlglot import exp
@@ -15,7 +15,10 @@ def has_only(node: exp.Expr, *names: str) -> bool:
 
     Callers use this to detect clauses and modifiers that they do not handle.
     """
-    return all(name in names for name, value in node.args.items() if value)
+    for name, value in node.args.items():  # noqa: SIM110 - a generator takes twice as long
+        if value and name not in names:
+            return False
+    return True
 
 
 def conjuncts_of(node: exp.Expr) -> list[exp.Expr]:
@@ -83,27 +86,18 @@ def own_select(table: exp.Expr) -> exp.Select | None:
     return None
 
 
-def own_children(node: exp.Expr) -> list[exp.Expr]:
-    """Return the children of `node`, excluding subqueries."""
-    children = []
-    for value in node.args.values():
-        if isinstance(value, exp.Expr):
-            if not isinstance(value, exp.Query):
-                children.append(value)
-        elif isinstance(value, list):
-            children += [
-                one for one in value if isinstance(one, exp.Expr) and not isinstance(one, exp.Query)
-            ]
-    return children
-
-
-def own_nodes(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield `node` and its descendants, excluding subqueries."""
-    pending = [node]
+def own_nodes(node: exp.Expr) -> list[exp.Expr]:
+    """Return `node` and its descendants, excluding subqueries."""
+    found, pending = [node], [*filter(None, node.args.values())]
     while pending:
-        found = pending.pop()
-        yield found
-        pending += own_children(found)
+        part = pending.pop()
+        if type(part) is list:
+            pending += part
+        elif isinstance(part, exp.Expr) and not isinstance(part, exp.Query):
+            found.append(part)
+            if type(part) is not exp.Identifier:
+                pending += filter(None, part.args.values())
+    return found
 
 
 def is_joined_list(node: exp.Expr) -> bool:
@@ -204,51 +198,33 @@ def names_in(parts: Iterable[Any]) -> list[exp.Expr]:
     columns.
     """
     found: list[exp.Expr] = []
-    pending = [*parts]
+    pending = [*filter(None, parts)]
     while pending:
         part = pending.pop()
         kind = type(part)
-        if kind is exp.Column:
+        if kind in _LEAVES:
+            continue
+        if kind is list:
+            pending += part
+        elif kind is exp.Column:
             found.append(part)
-            if type(part.this) is exp.Star:
+            if type(part.args.get("this")) is exp.Star:
                 pending.append(part.this)
-        elif kind is list:
-            pending.extend(part)
-        elif kind is exp.Columns or (kind is exp.Lambda and hides_columns(part)):
+        elif not isinstance(part, _NAMING):
+            pending += filter(None, part.args.values()) if isinstance(part, exp.Expr) else ()
+        elif isinstance(part, exp.Query):
+            found.append(part)
+        elif kind is exp.Dot or kind is exp.Star:
+            found += [part] if kind is exp.Star or type(part.this) is exp.Identifier else []
+            pending += part.args.values()
+        elif hides_columns(part):
             found.append(part)
             pending.append(part.this)
-        elif kind not in _LEAVES and isinstance(part, exp.Expr):
-            is_name = kind is exp.Dot and type(part.this) is exp.Identifier
-            if is_name or kind is exp.Star or isinstance(part, exp.Query):
-                found.append(part)
-            if not isinstance(part, exp.Query):
-                pending.extend(part.args.values())
     return found
 
 
-def parts_of(tree: exp.Expr, *kinds: type[exp.Expr]) -> list[exp.Expr]:
-    """Return all nodes of the given types, outermost first."""
-    found: list[exp.Expr] = []
-    pending: list[Any] = [tree]
-    while pending:
-        part = pending.pop()
-        kind = type(part)
-        if kind is list:
-            pending.extend(part)
-        elif kind not in _LEAVES and isinstance(part, exp.Expr):
-            if kind in kinds:
-                found.append(part)
-            pending.extend(part.args.values())
-    return found
-
-
+_NAMING: Final = (exp.Query, exp.Dot, exp.Star, exp.Columns, exp.Lambda)
 _LEAVES: Final[frozenset[type]] = frozenset(
-    [
-        exp.Column, exp.Identifier, exp.Lambda, exp.Literal, exp.Null, exp.Boolean, exp.DataType,
-        str, bool, type(None),
-    ]
-)  # fmt: skip
-"""The node types that cannot contain a query or a table. Searches skip these nodes.
-
-This saves time, because a statement can have thousands of literals.
-"""
+    [exp.Identifier, exp.Literal, exp.Null, exp.Boolean, exp.DataType, str, bool]
+)
+"""The types that cannot contain a name. A statement can have thousands of literals."""

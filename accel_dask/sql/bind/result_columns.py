@@ -35,16 +35,17 @@ plain identifier.
 """
 
 
-def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
+def selected(select: exp.Select, joined: Joined, types: Types, may_expand: bool) -> Output:
     """Return the output columns of the query `select`.
 
     `joined` describes the query's FROM clause. `types(name)` must return the types of all table
-    columns called `name`.
+    columns called `name`. `may_expand` is false if no expression has `COLUMNS`, `unnest`, or a star
+    other than that of `count(*)`.
     """
     columns: list[OutputColumn] = []
     is_complete = True
     for item in select.expressions:
-        output = _columns_of(item, joined, types)
+        output = _columns_of(item, joined, types, may_expand)
         columns += output.columns
         is_complete = is_complete and output.is_complete
         if not output.are_all:
@@ -141,7 +142,7 @@ def all_columns(joined: Joined) -> Output:
     )
 
 
-def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
+def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) -> Output:
     if isinstance(item, exp.Star):
         return _apply_star_modifiers(item, all_columns(joined))
     if isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
@@ -152,23 +153,25 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
         inner = inner.this
     if isinstance(inner, exp.Column):
         key = joined.key_of(inner)
-        column = joined.column(folded(inner.name), key).renamed(name or joined.spelling_of(inner))
-        column = column._replace(expressions=(inner,))
+        spelling = name or joined.spelling_of(inner)
+        column = joined.column(folded(inner.name), key)._replace(
+            name=folded(spelling), spelling=spelling, expressions=(inner,)
+        )
         if key is not None or not inner.table:
             return Output((column,))
         field = joined.field_of(inner)
         kind = field.type if field is not None else UNKNOWN
         return Output((column._replace(type=kind, is_field=not name),))
-    if isinstance(item, exp.Aliases) or has_columns_call(item):
+    if isinstance(item, exp.Aliases) or (may_expand and has_columns_call(item)):
         return UNKNOWN_OUTPUT
     is_plain = isinstance(inner, _WITHOUT_PLAIN_NAME) and not isinstance(inner, exp.Dot)
-    special = inner.find(exp.Star, exp.Unnest, exp.Explode)
+    special = inner.find(exp.Star, exp.Unnest, exp.Explode) if may_expand else None
     if isinstance(special, exp.Star) and inner.find(exp.Count) is None:
         return UNKNOWN_OUTPUT  # such as `* LIKE 'a%'`
     unnested = inner.find(exp.Unnest, exp.Explode) if special is not None else None
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT
-    column = OutputColumn(expressions=(inner,)).renamed(name)
+    column = OutputColumn(folded(name), expressions=(inner,), spelling=name)
     return Output((column,), is_complete=unnested is None and (is_plain or bool(name)))
 
 

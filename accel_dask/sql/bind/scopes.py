@@ -49,7 +49,7 @@ class Names:
         infer anything from a column that the statement does not read. See `columns.may_read`.
         """
         tables = [(scan.reference.node, scan.route) for scan in self.scans.values()]
-        self.bindings = bind(parsed.tree, tables)
+        self.bindings = bind(parsed.tree, tables, parsed.find_all)
 
     def with_edits(self, edits: Iterable[Edit]) -> Names:
         """Return the same statement with more edits to apply when it is printed."""

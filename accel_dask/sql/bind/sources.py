@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, NamedTuple
 
@@ -161,7 +161,7 @@ class Output:
 
         The copy has the same columns, but their `origins` are empty.
         """
-        columns = tuple(column._replace(origins=()) for column in self.columns)
+        columns = tuple([one._replace(origins=()) if one.origins else one for one in self.columns])
         return Output(columns, self.is_complete, self.are_all)
 
     def with_alias(self, alias: object) -> Output:
@@ -316,7 +316,11 @@ class Joined:
     def inside(self, outer: Joined | None, select: exp.Select | None = None) -> Joined:
         items = select.expressions if select is not None else ()
         aliases = frozenset(folded(item.alias) for item in items if isinstance(item, exp.Alias))
-        return replace(self, outer=outer, aliases=aliases) if outer or aliases else self
+        if not (outer or aliases):
+            return self
+        return Joined(
+            self.members, self.certain, self.equal, self.merged, self.star, outer, aliases
+        )
 
     def nullable(self) -> tuple[Member, ...]:
         return tuple(member._replace(is_nullable=True) for member in self.members)
@@ -326,10 +330,11 @@ class Joined:
 
     def key_of(self, column: exp.Column) -> Key | None:
         """Return the source column that `column` refers to, or None if that is uncertain."""
-        if not isinstance(column.this, exp.Identifier) or column.args.get("join_mark"):
+        this, qualifier = column.args.get("this"), column.args.get("table")
+        if not isinstance(this, exp.Identifier) or column.args.get("join_mark"):
             return None
-        name = folded(column.name)
-        if column.args.get("table") is None:
+        name = folded(this.args["this"])
+        if qualifier is None:
             return self.unqualified(name)
         table = folded(column.table)
         owners = [m.source for m in self.members if m.source.name == table]

@@ -117,6 +117,12 @@ def _averages(names: Names) -> Iterator[Edit]:
             yield Edit(start=span[1], end=span[1], replacement="::TIMESTAMP")
 
 
+def _is_instant(node: exp.Expr, names: Names) -> bool:
+    if isinstance(node, exp.Column | exp.Literal):
+        return False
+    return names.type_of(node) == TIMESTAMPTZ and is_constant(node, with_clock=True)
+
+
 def _instants(names: Names, others: Sequence[Edit]) -> Iterator[Edit]:
     """Cast a constant instant to TIMESTAMP where a filter compares it with a date or a timestamp.
 
@@ -126,10 +132,9 @@ def _instants(names: Names, others: Sequence[Edit]) -> Iterator[Edit]:
     text = SplicedText(names.parsed, ())
     for comparison in names.parsed.find_all(*_COMPARISONS):
         operands = list(comparison.iter_expressions())
-        constants = [one for one in operands if is_constant(one, with_clock=True)]
-        instants = [one for one in constants if names.type_of(one) == TIMESTAMPTZ]
-        clause = comparison.find_ancestor(exp.Where, exp.Select)
-        if not instants or not isinstance(clause, exp.Where) or is_part_of_name(comparison):
+        instants = [one for one in operands if _is_instant(one, names)]
+        clause = comparison.find_ancestor(exp.Where, exp.Select) if instants else None
+        if not isinstance(clause, exp.Where) or is_part_of_name(comparison):
             continue
         rest = {names.type_of(x) for x in operands if not any(x is one for one in instants)}
         spans = [text.span(one) for one in instants if not one.find(exp.Placeholder)]
