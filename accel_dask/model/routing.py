@@ -6,10 +6,10 @@ single version of the table.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from copy import copy
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from accel_dask.model.access.providers import NO_PROVIDERS, IdentityProvider, Providers
 from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
@@ -46,6 +46,8 @@ from accel_dask.model.views.incremental import Incremental
 from accel_dask.model.views.indexes import EXECUTORS_BY_TENANT
 from accel_dask.model.views.mappings import ByDataset, Lookup
 from accel_dask.model.views.view import derived
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,15 +126,17 @@ class DatasetRoute:
     )
     """What the planner has computed from this route alone, such as the routes of its rollups."""
 
+    def derive(self, function: Callable[[DatasetRoute], _T]) -> _T:
+        """Return `function(self)`, which is computed once and stored in `derived`."""
+        found: _T | None = self.derived.get(function)
+        return self.derived.setdefault(function, function(self)) if found is None else found
+
     def schema_only(self) -> DatasetRoute:
         """Return this route without its shards, statistics, executors and rollups."""
-        found: DatasetRoute | None = self.derived.get(DatasetRoute)
-        if found is None:
-            found = self.derived[DatasetRoute] = DatasetRoute(
-                dataset_id=self.dataset_id, epoch=self.epoch, snapshot_id=None,
-                columns=self.columns, shards=(), executors=(), table=self.table,
-            )  # fmt: skip
-        return found
+        return DatasetRoute(
+            dataset_id=self.dataset_id, epoch=self.epoch, snapshot_id=None, columns=self.columns,
+            shards=(), executors=(), table=self.table,
+        )  # fmt: skip
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route's epoch and the given `epoch` contain identical rows."""

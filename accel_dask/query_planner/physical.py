@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
@@ -16,13 +16,6 @@ from accel_dask.sql.bind.scans import EdgeBucket, Scan
 
 _NAME: Final = attrgetter("name")
 _SHARD_ID: Final = attrgetter("shard_id")
-
-
-class _RouteSql(NamedTuple):
-    """The SQL names of the columns and the shards of a route."""
-
-    columns: dict[str, str]
-    shards: dict[ShardId, str]
 
 
 def relation_of(
@@ -39,20 +32,18 @@ def relation_of(
         return shard_relation(shards[0], route.table)
     if not shards:
         return f"({_no_rows(columns or route.columns)})"
-    names, relations = _sql_of(route)
+    names, relations = route.derive(_sql_names)
     selected = ", ".join(map(names.__getitem__, map(_NAME, columns or route.columns)))
     select = f"SELECT {selected} FROM "  # noqa: S608 - quoted names
     return f"({select}{f' UNION ALL {select}'.join(map(relations.__getitem__, shards))})"
 
 
-def _sql_of(route: DatasetRoute) -> _RouteSql:
-    found: _RouteSql | None = route.derived.get(_RouteSql)
-    if found is None:
-        found = route.derived[_RouteSql] = _RouteSql(
-            {column.name: quoted(column.name) for column in route.columns},
-            {one.shard_id: shard_relation(one.shard_id, route.table) for one in route.shards},
-        )
-    return found
+def _sql_names(route: DatasetRoute) -> tuple[dict[str, str], dict[ShardId, str]]:
+    """Return the SQL name of each column and of each shard of `route`."""
+    return (
+        {column.name: quoted(column.name) for column in route.columns},
+        {one.shard_id: shard_relation(one.shard_id, route.table) for one in route.shards},
+    )
 
 
 def scan_relation(

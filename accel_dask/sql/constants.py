@@ -16,8 +16,9 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import compress
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NoReturn
 
+from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.sql.lexer.fingerprint import DUCKDB
@@ -76,19 +77,14 @@ _FLOAT_SLACK: Final = 1e-6
 
 
 Value = int | float | Decimal | str
+Range = tuple[Value, Value]
+"""The least and greatest value of a constant after DuckDB converts it for a comparison.
+
+Usually the conversion is exact, and the two are equal.
+"""
 
 
-class Range(NamedTuple):
-    """The range of values that a constant may have after DuckDB converts it for a comparison.
-
-    Usually the conversion is exact, and `low` equals `high`.
-    """
-
-    low: Value
-    high: Value
-
-
-class Constant(NamedTuple):
+class Constant(Struct, frozen=True, order=True):
     """A constant value and its kind.
 
     `kind` is `integer`, `decimal`, `double`, `string` (an untyped literal), `text`, `boolean`,
@@ -159,7 +155,8 @@ def microseconds_of(day: date) -> int:
 
 def instant_of(time: datetime) -> int:
     """Convert a naive datetime in UTC to microseconds since 1970."""
-    return (time - _EPOCH) // _MICROSECOND
+    since = time - _EPOCH  # Dividing it by a microsecond would take three times as long.
+    return since.days * DAY_MICROSECONDS + since.seconds * SECOND + since.microseconds
 
 
 def datetime_of(at: int) -> datetime:
@@ -612,7 +609,7 @@ def _unified(options: Sequence[Constant]) -> list[Constant]:
         kind = max(kinds, key=(DATE, TIMESTAMP, TIMESTAMPTZ).index)
         return [one if one is NULL else Constant(kind, one.value) for one in options]
     if kinds == _INTEGERS and min(bits) >= 32:
-        return [one if one is NULL else one._replace(bits=max(bits)) for one in options]
+        return [one if one is NULL else _integer(int(one.value), max(bits)) for one in options]
     return _unknown()
 
 
@@ -804,9 +801,8 @@ def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Ran
 
 
 def _plain(constants: Sequence[Constant], kinds: set[str]) -> list[Range] | None:
-    if any(constant.kind not in kinds for constant in constants):
-        return None
-    return [Range(constant.value, constant.value) for constant in constants]
+    ranges = [(one.value, one.value) for one in constants if one.kind in kinds]
+    return ranges if len(ranges) == len(constants) else None
 
 
 def _numbers(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
@@ -845,13 +841,13 @@ def _numbers_of_strings(kind: str, scale: int, constants: Sequence[Constant]) ->
 
 def _number(kind: str, value: Value, *, is_inexact: bool) -> Range:
     if kind != "float" and not is_inexact:
-        return Range(value, value)
+        return (value, value)
     number = float(value)
     if not math.isfinite(number):
         raise OverflowError
     slack = abs(number) * (_FLOAT_SLACK if kind == "float" else _DOUBLE_SLACK)
     least = 1e-44 if kind == "float" else 1e-323
-    return Range(number - slack - least, number + slack + least)
+    return (number - slack - least, number + slack + least)
 
 
 _INSTANT_SLACK: Final = {
@@ -878,5 +874,5 @@ def _instants(kind: str, constants: Sequence[Constant]) -> list[Range] | None:
             at = int(constant.value)
         if at is None:
             return None
-        ranges.append(Range(at - slack, at + slack))
+        ranges.append((at - slack, at + slack))
     return ranges

@@ -36,7 +36,6 @@ from accel_dask.sql.constants import (
     DATE_TYPES,
     TIMESTAMP_TYPES,
     Constant,
-    Range,
     evaluator,
     is_plain_type,
     list_evaluator,
@@ -171,7 +170,7 @@ def _column(node: exp.Expr, resolve: Resolve) -> Condition:
     operand = resolve(node)
     if operand is None or operand.kind != "boolean":
         return OPAQUE
-    return _always(Comparison(operand, "=", Range(1, 1)))
+    return _always(Comparison(operand, "=", (1, 1)))
 
 
 def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
@@ -299,7 +298,7 @@ def _like(operand: Operand, pattern: str) -> Predicate:
         return UNKNOWN
     wild = min((pattern.index(sign) for sign in "%_" if sign in pattern), default=None)
     if wild is None:
-        return Comparison(operand, "=", Range(pattern, pattern))
+        return Comparison(operand, "=", (pattern, pattern))
     return Prefix(operand, pattern[:wild], is_plain_prefix=pattern[wild:].strip("%") == "")
 
 

@@ -39,6 +39,9 @@ def shard_set(indexes: Iterable[int]) -> int:
 
 def indexes_of(shards: int) -> tuple[int, ...]:
     """Return the indexes in a finite set of shards, in ascending order."""
+    lowest = shards & -shards
+    if shards and not shards & (shards + lowest):  # The shards of a period are usually adjacent.
+        return tuple(range(lowest.bit_length() - 1, shards.bit_length()))
     return tuple(compress(count(), f"{shards:b}".encode().translate(_BITS)[::-1]))
 
 

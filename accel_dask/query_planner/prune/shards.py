@@ -111,7 +111,7 @@ def _remaining(
 ) -> dict[int, RemainingShards]:
     statement = conditions[0][0]
     routes = [*map(of_tables.__getitem__, statement.instances)]
-    matching = [*map(_with_rows, routes)]
+    matching = [route.derive(_with_rows) for route in routes]
     columns = [_NO_COLUMNS] * len(routes)
     for pruning, values in conditions:
         for condition, found, reads in (
@@ -138,11 +138,7 @@ def _remaining(
 
 def _with_rows(route: DatasetRoute) -> int:
     """Return the shards of `route` that are not known to be empty."""
-    found: int | None = route.derived.get(_with_rows)
-    if found is None:
-        indexes = (index for index, shard in enumerate(route.shards) if shard.rows != 0)
-        found = route.derived[_with_rows] = shard_set(indexes)
-    return found
+    return shard_set(index for index, shard in enumerate(route.shards) if shard.rows != 0)
 
 
 def prune_shards(

@@ -245,7 +245,7 @@ def _first_beyond(kind: str, limit: Limit, values: Values) -> int | None:
         return None
     # For a time with a zone, `ranges_for` adds an equal margin on both sides. The midpoint is
     # therefore the time in UTC.
-    at = (int(ranges[0].low) + int(ranges[0].high)) // 2
+    at = (int(ranges[0][0]) + int(ranges[0][1])) // 2
     step = DAY_MICROSECONDS if kind == "date" else 1
     return at - at % step + (step if limit.is_after or at % step else 0)
 

@@ -104,7 +104,7 @@ class RollupChooser:
                 continue
             if chosen and any(self._selects[other] is select for other in chosen):
                 continue  # joining two rollups would combine rows that do not match
-            rollups = rollups_of(scan.route)
+            rollups = scan.route.derive(rollups_of)
             key = number, rollups.keys, *map(era, repeat(scan), rollups.time_columns)
             matches = self._matches.get(key)
             if matches is None:
@@ -131,7 +131,9 @@ class RollupChooser:
     def _match(self, select: exp.Select, scan: Scan) -> list[_Match | str] | str:
         try:
             match = RollupMatch(select, scan, self._text, self._names)
-            return [self._matched(match, scan, files) for files in rollups_of(scan.route).files]
+            return [
+                self._matched(match, scan, files) for files in scan.route.derive(rollups_of).files
+            ]
         except (NoMatch, RecursionError) as reason:
             return str(reason)
         except Exception as error:

@@ -53,13 +53,10 @@ class Rollups(NamedTuple):
 
 def rollups_of(route: DatasetRoute) -> Rollups:
     """Return the rollups of `route`, in the order of `route.rollups`."""
-    found: Rollups | None = route.derived.get(Rollups)
-    if found is None:
-        files = tuple(_files(route, number) for number in range(len(route.rollups)))
-        truncated = {c.name for one in files for found, c in one.table.dimensions if found.grain}
-        columns = tuple(n for n, column in enumerate(route.columns) if column.name in truncated)
-        found = route.derived[Rollups] = Rollups(files, tuple(one.key for one in files), columns)
-    return found
+    files = tuple(_files(route, number) for number in range(len(route.rollups)))
+    truncated = {c.name for one in files for found, c in one.table.dimensions if found.grain}
+    columns = tuple(n for n, column in enumerate(route.columns) if column.name in truncated)
+    return Rollups(files, tuple(one.key for one in files), columns)
 
 
 def _files(base: DatasetRoute, number: int) -> RollupFiles:

@@ -44,7 +44,7 @@ def bound(
         InvalidQuery: If the query uses `rowid`, or a lambda parameter has the name of a column.
     """
     scans = (
-        Scan(reference=reference, route=route.schema_only(), shards=())
+        Scan(reference=reference, route=route.derive(DatasetRoute.schema_only), shards=())
         for reference, route in zip(parsed.tables, routes, strict=True)
     )
     names = Names(parsed, scans, has_definitions=has_definitions)

@@ -57,7 +57,7 @@ class Edges(Struct, frozen=True):
     """The indexes of the shards of all `buckets`."""
 
 
-class ShardLists(NamedTuple):
+class _ShardLists(NamedTuple):
     """The properties of the shards of a route, each as a list in the order of the shards."""
 
     attachments: list[tuple[Attachment, ShardSummary]]
@@ -65,17 +65,13 @@ class ShardLists(NamedTuple):
     source_bytes: list[int]
 
 
-def lists_of(route: DatasetRoute) -> ShardLists:
-    """Return the properties of the shards of `route`, which are collected once."""
-    found: ShardLists | None = route.derived.get(ShardLists)
-    if found is None:
-        name, shards = route.dataset_id.name, route.shards
-        found = route.derived[ShardLists] = ShardLists(
-            [(Attachment(name, route.epoch, shard.shard_id), shard) for shard in shards],
-            [shard.rows for shard in shards],
-            [shard.source_bytes for shard in shards],
-        )
-    return found
+def _lists_of(route: DatasetRoute) -> _ShardLists:
+    name, shards = route.dataset_id.name, route.shards
+    return _ShardLists(
+        [(Attachment(name, route.epoch, shard.shard_id), shard) for shard in shards],
+        [shard.rows for shard in shards],
+        [shard.source_bytes for shard in shards],
+    )
 
 
 class Scan:
@@ -96,15 +92,17 @@ class Scan:
         """The indexes of the shards in `route.shards`, in ascending order."""
         self.edges: Final = edges
         """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
-        attachments, all_rows, all_sizes = lists_of(route)
+        attachments, all_rows, all_sizes = route.derive(_lists_of)
         self.attachments: Final = dict(map(attachments.__getitem__, shards))
         """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
         rows, sizes = [*map(all_rows.__getitem__, shards)], [*map(all_sizes.__getitem__, shards)]
-        for index in sorted(edges.shards) if edges else ():
+        if edges is not None:
+            of_dataset = edges.route.derive(_lists_of).attachments
             # A shard's size is an upper bound on its edges together with its rollup file.
-            attachment, shard = lists_of(edges.route).attachments[index]  # type: ignore[union-attr]
-            self.attachments[attachment], at = shard, bisect_left(shards, index)
-            rows[at], sizes[at] = shard.rows, shard.source_bytes
+            for index in sorted(edges.shards):
+                (attachment, shard), at = of_dataset[index], bisect_left(shards, index)
+                self.attachments[attachment] = shard
+                rows[at], sizes[at] = shard.rows, shard.source_bytes
         self.rows: Final = None if None in rows else sum(filter(None, rows))
         """The most rows that the scan reads, or None if the source provides no row count."""
         self.source_bytes: Final = sum(sizes)
