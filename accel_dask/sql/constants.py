@@ -863,7 +863,7 @@ def _instants(kind: str, constants: Sequence[Constant]) -> list[Range] | None:
     slack = _INSTANT_SLACK.get(kind)
     if slack is None:
         return None
-    ranges = []
+    ranges: list[Range] = []
     for constant in constants:
         at: int | None = None
         if constant.kind == "string":

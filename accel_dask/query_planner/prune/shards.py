@@ -148,7 +148,8 @@ def prune_shards(
 
     `tables` must list every dataset reference in `tree`, but no CTE references.
     """
-    bindings = bind(tree, tables, lambda *kinds: [*tree.find_all(*kinds)])
+    nodes = [*tree.walk()]
+    bindings = bind(tree, tables, lambda *kinds: [x for x in nodes if isinstance(x, kinds)])
     pruning = Pruning(bindings, [node for node, _ in tables])
     return remaining_shards([(pruning, ())], [route for _, route in tables])
 
