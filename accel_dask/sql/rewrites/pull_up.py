@@ -117,9 +117,8 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     _require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
     _require(not (is_join and joins) and not any(join.args.get("method") for join in joins))
     _require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
-    _require(
-        not any(item.find(exp.Placeholder) for item in body.expressions)
-    )  # It might be unused.
+    # Dropping an unused item would drop its parameter.
+    _require(not any(item.find(exp.Placeholder) for item in body.expressions))
     inputs, first = SelectScope(body, names).sources, body.args["from_"].this
     alias = node.alias_or_name or first.alias_or_name
     _require(

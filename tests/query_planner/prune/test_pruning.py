@@ -23,7 +23,8 @@ from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.sql.bind import binder
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.frontends.duckdb.source import Source
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
+from accel_dask.sql.frontends.duckdb.statement import parse_statement
 
 Bounds = tuple[str | None, str | None]
 FIRST = date(2013, 1, 1)
@@ -115,7 +116,7 @@ DATASETS = {"flights": FLIGHTS, "days": DAYS, "planes": PLANES}
 def kept(sql: str, datasets: dict[str, DatasetRoute] | None = None) -> list[list[int]]:
     """Return the remaining shards of each table of `sql`, in order of appearance."""
     datasets = datasets or DATASETS
-    tree = Source(sql).tree
+    tree = parse_statement(sql, *tokenize(sql)[:2], ())  # without the gate's limit on depth
     find_ctes(tree)
     nodes = [node for node in tree.find_all(exp.Table) if node.name.lower() in datasets]
     nodes.sort(key=lambda node: node.this.meta["start"])
