@@ -568,7 +568,7 @@ def test_a_failure_of_pruning_is_logged_and_reads_everything(
 
 
 def test_long_chains_and_long_lists_are_read_in_full() -> None:
-    chain = " OR ".join(f"number = {i}" for i in range(0, 5900, 10))
+    chain = " OR ".join(f"number = {i}" for i in range(0, 6000, 10))
     assert kept_where(chain) == ALL
     chain = " AND ".join(["day = '2013-01-05'", *(f"number <> {i}" for i in range(500))])
     assert kept_where(chain) == [4]
