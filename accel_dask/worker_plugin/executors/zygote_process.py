@@ -33,6 +33,9 @@ _FIXED_VARIABLES: Final = {
     "MALLOC_ARENA_MAX": "2",
     "MALLOC_MMAP_THRESHOLD_": "262144",
     "MALLOC_TRIM_THRESHOLD_": "1048576",
+    # DuckDB allocates thousands of small objects to plan a query. By default, each thread caches
+    # only seven free blocks of each size.
+    "GLIBC_TUNABLES": "glibc.malloc.tcache_count=128",
 }
 
 
