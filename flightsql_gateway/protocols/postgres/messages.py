@@ -15,6 +15,7 @@ Message = tuple[bytes, bytes]
 """The type and the body of a message."""
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
+_HEAD: Final = struct.Struct("!cI").unpack_from
 _COLUMN: Final = struct.Struct("!IhIhih")
 
 
@@ -84,13 +85,15 @@ def _string(text: str) -> bytes:
 
 def split(data: bytes) -> list[Message] | None:
     """Return the messages in `data`, or None if it does not consist of complete messages."""
-    found, start = [], 0
-    while start < len(data):
-        end = start + 1 + int.from_bytes(data[start + 1 : start + 5])
-        if not start + 5 <= end <= len(data):
+    found, start, size = [], 0, len(data)
+    while start < size:
+        if start + 5 > size:
             return None
-        found.append((data[start : start + 1], data[start + 5 : end]))
-        start = end
+        kind, length = _HEAD(data, start)
+        body, start = start + 5, start + 1 + length
+        if not body <= start <= size:
+            return None
+        found.append((kind, data[body:start]))
     return found
 
 

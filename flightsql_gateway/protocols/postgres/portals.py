@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from functools import cached_property
 from typing import Final, Generic, TypeVar
 
 import pyarrow as pa
@@ -20,7 +21,7 @@ Batches = Generator[pa.RecordBatch, None, None]
 _MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 
 
-class Prepared(Struct, frozen=True):
+class Prepared(Struct, frozen=True, dict=True):
     """A prepared statement. It includes the parameter and column types sent to the client."""
 
     sql: str
@@ -29,6 +30,13 @@ class Prepared(Struct, frozen=True):
     columns: tuple[Field, ...]
     query: tuple[QueryText, str] | None = None
     """The query and its AS OF clause. If this is None, `sql` must be split again."""
+
+    @cached_property
+    def signature(self) -> bytes:
+        """The types of the parameters and the result columns, for the key of a stored response."""
+        parameters = [(kind.name, kind.engine) for kind in self.parameters]
+        columns = [(column.name, column.type.oid) for column in self.columns]
+        return b"%a" % [parameters, columns]
 
 
 class Rows:
@@ -166,8 +174,9 @@ class Registry(Generic[T]):
         return [entry for entry, _ in self._entries.values()]
 
     def retain(self, predicate: Callable[[T], bool]) -> None:
-        for name in [name for name, (entry, _) in self._entries.items() if not predicate(entry)]:
-            self.discard(name)
+        for name, (entry, _) in self._entries.copy().items():
+            if not predicate(entry):
+                self.discard(name)
 
     def discard(self, name: str | None = None) -> None:
         """Close and remove the entry `name`, if it exists. If `name` is None, remove them all."""

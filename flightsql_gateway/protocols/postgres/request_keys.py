@@ -20,23 +20,19 @@ def request_key(received: Sequence[Message], statements: Registry[Prepared]) -> 
         case [(b"Q", text)]:
             return RequestKey(text)
         case [(b"P", parse), (b"B", bind), *rest] if parse[:1] == b"\0" and bind[:2] == b"\0\0":
-            text, definition, arguments = parse[1:], None, bind[2:]
+            text, definition, arguments = parse[1:], b"", bind[2:]
         case [(b"B", bind), *rest] if bind[:1] == b"\0":
             name, _, arguments = bind[1:].partition(b"\0")
             prepared = statements.get(name.decode(errors="surrogateescape"))
             if prepared is None:
                 return None
-            text = prepared.sql.encode()
-            definition = (
-                [(kind.name, kind.engine) for kind in prepared.parameters],
-                [(column.name, column.type.oid) for column in prepared.columns],
-            )
+            text, definition = prepared.sql.encode(), prepared.signature
         case _:
             return None
     match rest:
         case [(b"E", run), (b"S", b"")] | [(b"D", b"P\0"), (b"E", run), (b"S", b"")] if (
-            run[:1] == b"\0"
+            len(run) == 5 and not run[0]
         ):
-            return RequestKey(text, b"%a%b" % ((definition, len(rest), run), arguments))
+            return RequestKey(text, b"%b\0%d%b%b" % (definition, len(rest), run, arguments))
         case _:
             return None
