@@ -41,8 +41,10 @@ _Run = tuple[QueryPlan, ExecutorRoute, Measured]
 class _Counted:
     since: float
     reads: Counter[ShardId] = field(default_factory=Counter)
-    hot: Scanned = field(default_factory=Scanned)
-    cold: Scanned = field(default_factory=Scanned)
+    hot_ms: float = 0.0
+    hot_bytes: float = 0.0
+    cold_ms: float = 0.0
+    cold_bytes: float = 0.0
 
 
 class HeatCounter:
@@ -119,8 +121,10 @@ class HeatCounter:
                     counted = self._counted[reads.dataset_id] = _Counted(now)
                 if rates is not None:
                     hot_bytes = reads.source_bytes - reads.cold_bytes
-                    counted.hot += Scanned(rates[0] * hot_bytes, hot_bytes)
-                    counted.cold += Scanned(rates[1] * reads.cold_bytes, reads.cold_bytes)
+                    counted.hot_ms += rates[0] * hot_bytes
+                    counted.hot_bytes += hot_bytes
+                    counted.cold_ms += rates[1] * reads.cold_bytes
+                    counted.cold_bytes += reads.cold_bytes
         for reads, times in repeated.items():
             self._counted[reads.dataset_id].reads.update(dict.fromkeys(reads.shards, times))
 
@@ -131,9 +135,9 @@ class HeatCounter:
             room -= len(reads)
             if room < 0:
                 break
-            reports.append(
-                HeatReport(dataset_id=dataset, reads=reads, hot=counted.hot, cold=counted.cold)
-            )
+            hot = Scanned(counted.hot_ms, counted.hot_bytes)
+            cold = Scanned(counted.cold_ms, counted.cold_bytes)
+            reports.append(HeatReport(dataset_id=dataset, reads=reads, hot=hot, cold=cold))
         return reports
 
 
@@ -149,15 +153,15 @@ def _ms_per_byte(
     from the source. It also happens if the query reached its LIMIT and canceled its remaining
     parts.
     """
-    inputs = plan.fragments[0].inputs
-    parts = [part for source in inputs for part in source.parts]
-    if len(measured.parts) < len(parts) and any(one.enough_rows is not None for one in inputs):
-        return None
-    cold = {peer.address for part in parts for peer in part.candidates if peer.is_cold}
-    took = [(executor.is_cold, max(measured.engine_ms, measured.cpu_ms))]
-    took += [(part.address in cold, max(part.ms, part.cpu_ms)) for part in measured.parts]
-    cold_ms = sum(ms for is_cold, ms in took if is_cold)
-    hot_ms = sum(ms for is_cold, ms in took if not is_cold)
+    own_ms = max(measured.engine_ms, measured.cpu_ms)
+    hot_ms, cold_ms = (0.0, own_ms) if executor.is_cold else (own_ms, 0.0)
+    if inputs := plan.fragments[0].inputs:
+        parts = [part for source in inputs for part in source.parts]
+        if len(measured.parts) < len(parts) and any(one.enough_rows is not None for one in inputs):
+            return None
+        cold = {peer.address for part in parts for peer in part.candidates if peer.is_cold}
+        cold_ms += sum(max(one.ms, one.cpu_ms) for one in measured.parts if one.address in cold)
+        hot_ms += sum(max(one.ms, one.cpu_ms) for one in measured.parts if one.address not in cold)
     cold_bytes = sum(reads.cold_bytes for reads in all_reads)
     if cold_ms and not cold_bytes:
         return None

@@ -9,6 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import accumulate
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -23,10 +24,11 @@ from flightsql_gateway.tenant_state import TenantStates
 _WINDOW_SECONDS: Final = 10.0
 _MAX_SAMPLES: Final = 5_000
 _MAX_LATENCIES: Final = 32
+_REPEATS: Final = attrgetter("repeats")
 
 
-class _Sample(Struct, order=True, gc=False):
-    """The query duration from one receipt. Samples are ordered by duration."""
+class _Sample(Struct, gc=False):
+    """The query duration from one receipt."""
 
     total_ms: float
     repeats: int
@@ -84,11 +86,11 @@ class LoadStatistics:
         seconds = max(min(_WINDOW_SECONDS, now - self._started_at), 0.1)
         if recent and len(recent) == _MAX_SAMPLES:
             seconds = max(now - recent[0].recorded_at, 0.1)
-        recent.sort()
+        recent.sort(key=attrgetter("total_ms"))
         tenants = defaultdict(list)
         for sample in recent:
             tenants[sample.tenant].append(sample)
-        counts = {tenant: sum(one.repeats for one in own) for tenant, own in tenants.items()}
+        counts = {tenant: sum(map(_REPEATS, own)) for tenant, own in tenants.items()}
         busiest = sorted(counts, key=lambda tenant: -counts[tenant])[:_MAX_LATENCIES]
         return replace(
             record,
@@ -117,7 +119,7 @@ def _quantile_ms(ordered: Sequence[_Sample], share: float) -> float:
     """Return a quantile of the durations in `ordered`. Each sample counts `repeats` times."""
     if not ordered:
         return 0.0
-    totals = list(accumulate(sample.repeats for sample in ordered))
+    totals = list(accumulate(map(_REPEATS, ordered)))
     return ordered[bisect_right(totals, int(share * totals[-1]))].total_ms
 
 

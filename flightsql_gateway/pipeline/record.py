@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Sequence
 from operator import attrgetter
 from typing import Any, Final, Protocol
 
@@ -33,6 +34,8 @@ _LIMITS: Final = (
 )  # fmt: skip
 """The quota fields that limit a single query."""
 _limits_of: Final = attrgetter(*_LIMITS)
+_ROLLUP: Final = attrgetter("rollup")
+_DATASET_NAME: Final = attrgetter("dataset_id.name")
 
 
 class BatchStream(Protocol):
@@ -186,7 +189,7 @@ class QueryRecord:
             return {"reuse": "hit", "saved_cpu_ms": round(self.saved_cpu_ms, 3)}
         if plan is None or not plan.datasets or self.stream is None or not self.not_cached:
             return {}
-        if any(used.rollup for used in plan.datasets):
+        if any(map(_ROLLUP, plan.datasets)):
             return {"reuse": "rollup", "not_reused": self.not_cached}
         reasons = (self.not_cached, *(f"rollup: {note}" for note in plan.rollups))
         return {"reuse": "scan", "not_reused": "; ".join(reasons)[:_MAX_SUMMARY_REASON]}
@@ -196,6 +199,8 @@ class QueryRecord:
         plan = self.stream.plan if self.stream else self.plan
         executor = self.stream.executor if self.stream else None
         measured = self.stream.measured if self.stream else None
+        parts = _parts(plan) if plan and executor and plan.fragments[0].inputs else ()
+        tables = tuple(map(_DATASET_NAME, plan.datasets)) if plan else ()
         return Receipt(
             query_id=self.query_id,
             tenant=query.principal.tenant,
@@ -207,14 +212,14 @@ class QueryRecord:
             outcome=self._outcome,
             reason=reason,
             public_reason=self._public_reason,
-            tables=query.authorization.tables if query.authorization else _tables(plan),
-            route=_route(plan, executor, measured, self.fallback),
+            tables=query.authorization.tables if query.authorization else tables,
+            route=_route(plan, parts, executor, measured, self.fallback),
             fallback=str(self.fallback.reason) if self.fallback else "",
             engine=self.fallback.engine if self.fallback else "",
             is_pinned=self.fallback.is_pinned if self.fallback else None,
             datasets=_datasets(plan, executor),
             executor=_name_of(executor) if executor else "",
-            executors=_executors(plan) if executor and plan else 0,
+            executors=_executors(plan, parts) if plan and parts else int(executor is not None),
             verdict=str(plan.verdict) if plan else "",
             started_at_ms=self._started_at_ms,
             plan_ms=round(self.plan_ms, 3),
@@ -228,24 +233,31 @@ class QueryRecord:
             limits=dict(zip(_LIMITS, _limits_of(plan.limits), strict=True)) if plan else {},
             **self._reuse(plan),
             request=query.options.name,
-            **_measured(plan, measured),
+            **(_measured(parts, measured) if measured else {}),
         )
 
 
-def _tables(plan: QueryPlan | None) -> tuple[str, ...]:
-    return tuple(used.dataset_id.name for used in plan.datasets) if plan else ()
-
-
-def _measured(plan: QueryPlan | None, measured: Measured | None) -> dict[str, Any]:
+def _measured(parts: Sequence[Part], measured: Measured) -> dict[str, Any]:
     """Return the receipt fields that come from the executor's measurements."""
-    if plan is None or measured is None:
-        return {}
-    peers = (executor for part in _parts(plan) for executor in part.candidates)
-    names = {executor.address: _name_of(executor) for executor in peers}
-    scanned = (measured.scanned_rows, *(part.scanned_rows for part in measured.parts))
-    counted = [rows for rows in scanned if rows is not None]
+    scanned, receipts = measured.scanned_rows, []
+    for part in measured.parts:
+        peers = (peer for planned in parts for peer in planned.candidates)
+        peer = next((peer for peer in peers if peer.address == part.address), None)
+        rows = part.scanned_rows
+        scanned = None if scanned is None or rows is None else scanned + rows
+        receipts.append(
+            PartReceipt(
+                executor=_name_of(peer) if peer else "",
+                rows=part.rows,
+                bytes=part.bytes,
+                ms=part.ms,
+                cpu_ms=part.cpu_ms,
+                scanned_rows=rows,
+                alternatives=part.alternatives,
+            )
+        )
     return {
-        "scanned_rows": sum(counted) if len(counted) == len(scanned) else None,
+        "scanned_rows": scanned,
         "executor_queue_ms": measured.queue_ms,
         "gather_ms": measured.gather_ms,
         "engine_ms": measured.engine_ms,
@@ -253,18 +265,7 @@ def _measured(plan: QueryPlan | None, measured: Measured | None) -> dict[str, An
         "peak_memory_bytes": measured.peak_memory_bytes,
         "gathered_rows": measured.gathered_rows,
         "gathered_bytes": measured.gathered_bytes,
-        "parts": tuple(
-            PartReceipt(
-                executor=names.get(part.address, ""),
-                rows=part.rows,
-                bytes=part.bytes,
-                ms=part.ms,
-                cpu_ms=part.cpu_ms,
-                scanned_rows=part.scanned_rows,
-                alternatives=part.alternatives,
-            )
-            for part in measured.parts
-        ),
+        "parts": tuple(receipts),
     }
 
 
@@ -280,6 +281,7 @@ def _name_of(executor: ExecutorRoute) -> str:
 
 def _route(
     plan: QueryPlan | None,
+    parts: Sequence[Part],
     executor: ExecutorRoute | None,
     measured: Measured | None,
     fallback: FallbackNote | None,
@@ -292,7 +294,7 @@ def _route(
         return FragmentKind.OLAP.value
     if plan is None or executor is None:
         return ""
-    fragment, parts = plan.fragments[0], _parts(plan)
+    fragment = plan.fragments[0]
     if not fragment.inputs:
         return (FragmentKind.COLD if executor.is_cold else fragment.kind).value
     cold = {peer.address for part in parts for peer in part.candidates if peer.is_cold}
@@ -302,9 +304,9 @@ def _route(
     return "+".join(kind.value for kind in FragmentKind if kind in kinds)
 
 
-def _executors(plan: QueryPlan) -> int:
+def _executors(plan: QueryPlan, parts: Sequence[Part]) -> int:
     """Return the number of executors in `plan`: the coordinating executor and its peers."""
-    peers = {part.candidates[0].address for part in _parts(plan)}
+    peers = {part.candidates[0].address for part in parts}
     return 1 + len(peers - {executor.address for executor in plan.fragments[0].candidates})
 
 

@@ -40,7 +40,7 @@ class QueryResult:
         self._stream = stream
         self._scope = scope
         self._slot = slot
-        self._record = record
+        self.record: Final = record
         self._is_closed = False
         # If the client stops reading, a timeout frees the slot and aborts the stream.
         scope.on_end(self._stop)
@@ -54,10 +54,6 @@ class QueryResult:
         return self._stream.plan
 
     @property
-    def record(self) -> QueryRecord:
-        return self._record
-
-    @property
     def is_unchanged(self) -> bool:
         """Whether the rows are omitted because the client already has them.
 
@@ -68,7 +64,7 @@ class QueryResult:
     @property
     def summary(self) -> Receipt | None:
         """The short receipt (see `QueryRecord.summary`), or None until the query has finished."""
-        return self._record.summary
+        return self.record.summary
 
     def read(self) -> pa.RecordBatch | None:
         """Return the next batch, or None at the end of the result.
@@ -86,11 +82,11 @@ class QueryResult:
                 return None
         except BaseException as error:
             self._close(self._cause_of(error))
-            raise self._record.error or error from error
-        self._record.rows += batch.num_rows
+            raise self.record.error or error from error
+        self.record.rows += batch.num_rows
         # `nbytes` is 30 times slower. Only a fallback engine returns slices, which need it.
-        size = batch.nbytes if self._record.fallback else batch.get_total_buffer_size()
-        self._record.bytes += size
+        size = batch.nbytes if self.record.fallback else batch.get_total_buffer_size()
+        self.record.bytes += size
         self._scope.pause()
         if size >= LARGE_BATCH_BYTES:
             self._pause()
@@ -138,7 +134,7 @@ class QueryResult:
         self._stream.close()
         if self._slot is not None:
             self._slot.release()
-        self._record.finish(error)
+        self.record.finish(error)
 
     def __enter__(self) -> QueryResult:
         return self

@@ -286,22 +286,20 @@ class RoutingCache:
         """
         now = time.monotonic()
         silence = now - self._mirror.last_contact
-        if silence > self._lease_seconds / 2 or now < self._catching_up_until:
+        is_silent = silence > self._lease_seconds / 2
+        if is_silent or now < self._catching_up_until:
             self._check_changes(now, silence)
         if silence > self._frozen_serving_seconds:
             raise StoreUnavailable(
                 f"This gateway has not reached the metastore for {silence:.0f} s, which exceeds "
                 f"frozen_serving_seconds ({self._frozen_serving_seconds:.0f} s). {_RETRY}"
             )
-        if self._is_cut_off(silence) and self._hosts.is_isolated():
+        if is_silent and self._may_be_unregistered() and self._hosts.is_isolated():
             raise StoreUnavailable(
                 f"This gateway has not reached the metastore for {silence:.0f} s, and no executor "
                 f"responds either. {_RETRY}"
             )
         return self._table
-
-    def _is_cut_off(self, silence: float) -> bool:
-        return silence > self._lease_seconds / 2 and self._may_be_unregistered()
 
     def _check_changes(self, now: float, silence: float) -> None:
         """Raise `StoreUnavailable` if the routing table has missed a change because of an outage.
@@ -313,7 +311,8 @@ class RoutingCache:
         if self._hosts.last_change() <= self._table.revision:
             self._catching_up_until = 0.0
             return
-        if silence > self._lease_seconds or self._is_cut_off(silence):
+        is_cut_off = silence > self._lease_seconds / 2 and self._may_be_unregistered()
+        if silence > self._lease_seconds or is_cut_off:
             self._catching_up_until = now + self._lease_seconds
         if now < self._catching_up_until:
             raise StoreUnavailable(

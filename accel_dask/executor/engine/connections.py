@@ -90,7 +90,7 @@ class ConnectionPool:
         Raises:
             duckdb.Error: If DuckDB cannot read the tables.
         """
-        if sum(table.num_rows for table in tables.values()) > SMALL_ROWS:
+        if tables and sum(table.num_rows for table in tables.values()) > SMALL_ROWS:
             cursor = self._new_cursor()
             for name, table in tables.items():
                 _create_view(cursor, name, table, table.schema)

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 import duckdb
 import pyarrow as pa
-from duckdb.sqltypes import HUGEINT, DuckDBPyType
+from duckdb.sqltypes import DuckDBPyType
 
 from accel_dask.errors import (
     AccelError,
@@ -232,9 +232,9 @@ class RunningQuery:
         inputs = self.input_stats
         scanned_rows, peak_memory_bytes = self._profile
         return Measured(
-            queue_ms=_ms(self._queue_seconds),
-            gather_ms=_ms(self._gather_seconds),
-            engine_ms=_ms(self._engine_seconds),
+            queue_ms=round(self._queue_seconds * 1000, 3),
+            gather_ms=round(self._gather_seconds * 1000, 3),
+            engine_ms=round(self._engine_seconds * 1000, 3),
             cpu_ms=round(self._cpu.ms, 3),
             rows=self._rows,
             bytes=self._bytes,
@@ -419,7 +419,7 @@ class RunningQuery:
     def _sent_schema(self, schema: pa.Schema, types: Sequence[DuckDBPyType]) -> SentSchema:
         """Return the schema to send. `types` lists the DuckDB type of each column."""
         if not self._ticket.is_part:
-            wide = tuple(at for at, kind in enumerate(types) if kind == HUGEINT)
+            wide = tuple([at for at, kind in enumerate(types) if kind.id == "hugeint"])
             sent = self._engine.sent_schemas.of(schema, wide)
             unsigned = tuple(unsigned_paths(types))
             return replace(sent, unsigned=unsigned) if unsigned else sent
@@ -489,7 +489,3 @@ def _start_thread(work: Callable[[], None]) -> bool:
     except RuntimeError:
         return False
     return True
-
-
-def _ms(seconds: float) -> float:
-    return round(seconds * 1000, 3)

@@ -191,7 +191,6 @@ def shard_relation(shard_id: ShardId, table: str = DATA_TABLE) -> str:
 
 
 @lru_cache(maxsize=_MAX_CACHED_KEYS)
-@lru_cache(maxsize=_MAX_CACHED_KEYS)
 def purpose_key(cluster_key: bytes, purpose: str) -> bytes:
     """Derive a separate key for one purpose.
 
@@ -201,6 +200,7 @@ def purpose_key(cluster_key: bytes, purpose: str) -> bytes:
     return hmac.digest(cluster_key, purpose.encode(), hashlib.sha256)
 
 
+@lru_cache(maxsize=_MAX_CACHED_KEYS)
 def tenant_key(cluster_key: bytes, tenant: TenantId) -> bytes:
     """Return the key that signs the tickets of `tenant`.
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-
 from accel_dask.wire.ticket_calls import Connections
 
 
@@ -12,21 +10,9 @@ class ExecutorClients(Connections):
 
     def __init__(self) -> None:
         super().__init__()
-        self._counting = threading.Lock()
-        self._in_flight: dict[str, int] = {}
-
-    def began(self, address: str) -> None:
-        with self._counting:
-            self._in_flight[address] = self._in_flight.get(address, 0) + 1
-
-    def ended(self, address: str) -> None:
-        with self._counting:
-            left = self._in_flight.get(address, 1) - 1
-            if left:
-                self._in_flight[address] = left
-            else:
-                self._in_flight.pop(address, None)
+        self.running: dict[object, str] = {}
+        """The executor's address for each query. Each operation is atomic, so it needs no lock."""
 
     def in_flight(self, address: str) -> int:
         """Return how many queries this gateway is running on the executor at `address`."""
-        return self._in_flight.get(address, 0)
+        return list(self.running.values()).count(address)

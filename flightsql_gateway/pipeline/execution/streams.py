@@ -30,7 +30,6 @@ class ExecutorStream(Incoming):
     is_hedged = False
     """Whether the query was also sent to another executor, because this one was unresponsive."""
     _first: pa.RecordBatch | None = None
-    _is_closed = False
 
     def __init__(
         self, plan: QueryPlan, executor: ExecutorRoute, ticket: bytes, clients: ExecutorClients
@@ -41,7 +40,7 @@ class ExecutorStream(Incoming):
         self.call: Final = clients.send(executor.address, ticket)
         self._clients = clients
         self._heard_at = time.monotonic()
-        clients.began(executor.address)
+        clients.running[self.call] = executor.address
 
     def has_started(self) -> bool:
         """Read the frames that have arrived, and return whether a batch or the end was among them.
@@ -89,10 +88,8 @@ class ExecutorStream(Incoming):
 
     def close(self) -> None:
         """Release the connection. If the result is incomplete, the executor stops the query."""
-        if not self._is_closed:
-            self._is_closed = True
+        if self._clients.running.pop(self.call, None) is not None:
             self.call.close()
-            self._clients.ended(self.executor.address)
 
     def _incomplete(self, event: str, cause: object) -> AccelError:
         log.warning(

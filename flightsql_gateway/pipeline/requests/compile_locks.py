@@ -168,6 +168,12 @@ class CompileLock:
     cancels, or ResourceExhausted after `MAX_WAIT_SECONDS`.
     """
 
+    _held: tuple[threading.RLock, ...] = ()
+    _tuning: ExitStack | None = None
+    """Restores the interpreter's settings on release. None if the statement is small."""
+    _cpu_at_start = 0.0
+    _next_check = float("inf")
+
     def __init__(
         self,
         locks: CompileLocks,
@@ -181,11 +187,6 @@ class CompileLock:
         self._user = user
         self._is_cancelled = is_cancelled
         self._is_large = is_large
-        self._held: list[threading.RLock] = []
-        self._tuning = ExitStack() if is_large else None
-        """Restores the interpreter's settings on release. None if the statement is small."""
-        self._cpu_at_start = 0.0
-        self._next_check = float("inf")
 
     def __call__(self) -> CompileLock:
         """Return `self`, so that the lock can be used in place of a function that returns one."""
@@ -211,9 +212,9 @@ class CompileLock:
         if not self._held:
             self._cpu_at_start = time.thread_time()
             self._next_check = time.monotonic() + _POLL_SECONDS
-            if self._tuning is not None:
-                self._tune(self._tuning)
-        self._held.append(lock)
+            if is_large:
+                self._tune()
+        self._held += (lock,)
         _this_thread.depth = entered + 1
 
     def _check_wait(self, deadline: float) -> None:
@@ -226,7 +227,7 @@ class CompileLock:
             )
 
     def __exit__(self, *_: object) -> None:
-        lock = self._held.pop()
+        lock, self._held = self._held[-1], self._held[:-1]
         _this_thread.depth -= 1
         if not self._held:
             if self._tuning is not None:
@@ -235,7 +236,8 @@ class CompileLock:
             self._next_check = float("inf")
         lock.release()
 
-    def _tune(self, tuning: ExitStack) -> None:
+    def _tune(self) -> None:
+        tuning = self._tuning = ExitStack()
         pause = partial(self._locks.pause, self._tenant)
         pause()  # `begin` and `end` collect garbage, which cannot be paused once it has started.
         LONG_COMPILATIONS.begin()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 import pyarrow as pa
@@ -49,8 +48,7 @@ class TranslationContext(NamedTuple):
     """Returns the current time in UTC, without a time zone."""
 
 
-@dataclass(frozen=True, slots=True)
-class Translation(Generic[D_co]):
+class Translation(Struct, Generic[D_co], frozen=True):
     """A statement in DuckDB's SQL."""
 
     sql: str

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Hashable
-from dataclasses import dataclass, field
 from typing import Final
 
 import pyarrow as pa
+from msgspec import Struct, field
 
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import FragmentKind, QueryPlan, UsedDataset
@@ -20,8 +20,7 @@ _FIELD_BYTES: Final = 256
 _SHARD_BYTES: Final = 16
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
-class CachedResult:
+class CachedResult(Struct, eq=False, kw_only=True):
     """The complete result of one statement on one version of the data."""
 
     statement: Statement
@@ -52,7 +51,7 @@ class CachedResult:
     """The number of cache hits. Some are carried over from earlier versions of the result."""
     hits_when_spared: int = 0
     """The value of `hits` when this entry was last considered for eviction and was kept."""
-    shortcuts: set[Hashable] = field(default_factory=set)
+    shortcuts: set[Hashable] = set()
     """The keys of the encoded responses that were made from this result."""
 
     def batches(self) -> list[pa.RecordBatch]:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import heapq
 import math
 import time
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
@@ -184,8 +186,8 @@ class ResultCache:
         Only the newest result of each statement is considered.
         """
         cache = self._caches.get(tenant)
-        usable = (e for e in cache.results.newest() if not e.unusable_because) if cache else ()
-        return heapq.nlargest(limit, usable, key=lambda entry: entry.hits)
+        usable = [e for e in cache.results.newest() if not e.unusable_because] if cache else []
+        return sorted(usable, key=attrgetter("hits"), reverse=True)[:limit]
 
     def disable(self, entry: CachedResult) -> None:
         """Stop using `entry`. Its statement is not cached again until the data changes."""

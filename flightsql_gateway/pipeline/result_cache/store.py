@@ -73,10 +73,11 @@ class ResultStore(Generic[S]):
             earlier = self._versions.get(entry.statement, ())
             if earlier:  # A popular statement stays popular when its data changes.
                 entry.hits = entry.hits_when_spared = earlier[0].hits // 2
-            for number, other in enumerate(earlier, 2):
-                if number > MAX_VERSIONS or other.version.matches(entry.version):
-                    self._remove(other)
-            self._versions[entry.statement] = (entry, *self._versions.get(entry.statement, ()))
+                for number, other in enumerate(earlier, 2):
+                    if number > MAX_VERSIONS or other.version.matches(entry.version):
+                        self._remove(other)
+                earlier = self._versions.get(entry.statement, ())
+            self._versions[entry.statement] = (entry, *earlier)
             self.bytes += entry.size
             if entry.hits or hash(entry.statement) in self._evicted:
                 self._main[entry] = None
@@ -120,7 +121,7 @@ class ResultStore(Generic[S]):
     def _evict(self, budget: int) -> None:
         # Limit how many entries are spared. Otherwise concurrent hits could keep this loop running
         # forever.
-        reprieves = len(self)
+        reprieves = len(self._probation) + len(self._main)
         while True:
             is_probation_full = self._probation_bytes > budget // _PROBATION_PARTS
             if not is_probation_full and self.bytes <= budget:

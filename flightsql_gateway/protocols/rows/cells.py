@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 import numpy as np
@@ -14,9 +15,8 @@ from numpy.typing import NDArray
 _SLICE_BYTES: Final = 1 << 20
 _MIN_CELL_BYTES: Final = 4
 _SMALL_ROWS: Final = 128
-_PLAIN_TYPES: Final = frozenset(
-    kind.id for kind in (pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.string())
-)
+_INTEGERS: Final = frozenset(kind.id for kind in (pa.int8(), pa.int16(), pa.int32(), pa.int64()))
+_STRING: Final = pa.string().id
 _DECIMAL: Final = pa.decimal128(1).id
 _DATE: Final = pa.date32().id
 _EPOCH_DAY: Final = dt.date(1970, 1, 1).toordinal()
@@ -38,17 +38,21 @@ def python_text(column: pa.Array) -> list[bytes | None] | None:
     kind = column.type
     if kind.id == _DATE:  # Arrow converts numbers to Python ten times faster than dates.
         try:
-            return [
-                None if days is None else str(dt.date.fromordinal(days + _EPOCH_DAY)).encode()
-                for days in column.view(pa.int32()).to_pylist()
-            ]
+            return list(map(_date, column.view(pa.int32()).to_pylist()))
         except (ValueError, OverflowError):
             return None
-    if kind.id in _PLAIN_TYPES:
-        return [None if value is None else str(value).encode() for value in column.to_pylist()]
+    if kind.id == _STRING:
+        return [None if value is None else value.encode() for value in column.to_pylist()]
+    if kind.id in _INTEGERS:
+        return [None if value is None else b"%d" % value for value in column.to_pylist()]
     if kind.id == _DECIMAL and kind.scale >= 0:
         return [None if value is None else f"{value:f}".encode() for value in column.to_pylist()]
     return None
+
+
+@lru_cache(maxsize=4096)
+def _date(days: int | None) -> bytes | None:
+    return None if days is None else str(dt.date.fromordinal(days + _EPOCH_DAY)).encode()
 
 
 def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:

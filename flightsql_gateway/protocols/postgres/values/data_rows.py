@@ -21,6 +21,7 @@ from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanose
 
 _NULL: Final = (-1).to_bytes(4, signed=True)
 _HEAD: Final = struct.Struct("!ciH")
+_LENGTH: Final = struct.Struct("!i").pack
 _GAP: Final = pa.scalar(bytes(4))
 _STRING: Final = pa.string()
 _ARROW: Final = {
@@ -65,7 +66,7 @@ def data_rows(
 
 def _framed_by_value(columns: Sequence[Sequence[bytes | None]], tag: bytes) -> bytes:
     sized = [
-        [_NULL if cell is None else len(cell).to_bytes(4) + cell for cell in column]
+        [_NULL if cell is None else _LENGTH(len(cell)) + cell for cell in column]
         for column in columns
     ]
     head, count = _HEAD.pack, len(columns)
@@ -107,24 +108,20 @@ def conformed(column: pa.Array, field: types.Field) -> pa.Array:
         UnsupportedQuery: If a value cannot be converted.
     """
     name, kind, _ = field
-    try:
-        return _cast(column, kind)
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
-        raise not_supported(
-            f"sending column {name} of type {column.type} as {kind}",
-            f"cast the column in the query, with ::{kind}",
-        ) from error
-
-
-def _cast(column: pa.Array, kind: PgType) -> pa.Array:
     target = _arrow_type(kind)
     if column.type == target:
         return column
     if column.null_count == len(column):
         return pa.nulls(len(column), target)
-    if target is _STRING:
-        return as_text(column)
-    return without_nanoseconds(plain(column)).cast(target)
+    try:
+        if target is _STRING:
+            return as_text(column)
+        return without_nanoseconds(plain(column)).cast(target)
+    except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+        raise not_supported(
+            f"sending column {name} of type {column.type} as {kind}",
+            f"cast the column in the query, with ::{kind}",
+        ) from error
 
 
 def _arrow_type(kind: PgType) -> pa.DataType:
