@@ -104,8 +104,8 @@ class Deferred(Composed):
 
     @property
     def parts(self) -> Sequence[str]:
-        if callable(self._source):
-            self._source = self._source()
+        if callable(compute := self._source):  # Another thread can replace it at any time.
+            self._source = compute()
         return super().parts
 
 

@@ -7,6 +7,7 @@ SQL keeps the nodes that no edit touches as its parts, so a rewritten statement 
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterable
 from typing import Final
 
@@ -68,15 +69,18 @@ class SplicedText:
 
 
 def _outermost(edits: list[Edit]) -> list[Edit]:
-    replaced = [edit for edit in edits if edit.start < edit.end]
-    return [edit for edit in edits if not any(_is_inside(edit, outer) for outer in replaced)]
-
-
-def _is_inside(edit: Edit, outer: Edit) -> bool:
-    if edit.start == edit.end:
-        return outer.start < edit.start < outer.end
-    is_shorter = edit.end - edit.start < outer.end - outer.start
-    return is_shorter and outer.start <= edit.start and edit.end <= outer.end
+    """Return the edits that are not inside a longer range that another edit replaces."""
+    ranges = [(-1, -1)]
+    for edit in sorted(edits, key=lambda edit: (edit.start, -edit.end)):
+        if edit.start < edit.end > ranges[-1][1]:
+            ranges.append((edit.start, edit.end))
+    outermost = set(ranges)
+    return [
+        edit
+        for edit in edits
+        if (edit.start, edit.end) in outermost
+        or ranges[bisect_left(ranges, (edit.start,)) - 1][1] <= edit.start == edit.end
+    ]
 
 
 def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:

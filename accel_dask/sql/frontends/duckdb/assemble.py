@@ -31,6 +31,8 @@ _EXPRESSIONS: Final = frozenset(
 _NEW: Final = object.__new__
 _FREE_LENGTH: Final = 2000
 """The number of characters that can be compiled in vain for a part of any length."""
+_MAX_PASSES: Final = 3
+"""How often a long statement's syntax can be compiled before it is cheaper to parse its text."""
 
 
 class Assembled(NamedTuple):
@@ -41,17 +43,34 @@ class Assembled(NamedTuple):
     omitted: Omitted
 
 
+class _TooExpensive(Exception):
+    """Raised if assembling a statement takes more work than its length justifies."""
+
+
+class _Budget:
+    """The number of characters and placeholders that can still be compiled for one statement."""
+
+    def __init__(self, sql: str) -> None:
+        self._left = _MAX_PASSES * (len(sql) + _FREE_LENGTH)
+
+    def spend(self, size: int) -> None:
+        self._left -= size
+        if self._left < 0:
+            raise _TooExpensive
+
+
 class _Flat:
     """A sequence of syntax and placeholders, and the value of each placeholder."""
 
-    __slots__ = ("length", "syntax", "values", "wasted")
+    __slots__ = ("budget", "length", "syntax", "values", "wasted")
 
-    def __init__(self) -> None:
+    def __init__(self, budget: _Budget) -> None:
+        self.budget = budget
         self.syntax: list[str | Role] = []
         self.values: list[_Value] = []
         self.length = 0
         self.wasted = 0
-        """The total length of the parts that were compiled, but formed no node."""
+        """The total length of the parts that were compiled in vain."""
 
     def add(self, outer: Sequence[str]) -> _Flat:
         """Append parts, with a placeholder for each one that is a node or a list by itself."""
@@ -62,17 +81,20 @@ class _Flat:
             elif role := _role(part):
                 self._add_value(role, part)
             elif type(part) is Items:
-                self._add_value(Role.LIST, [_Flat().add([item]) for item in part.parts[::2]])
+                items = [_Flat(self.budget).add([item]) for item in part.parts[::2]]
+                self._add_value(Role.LIST, items)
             elif len(parts := part.parts) == 1 and isinstance(parts[0], Composed):
                 self.add(parts)
             else:
-                inner = _Flat().add(parts)
+                inner = _Flat(self.budget).add(parts)
                 is_query = part[:5].lower() in {"selec", "with "}
                 position = Position.QUERY if is_query else Position.EXPRESSION
-                # Compiling every prefix of a long chain of joins would take quadratic time.
+                # Compiling every prefix of a chain of joins or operators would take quadratic time.
                 is_tried = inner.wasted <= 2 * inner.length + _FREE_LENGTH
                 if is_tried and (unit := inner.unit(position)) and unit.pattern.role:
                     self._add_value(unit.pattern.role, unit)
+                    if unit.flat is not inner:  # An operand was compiled for a second time.
+                        self.wasted += inner.wasted + unit.flat.length
                 else:
                     inner.wasted += inner.length * is_tried
                     self.extend(inner)
@@ -94,16 +116,17 @@ class _Flat:
         if position is Position.EXPRESSION and not flat.length:
             return None  # A lone placeholder needs no pattern.
         while True:
+            self.budget.spend(flat.length + len(flat.values))
             found = compiled(position, tuple(flat.syntax), flat.length)
             if isinstance(found, Pattern):
                 if not found.lists:
-                    return _Unit(found, flat.values, self)
+                    return _Unit(found, flat.values, flat)
                 values = list(flat.values)
                 for number, inner in found.lists.items():
                     values[number] = _items(values[number], inner)
                 rejected = frozenset([n for n in found.lists if None in values[n]])
                 if not rejected:
-                    return _Unit(found, values, self)
+                    return _Unit(found, values, flat)
                 found = rejected
             if not found:
                 return None
@@ -111,7 +134,7 @@ class _Flat:
 
     def _inlined(self, numbers: frozenset[int]) -> _Flat:
         """Return a copy in which the placeholders `numbers` are replaced with their syntax."""
-        flat, values = _Flat(), enumerate(self.values)
+        flat, values = _Flat(self.budget), enumerate(self.values)
         flat.length = self.length
         for piece in self.syntax:
             if not isinstance(piece, Role):
@@ -161,7 +184,10 @@ def _items(items: Sequence[_Flat], position: Position) -> list[_Value]:
 
 
 def assemble(sql: Composed) -> Assembled | None:
-    """Return the tree of the query `sql`, or None if its syntax is invalid or not supported.
+    """Return the tree of the query `sql`, or None if its text must be parsed instead.
+
+    That is the case if its syntax is invalid or not supported, or if too much of it would be
+    compiled repeatedly.
 
     The tokens have been checked, as by `Source.check`, but the tree has not.
 
@@ -169,8 +195,11 @@ def assemble(sql: Composed) -> Assembled | None:
         UnsupportedQuery: If a name is reserved.
         RecursionError: If the statement is nested too deeply.
     """
-    flat = _Flat().add([sql])
-    value = flat.values[0] if flat.syntax == [Role.QUERY] else flat.unit(Position.QUERY)
+    try:
+        flat = _Flat(_Budget(sql)).add([sql])
+        value = flat.values[0] if flat.syntax == [Role.QUERY] else flat.unit(Position.QUERY)
+    except _TooExpensive:
+        return None
     if value is None:
         return None
     builder = _Builder()

@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from enum import Enum, IntEnum, auto
-from functools import lru_cache
+from enum import IntEnum, StrEnum, auto
 from typing import Final
 
 from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
+from accel_dask.sql.cache import BoundedCache, CacheBudget
 from accel_dask.sql.frontends.duckdb.grammar import Parser, is_default_builder
 from accel_dask.sql.frontends.duckdb.source import Source
 from accel_dask.sql.functions.table import FUNCTIONS
@@ -42,7 +42,7 @@ class Role(IntEnum):
     QUERY = auto()
 
 
-class Position(Enum):
+class Position(StrEnum):
     """Where a pattern stands. The value is the SQL that precedes it when it is parsed."""
 
     QUERY = ""
@@ -115,8 +115,13 @@ _PLAIN_CALLS: Final = frozenset(
      "try_cast"]
 )  # fmt: skip
 """The calls that sqlglot builds with special code, which does not examine the arguments."""
-_MAX_SHORT: Final = 400
-"""The length, in characters, above which only a few patterns are cached."""
+_PATTERNS: Final = BoundedCache[tuple[Position, Syntax], Pattern | frozenset[int]](
+    CacheBudget(entries=8192, bytes=64 * 1024 * 1024)
+)
+"""The results of `compiled`, for all tenants."""
+_CHARACTER_BYTES: Final = 200
+_PLACEHOLDER_BYTES: Final = 1500
+"""The estimated memory of a pattern for each character of its syntax, and for each placeholder."""
 
 
 def compiled(position: Position, syntax: Syntax, length: int) -> Pattern | frozenset[int]:
@@ -125,7 +130,11 @@ def compiled(position: Position, syntax: Syntax, length: int) -> Pattern | froze
     If some placeholders are not accepted, return their indexes. Return an empty set if `syntax`
     cannot stand at `position`, for example because it is only a part of a clause.
     """
-    return (_short if length <= _MAX_SHORT else _long)(position, syntax)
+    found = _PATTERNS.get(key := (position, syntax))
+    if found is None:
+        found, count = _compile(position, syntax), sum(type(one) is Role for one in syntax)
+        _PATTERNS.put(key, found, _CHARACTER_BYTES * length + _PLACEHOLDER_BYTES * count)
+    return found
 
 
 def _compile(position: Position, syntax: Syntax) -> Pattern | frozenset[int]:
@@ -168,9 +177,6 @@ def _compile(position: Position, syntax: Syntax) -> Pattern | frozenset[int]:
     whole = role_of(root, text[start:]) if id(root) not in nodes else None
     placeholders = list(zip(pieces, nodes, ends, strict=False))
     return Pattern(start, root, whole, placeholders, ends, pieces[-1], lists, omitted)
-
-
-_short, _long = lru_cache(maxsize=4096)(_compile), lru_cache(maxsize=32)(_compile)
 
 
 def _root(source: Source, position: Position) -> exp.Expr | None:

@@ -182,15 +182,29 @@ def test_gate_checks_composed_statements(operand: str, error: type[QueryError]) 
         parse(Sql("SELECT {}", operand), TENANT, Quota())
 
 
-def test_long_chain_of_joins_is_compiled_in_linear_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    sql, lengths = Sql("{}", identifier("t")), []
-    for at in range(100):
-        sql = Sql("{} JOIN {} ON {} = 1", sql, identifier(f"t{at}"), identifier("a"))
+@pytest.fixture
+def lengths(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Record the length of each pattern that is compiled or looked up."""
+    lengths = []
 
     def compiled(position: patterns.Position, syntax: patterns.Syntax, length: int) -> object:
         lengths.append(length)
         return patterns.compiled(position, syntax, length)
 
     monkeypatch.setattr("accel_dask.sql.frontends.duckdb.assemble.compiled", compiled)
+    return lengths
+
+
+def test_long_chain_of_joins_is_compiled_in_linear_size(lengths: list[int]) -> None:
+    sql = Sql("{}", identifier("t"))
+    for at in range(100):
+        sql = Sql("{} JOIN {} ON {} = 1", sql, identifier(f"t{at}"), identifier("a"))
     assert checked_assemble(Sql("SELECT 1 FROM {}", sql))
     assert sum(lengths) < 5 * len(sql)
+
+
+def test_long_chain_of_operators_is_compiled_in_linear_size(lengths: list[int]) -> None:
+    parsed = parse("SELECT x" + " OR column_name" * 200, TENANT, Quota())
+    sql = SplicedText(parsed, [Edit(start=7, end=8, replacement=identifier("y"))]).all()
+    assert parse(sql, TENANT, Quota()).tree == parse(plain(sql), TENANT, Quota()).tree
+    assert sum(lengths) < 20 * len(sql)
