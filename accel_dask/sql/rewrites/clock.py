@@ -148,10 +148,10 @@ def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
     now, later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
     is_short = length + _CONSTANT_LENGTH * len(calls) <= MAX_LENGTH
     found: dict[tuple[int, int], Evaluator] = {}
-    nodes = {}
+    nodes, evaluators = {}, dict[int, Evaluator | None]()
     is_reusable = True
     for index, call in enumerate(calls):
-        node, evaluate = _largest_time(call, now)
+        node, evaluate = _largest_time(call, now, evaluators)
         is_key = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"
         span = text.span(node)
         if span is None or is_key or isinstance(node.parent, exp.Dot) or is_part_of_name(node):
@@ -170,14 +170,21 @@ def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
     )
 
 
-def _largest_time(call: exp.Expr, values: Values) -> tuple[exp.Expr, Evaluator]:
-    """Return the largest expression around `call` that evaluates to a time, and its evaluator."""
+def _largest_time(
+    call: exp.Expr, values: Values, evaluators: dict[int, Evaluator | None]
+) -> tuple[exp.Expr, Evaluator]:
+    """Return the largest expression around `call` that evaluates to a time, and its evaluator.
+
+    `evaluators` remembers the expressions that several calls share, with None for all but times.
+    """
     node: exp.Expr | None = call
     largest, evaluate = call, evaluator(call, with_clock=True)
     while (node := node and node.parent) and (node.arg_key == "ifs" or operands_of(node)):
-        wider = evaluator(node, with_clock=True)
+        if id(node) not in evaluators:
+            value = (new := evaluator(node, with_clock=True))(values)
+            evaluators[id(node)] = new if value and value.kind in TIMES else None
         # The surrounding syntax may need the parentheses.
-        if not isinstance(node, exp.Paren) and (value := wider(values)) and value.kind in TIMES:
+        if not isinstance(node, exp.Paren) and (wider := evaluators[id(node)]):
             largest, evaluate = node, wider
     return largest, partial(_rounded, evaluate) if _gives_local_hour(largest) else evaluate
 

@@ -28,6 +28,7 @@ from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
@@ -154,6 +155,8 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     _require(omitted.isdisjoint([*changed, folded(alias), "*"]))
 
     edits = list(_column_edits(select, node, values, changed, names))
+    # Many references to a long expression could fill the memory before the gate rejects them.
+    _require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
     group = select.args.get("group")
     # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
     _require(not (edits and group and group.find(exp.Rollup, exp.Cube, exp.GroupingSets)))

@@ -7,6 +7,7 @@ import random
 import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
+from unittest.mock import Mock
 
 import duckdb
 import pytest
@@ -14,6 +15,7 @@ from cut_site import Site, cut_site
 
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.constants import evaluator
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import CLOCK_STEMS, ClockTemplate, clock_template
@@ -207,3 +209,13 @@ def test_zoned_constants_prune_exactly(site: Site, column: str, offset: str) -> 
             sql = f"SELECT k FROM events WHERE {column} <= TIMESTAMPTZ '2026-{day}T{time}{offset}'"
             assert site.plan(sql).datasets[0].shards <= 2
             assert site.differs(sql) == ""
+
+
+def test_calls_share_the_evaluation_of_a_common_ancestor(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counted = Mock(wraps=evaluator)
+    monkeypatch.setattr("accel_dask.sql.rewrites.clock.evaluator", counted)
+    template = compiled(site, "SELECT k FROM events WHERE " + " OR ".join(["d > today()"] * 30))
+    assert len(template.times) == 30
+    assert counted.call_count <= 3 * 30

@@ -137,3 +137,11 @@ def test_parameters_keep_their_numbers(world: SpreadWorld) -> None:
     sql = "WITH w AS (SELECT b AS x FROM t WHERE c = ?) SELECT sum(x) + ? AS n FROM w WHERE x > ?"
     parsed = bound_statement(Statement(sql), world.context)[0].parsed
     assert [mark.number for mark in parsed.marks] == [1, 0, 2]
+
+
+def test_statement_that_would_be_too_long_is_not_printed(
+    world: SpreadWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("accel_dask.sql.rewrites.pull_up.rewritten")
+    sql = f"SELECT max(least({'x, ' * 99}x)) FROM (SELECT b || '{'b' * 1000}' AS x FROM t) s"
+    assert selects(world, sql) == 2
