@@ -28,7 +28,7 @@ def bound_statement(
         NotResident: If one of its datasets has no epoch that is ready.
     """
     tenant, quota, has_definitions = context.tenant, context.quota, context.has_definitions
-    parsed = statement.parsed(tenant, quota)
+    parsed = statement.unshared(tenant, quota)
     routes, fixed = resolve(parsed, tenant, context.routing), parsed.fixed
     # Authorization has added the ENUM casts of a statement with views or grants, from the types
     # that the user can see. Elsewhere they depend on the labels that the statement compares.

@@ -38,7 +38,7 @@ from accel_dask.sql.constants import (
     operands_of,
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
-from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized
+from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, unshared
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -139,7 +139,7 @@ def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
     `values` has the statement's literals. The statement stays unchanged if it reads no dataset, or
     if a replacement would rename a result column.
     """
-    length, parsed = len(parsed.text), parameterized(parsed)
+    length, parsed = len(parsed.text), parameterized(unshared(parsed))
     calls = [node for node in parsed.nodes if reads_clock(node)]
     names = set(map(called, calls))
     if not calls or not parsed.tables or names - CLOCK_KINDS.keys() or _has_clock_name(parsed):

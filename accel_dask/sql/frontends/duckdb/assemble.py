@@ -308,7 +308,7 @@ def _copied_list(
         if not isinstance(item, exp.Expr):
             copies.append(item)
             continue
-        found = given[id(item)] if id(item) in given else copied(item, ends, shifts, given)
+        found = given.get(id(item)) or copied(item, ends, shifts, given)
         for child in found if type(found) is list else [found]:
             child.parent, child.arg_key, child.index = parent, key, len(copies)
             copies.append(child)

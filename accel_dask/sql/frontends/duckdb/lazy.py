@@ -9,7 +9,7 @@ from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.compose import Composed, plain
-from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint, unshared
 from accel_dask.sql.frontends.duckdb.statement import check_complexity
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.subtrees import Subtree
@@ -62,6 +62,17 @@ class Statement:
             raise parsed
         check_complexity(parsed.joins, parsed.set_operations, quota)
         return parsed
+
+    def unshared(self, tenant: TenantId, quota: Quota) -> ParsedQuery:
+        """Return a tree like that of `parsed`, which the caller may turn into another one.
+
+        Raises:
+            QueryError: If the gate rejects the statement.
+        """
+        sql = None if self._parsed else self._composed()
+        if sql is None:
+            return unshared(self.parsed(tenant, quota))
+        return parse_fingerprint(sql, self.fingerprint, tenant, quota)
 
     def composed(self, tenant: TenantId, quota: Quota) -> str:
         """Return the statement with its parts. It can differ from `text` in its whitespace.

@@ -29,6 +29,7 @@ from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
+    KEYWORD,
     SPAN,
     WRITTEN,
     Edit,
@@ -93,29 +94,34 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
     """Return `parsed` with a marker in place of each of `parsed.literals`, in the tree and text.
 
     No later pass can therefore depend on those values, or copy them into SQL that is reused for
-    another statement.
+    another statement. The result takes over the tree, which must not be shared; see `unshared`.
     """
     if not parsed.literals:
         return parsed
-    edits, given, shifts = [], dict[int, object](), [0]
+    edits, removed, shifts = [], set[int](), [0]
     for literal in parsed.literals:
-        sql, start = marker(literal.number), literal.start + shifts[-1]
-        first, *others = literal.node.expressions or [literal.node]
-        node = given[id(first)] = exp.Literal(this=DUCKDB.value(sql), is_string=first.is_string)
-        node.meta.update({SPAN: (start, start + len(sql)), "start": start})
-        given.update({id(other): [] for other in others})
+        sql = marker(literal.number)
+        node, *others = literal.node.expressions or [literal.node]
+        if others:
+            removed.update(map(id, others))
+            literal.node.set("expressions", [node])
+        elif isinstance(interval := node.parent, exp.Interval):
+            del node.meta[WRITTEN]
+            if is_whole_string(interval):  # the units are part of the value
+                interval.args = {"this": node}
+        node.set("this", DUCKDB.value(sql))
+        node.meta[SPAN] = literal.start, literal.end
         edits.append(Edit(start=literal.start, end=literal.end, replacement=sql))
         shifts.append(shifts[-1] + len(sql) - (literal.end - literal.start))
     ends = [edit.end for edit in edits]
-    tree = copied(parsed.tree, ends, shifts, given)
-    nodes = nodes_of(tree)
-    kept = [id(one) for one in parsed.nodes if given.get(id(one)) != []]
-    copies: dict[int, Any] = dict(zip(kept, nodes, strict=True))
-    for literal in parsed.literals:
-        if isinstance(interval := literal.node.parent, exp.Interval) and is_whole_string(interval):
-            copies[id(interval)].args = {"this": given[id(literal.node)]}  # with the units
-    if parsed.find_all(exp.With):
-        find_ctes(tree)
+    nodes = tuple([one for one in parsed.nodes if id(one) not in removed])
+    for one in nodes:
+        if (span := one.meta_get(SPAN)) and span[1] >= ends[0]:
+            start, end = span
+            start += shifts[bisect_right(ends, start)]
+            one.meta[SPAN] = start, end + shifts[bisect_right(ends, end)]
+        if type(one) is exp.Select and KEYWORD in one.meta:
+            one.meta[KEYWORD] += shifts[bisect_right(ends, one.meta[KEYWORD])]
 
     def moved(one: _Located) -> _Located:
         start, end = (at + shifts[bisect_right(ends, at)] for at in (one.start, one.end))
@@ -124,13 +130,29 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
     return replace(
         parsed,
         text=apply_edits(parsed.text, edits),
-        tree=tree,
         nodes=nodes,
-        tables=tuple([replace(moved(x), node=copies[id(x.node)]) for x in parsed.tables]),
-        series=tuple([copies[id(call)] for call in parsed.series]),
+        tables=tuple(map(moved, parsed.tables)),
         edits=tuple(map(moved, parsed.edits)),
         marks=tuple(map(moved, parsed.marks)),
         literals=(),
+    )
+
+
+def unshared(parsed: ParsedQuery) -> ParsedQuery:
+    """Return `parsed` with a copy of its tree, unless `parameterized` would leave it unchanged."""
+    if not parsed.literals:
+        return parsed
+    nodes = nodes_of(copied(parsed.tree, (), [0], {}))
+    copies: dict[int, Any] = dict(zip(map(id, parsed.nodes), nodes, strict=True))
+    if parsed.find_all(exp.With):
+        find_ctes(nodes[0])
+    return replace(
+        parsed,
+        tree=nodes[0],
+        nodes=nodes,
+        tables=tuple([replace(one, node=copies[id(one.node)]) for one in parsed.tables]),
+        series=tuple([copies[id(call)] for call in parsed.series]),
+        literals=tuple([replace(one, node=copies[id(one.node)]) for one in parsed.literals]),
     )
 
 
