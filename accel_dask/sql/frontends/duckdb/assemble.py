@@ -204,7 +204,10 @@ def assemble(sql: Composed) -> Assembled | None:
         return None
     builder = _Builder()
     tree = builder.build(value)
-    return Assembled("".join(builder.pieces), tree, Omitted().union(builder.omitted))
+    omitted = Omitted().union(builder.omitted)
+    # The parser moves IGNORE NULLS from an operand to the call around it.
+    is_exact = omitted.words.isdisjoint(["ignore", "respect"])
+    return Assembled("".join(builder.pieces), tree, omitted) if is_exact else None
 
 
 class _Builder:
@@ -224,7 +227,8 @@ class _Builder:
             nodes = []
             for index, item in enumerate(value):
                 self._print(", " * bool(index))
-                nodes.append(self.build(item))
+                built = self.build(item)
+                nodes += built if isinstance(built, list) else [built]
             return nodes
         self._print(value)
         if isinstance(value, Atom):

@@ -135,6 +135,19 @@ def test_rewritten_statements_have_the_parsers_trees() -> None:
     assert assembled > 60
 
 
+def test_list_can_be_an_item_of_a_list() -> None:
+    items = listed([listed(map(identifier, "ab")), identifier("c")])
+    assert checked_assemble(Sql("SELECT {}", items))
+
+
+def test_rewrite_keeps_ignore_nulls() -> None:
+    parsed = parse("SELECT x + first(a + abs(b) IGNORE NULLS)", TENANT, Quota())
+    for start in 7, 17:
+        edit = Edit(start=start, end=start + 1, replacement=identifier("y"))
+        sql = SplicedText(parsed, [edit]).all()
+        assert parse(sql, TENANT, Quota()).tree == parse(plain(sql), TENANT, Quota()).tree
+
+
 def test_excerpt_is_a_slice_with_replacements() -> None:
     generator = _Generator(3)
     for _ in range(500):
