@@ -9,8 +9,8 @@ from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
-from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.enum_order import with_enum_order
 from accel_dask.sql.rewrites.pull_up import pulled_up
 from accel_dask.sql.rewrites.session import session_edits

@@ -46,8 +46,8 @@ from accel_dask.sql.bind.resolve import parameter_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
-from accel_dask.sql.frontends.duckdb.lazy import Statement
-from accel_dask.sql.frontends.duckdb.statement import check_complexity
+from accel_dask.sql.frontends.duckdb.checks import check_complexity
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 
 _MAX_PRINTERS: Final = 6

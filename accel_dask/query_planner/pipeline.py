@@ -21,8 +21,8 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, StatementCache
 from accel_dask.sql.compose import excerpt
-from accel_dask.sql.frontends.duckdb.lazy import Statement
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.tree import Values

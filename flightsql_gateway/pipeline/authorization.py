@@ -36,7 +36,7 @@ from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import BoundedCache, CacheBudget, StatementCache
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of

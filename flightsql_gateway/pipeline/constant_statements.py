@@ -21,7 +21,7 @@ from accel_dask.errors import AccelError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan, Verdict
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import CATALOG, ParsedQuery, called, span_of
 
 _MAX_SQL_LENGTH: Final = 500

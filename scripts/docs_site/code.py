@@ -28,7 +28,7 @@ from accel_dask.query_planner import series
 from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
-from accel_dask.sql.frontends.duckdb import clauses, sized_calls, statement
+from accel_dask.sql.frontends.duckdb import checks, clauses, sized_calls
 from accel_dask.sql.functions.records import Group
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.system.certificate_expiry import CertificateCollector

@@ -135,19 +135,19 @@ def gateway_metrics() -> list[Any]:
 
 
 def refused_statements() -> str:
-    statements = code.statement.UNSUPPORTED_STATEMENTS.items()
+    statements = code.checks.UNSUPPORTED_STATEMENTS.items()
     return entries(
         (named(word.upper()), sentence(text)) for word, text in statements if word != "explain"
     )
 
 
 def refused_parts() -> str:
-    return sentence(", ".join(code.statement.REFUSED.values()))
+    return sentence(", ".join(code.checks.REFUSED.values()))
 
 
 def sql_limits() -> str:
     return entries([
-        ("Values in an `IN` list", f"{code.statement.MAX_IN_LIST:,}"),
+        ("Values in an `IN` list", f"{code.checks.MAX_IN_LIST:,}"),
         ("Joins", "`max_joins` of the tenant's quota"),
         ("Set operations", "`max_set_operations` of the tenant's quota"),
         ("Names, values and operators in a lambda", f"{code.sized_calls.MAX_LAMBDA_SIZE:,}"),
@@ -156,12 +156,12 @@ def sql_limits() -> str:
         ("Values of a series that is used as a list, per row", f"{code.sized_calls.MAX_LIST:,}"),
         ("Columns that a `PIVOT` creates", f"{code.clauses.MAX_PIVOT_COLUMNS:,}"),
         ("Width in `format`, `printf`, `lpad` and `rpad`", f"{code.sized_calls.MAX_WIDTH:,}"),
-        ("Depth of expressions", f"{code.statement.MAX_TREE_DEPTH:,}"),
+        ("Depth of expressions", f"{code.checks.MAX_TREE_DEPTH:,}"),
     ])  # fmt: skip
 
 
 def sql_types() -> str:
-    return ", ".join(f"`{name}`" for name in sorted(code.statement.TYPE_NAMES.split())) + "."
+    return ", ".join(f"`{name}`" for name in sorted(code.checks.TYPE_NAMES.split())) + "."
 
 
 def _function_groups() -> Iterator[tuple[str, list[str]]]:

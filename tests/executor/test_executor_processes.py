@@ -65,8 +65,8 @@ from accel_dask.model.ids import ShardId, TenantId
 from accel_dask.model.serving.ticket import EpochToken, shard_relation, sign
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
+from accel_dask.sql.frontends.duckdb.checks import MAX_IN_LIST
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_NESTING
-from accel_dask.sql.frontends.duckdb.statement import MAX_IN_LIST
 from accel_dask.system.process_start import start_ticks
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor

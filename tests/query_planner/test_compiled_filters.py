@@ -16,7 +16,7 @@ from accel_dask.query_planner.compiled import CompiledQuery, compile_query
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.cache import StatementCache
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 
 ROLLUPS = {
     "sales": [

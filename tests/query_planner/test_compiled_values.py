@@ -33,7 +33,7 @@ from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.cache import CacheBudget, StatementCache
 from accel_dask.sql.frontends.duckdb.grammar import Parser
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 
 pytestmark = pytest.mark.property

@@ -37,8 +37,8 @@ from accel_dask.sql.bind.nodes import (
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in, row_of
+from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
-from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import called

@@ -32,7 +32,7 @@ from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.types import BOOLEAN, Kind
 

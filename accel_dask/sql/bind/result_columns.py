@@ -19,9 +19,9 @@ from accel_dask.sql.bind.sources import (
     output_of,
     type_of,
 )
+from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
-from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.tree import IS_PLUS, called
 from accel_dask.sql.types import UNKNOWN, Type
 

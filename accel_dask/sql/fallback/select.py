@@ -43,9 +43,9 @@ from accel_dask.sql.fallback.tree import (
     Query,
     UnionBlock,
 )
+from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.frontends.duckdb.statement import position_of
 from accel_dask.sql.types import NULL, Kind, common_type
 
 NameOf = Callable[[exp.Expr], str]

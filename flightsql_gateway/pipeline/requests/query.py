@@ -14,7 +14,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
 

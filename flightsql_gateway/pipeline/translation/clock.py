@@ -9,7 +9,7 @@ from accel_dask.errors import QueryCancelled, QueryError
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.clock import (
     CLOCK_STEMS,
     ClockTemplate,

@@ -11,7 +11,7 @@ from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.sql.cache import CacheBudget
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks

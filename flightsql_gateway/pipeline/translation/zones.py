@@ -11,7 +11,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql import types
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.rewrites.session_zone import ZONE_FUNCTIONS, in_zone, not_in_zone
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement

@@ -20,7 +20,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, UsedDataset, Verdict
 from accel_dask.sql.cache import CacheBudget, StatementCache
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.observability.workload import BURST_SECONDS, CPU_SHARE, WorkloadSampler
 
 ACME, RIVAL = (DatasetId(TenantId(tenant), "sales") for tenant in ("acme", "rival"))

@@ -10,7 +10,7 @@ import pytest
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.constant_statements import constants
 
 ACME = TenantId("acme")

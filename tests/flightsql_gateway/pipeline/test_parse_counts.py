@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Final
 
+import pyarrow as pa
 import pytest
+from access_site import PROTOCOLS, access_site
 from planner_spread_world import ACME
 from planning_gateway import ADMIN, PlanningGateway, planning_gateway
+from waiting import wait_until
 
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
 from accel_dask.model.principal import Principal
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.mysql import translator as mysql
 from accel_dask.sql.frontends.postgres.syntax import tokens as postgres
+from accel_dask.sql.tree import ParsedQuery
 
 ROLLUPS: Final = {"sales": ["daily: sold, region, store, product; count(*), sum(price)"]}
 GRANTS: Final = {
@@ -109,3 +115,22 @@ def test_rewrites_parse_no_name_again(
     alias, table = f"once_{role}", "eastern" if role == "view" else "sales"
     gateway.plan(statement.format(alias=alias, table=table), user=USERS[role])
     assert sum(alias in text for text in parsed) == 1, parsed
+
+
+def test_finished_queries_keep_no_tree_with_literals(tmp_path: Path) -> None:
+    """Only compilations, whose size the caches limit, may outlive their queries."""
+    with access_site(tmp_path) as site:
+        site.serve("notes", [pa.table({"id": range(10)})])
+        site.switch()
+        for user in ("root", site.grantee(Grant(table="notes", where="id > 1"))):
+            for protocol in PROTOCOLS:
+                sql = f"SELECT count(*) AS kept_{protocol} FROM notes WHERE id < 987654"
+                assert site.rows(user, sql, protocol) == [(10 if user == "root" else 8,)]
+
+        def trees() -> list[str]:
+            gc.collect()
+            found = (one.text for one in gc.get_objects() if type(one) is ParsedQuery)
+            return [text for text in found if "kept_" in text]
+
+        assert trees()
+        wait_until(lambda: not any("987654" in text for text in trees()))

@@ -21,10 +21,10 @@ from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.sql.bind import binder
+from accel_dask.sql.frontends.duckdb.checks import parse_statement
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.frontends.duckdb.statement import parse_statement
 
 Bounds = tuple[str | None, str | None]
 FIRST = date(2013, 1, 1)

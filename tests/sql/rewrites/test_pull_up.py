@@ -15,7 +15,7 @@ from query_results import without_rewrites
 from sqlglot import exp
 
 from accel_dask.query_planner.binding import bound_statement
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 
 pytestmark = pytest.mark.property
 

@@ -22,9 +22,9 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.compose import Composed
 from accel_dask.sql.constants import is_constant, is_whole_string, operands_of
 from accel_dask.sql.frontends.duckdb.assemble import copied
+from accel_dask.sql.frontends.duckdb.checks import nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.frontends.duckdb.statement import nodes_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker

@@ -14,6 +14,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.compose import Composed, plain
 from accel_dask.sql.frontends.duckdb.assemble import Assembled, assemble
+from accel_dask.sql.frontends.duckdb.checks import check_tree, nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
 from accel_dask.sql.frontends.duckdb.grammar import LACKS_FROM
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
@@ -23,7 +24,6 @@ from accel_dask.sql.frontends.duckdb.lexemes import (
 )
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.source import SESSION_CALLS, Source, Tokens
-from accel_dask.sql.frontends.duckdb.statement import check_tree, nodes_of
 from accel_dask.sql.tree import (
     SPAN,
     Edit,

@@ -16,6 +16,9 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.plan import PlanContext
+from accel_dask.sql.frontends.duckdb.checks import (
+    MAX_IN_LIST,
+)
 from accel_dask.sql.frontends.duckdb.lexemes import (
     MAX_NESTING,
     MAX_SUBSCRIPT_RUN,
@@ -24,9 +27,6 @@ from accel_dask.sql.frontends.duckdb.lexemes import (
 )
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LAMBDA_SIZE
-from accel_dask.sql.frontends.duckdb.statement import (
-    MAX_IN_LIST,
-)
 from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 from accel_dask.sql.tree import ParsedQuery
 

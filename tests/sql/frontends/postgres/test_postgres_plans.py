@@ -12,7 +12,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
 from accel_dask.sql.fallback.from_clause import Table
-from accel_dask.sql.frontends.duckdb.lazy import Statement
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.frontends.postgres.settings import initial_settings
 from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
