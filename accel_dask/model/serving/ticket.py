@@ -50,7 +50,8 @@ _MAX_CACHED_KEYS = 4096
 _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 
-class EpochToken(Struct, frozen=True, kw_only=True):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EpochToken:
     """Identifies the epoch and the shards that a ticket reads from one dataset."""
 
     dataset: str

@@ -252,7 +252,8 @@ class Value(Struct, frozen=True):
 
     @property
     def random_calls(self) -> int:
-        return list(walk(self.sql)).count(RANDOM) if RANDOM in self.sql else 0
+        parts = walk(self.sql) if RANDOM in self.sql else ()
+        return sum(type(part) is str and part == RANDOM for part in parts)
 
     @property
     def is_repeatable(self) -> bool:

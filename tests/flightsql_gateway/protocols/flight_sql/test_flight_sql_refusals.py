@@ -185,7 +185,7 @@ HANDLERS: list[tuple[Any, str, Any]] = [
     (statement_query, "ticket", "info"),
     (statement_query, "run", "get"),
     (statement_query, "run", "get_ticket"),
-    (statement_query, "describe", "schema"),
+    (statement_query, "annotated_schema", "schema"),
     (get_names, "schema", "catalogs_info"),
     (get_names, "result", "catalogs_get"),
     (get_tables, "schema", "tables_schema"),
