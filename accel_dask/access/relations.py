@@ -193,6 +193,13 @@ class Relation:
 
         A grant includes no rows if it needs one of `missing_claims`.
         """
+        return self._selection(missing_claims) if missing_claims else self._with_all_claims
+
+    @cached_property
+    def _with_all_claims(self) -> Selection:
+        return self._selection(frozenset())
+
+    def _selection(self, missing_claims: Set[str]) -> Selection:
         if not self.grants:
             return self.base
         grants = [grant for grant in self.grants if grant.claims.isdisjoint(missing_claims)]
