@@ -117,15 +117,18 @@ def test_rewrites_parse_no_name_again(
     assert sum(alias in text for text in parsed) == 1, parsed
 
 
-def test_finished_queries_keep_no_tree_with_literals(tmp_path: Path) -> None:
-    """Only compilations, whose size the caches limit, may outlive their queries."""
+@pytest.mark.without("verification", because="it parses a sample of statements in the background")
+def test_protocols_parse_once_and_keep_only_compilations(tmp_path: Path, parsed: list[str]) -> None:
+    """A tree with its literals must not outlive its query, because no cache limits its size."""
     with access_site(tmp_path) as site:
         site.serve("notes", [pa.table({"id": range(10)})])
         site.switch()
         for user in ("root", site.grantee(Grant(table="notes", where="id > 1"))):
             for protocol in PROTOCOLS:
-                sql = f"SELECT count(*) AS kept_{protocol} FROM notes WHERE id < 987654"
+                alias = f"kept_{protocol}_{user == 'root'}"
+                sql = f"SELECT count(*) AS {alias} FROM notes WHERE id < 987654"
                 assert site.rows(user, sql, protocol) == [(10 if user == "root" else 8,)]
+                assert sum(alias in text for text in parsed) == 1, parsed
 
         def trees() -> list[str]:
             gc.collect()
