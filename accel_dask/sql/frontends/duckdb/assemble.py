@@ -286,13 +286,13 @@ def copied(
                 child.arg_key = key
             elif type(value) is list:
                 arguments[key] = _copied_list(new, key, value, ends, shifts, given)
-    meta = node._meta
+    meta = node._meta and node._meta.copy()
+    if meta:
+        meta.pop(CTE, None)  # The CTE belongs to the old tree, and may not be in the new one.
     if meta and SPAN in meta:
         start, end = meta[SPAN]
         start += shifts[bisect_right(ends, start)]
-        meta = {**meta, SPAN: (start, end + shifts[bisect_right(ends, end)])}
-    elif meta:
-        meta = {key: value for key, value in meta.items() if key != CTE}
+        meta[SPAN] = start, end + shifts[bisect_right(ends, end)]
     if kind is exp.Select and meta and KEYWORD in meta:
         meta[KEYWORD] += shifts[bisect_right(ends, meta[KEYWORD])]
     new._meta = meta or None

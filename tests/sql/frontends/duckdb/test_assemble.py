@@ -148,6 +148,12 @@ def test_rewrite_keeps_ignore_nulls() -> None:
         assert parse(sql, TENANT, Quota()).tree == parse(plain(sql), TENANT, Quota()).tree
 
 
+def test_table_is_a_dataset_after_its_cte_is_renamed() -> None:
+    parsed = parse('WITH "t" AS (SELECT 1) SELECT (SELECT x FROM t)', TENANT, Quota())
+    sql = SplicedText(parsed, [Edit(start=5, end=8, replacement=identifier("u"))]).all()
+    assert [one.table for one in parse(sql, TENANT, Quota()).tables] == ["t"]
+
+
 def test_excerpt_is_a_slice_with_replacements() -> None:
     generator = _Generator(3)
     for _ in range(500):
