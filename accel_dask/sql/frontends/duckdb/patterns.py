@@ -4,7 +4,7 @@ An example of such a pattern is `CAST(<operand> AS DOUBLE)`. It is parsed and ch
 statements, with a sample in each placeholder. A placeholder is accepted only if the parser would
 build the same tree around every value of its role. Otherwise the value's own syntax must become
 part of the pattern: `<operand> * 2` cannot take `a + b`, so the pattern is `<operand> + <operand>
-* 2`. The tree therefore always equals that of the whole text.
+* 2`. The aim is a tree that equals that of the whole text.
 """
 
 from __future__ import annotations

@@ -446,7 +446,7 @@ def _frame(frame: exp.Expr | None, scope: Scope) -> str:
 
 def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:
     bound = frame.args.get(which) or "CURRENT ROW"
-    side = "FOLLOWING" if frame.text(Sql("{}_side", which)).upper() == "FOLLOWING" else "PRECEDING"
+    side = "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
     if isinstance(bound, str):
         return f"UNBOUNDED {side}" if bound.upper() == "UNBOUNDED" else "CURRENT ROW"
     if isinstance(bound, exp.Interval):

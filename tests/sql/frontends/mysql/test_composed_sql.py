@@ -42,9 +42,9 @@ def translated(sql: str) -> Composed:
 @pytest.fixture
 def parsed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Record the text of each pattern that is compiled."""
-    texts: list[str] = []
-    monkeypatch.setattr(patterns, "Source", lambda text: texts.append(text) or Source(text))
-    return texts
+    inputs: list[str] = []
+    monkeypatch.setattr(patterns, "Source", lambda text: inputs.append(text) or Source(text))
+    return inputs
 
 
 def test_names_are_never_syntax():
