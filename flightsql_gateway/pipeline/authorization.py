@@ -7,7 +7,6 @@ sees only the rewritten statement. See `accel_dask/access/rewrite.py`.
 from __future__ import annotations
 
 import binascii
-import re
 import threading
 from collections.abc import Callable, Hashable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
@@ -27,7 +26,6 @@ from accel_dask.errors import (
     PermissionDenied,
     StaleEpoch,
 )
-from accel_dask.model.access.roles import TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
@@ -106,7 +104,6 @@ class _TenantCaches:
     compiling: threading.Lock = field(default_factory=threading.Lock)
     """A lock that prevents concurrent queries from building the same full schema twice."""
     latest: _Snapshot | None = None
-    view_names: tuple[TenantAccess, re.Pattern[str]] | None = None
 
 
 class AuthorizationStage:
@@ -136,7 +133,7 @@ class AuthorizationStage:
             AccelError: If the gate rejects the statement, or a dataset is not loaded.
         """
         principal = query.principal
-        is_needed = principal.is_restricted or self._may_name_view(query, table)
+        is_needed = principal.is_restricted or _may_name_view(query, table)
         if not is_needed or query.authorization or query.constants is not None or flavor_of(query):
             return query
         tenant, source = principal.tenant, query.statement(explained(query.sql))
@@ -272,18 +269,6 @@ class AuthorizationStage:
         schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
         return tuple(pin for pin in pins if folded(pin[0]) in schema.names)
 
-    def _may_name_view(self, query: Query, table: RoutingTable) -> bool:
-        definitions = table.access_of(query.principal.tenant)
-        if not definitions.views:
-            return False
-        caches = self._caches[query.principal.tenant]
-        known = caches.view_names
-        if known is None or known[0] is not definitions:
-            names = "|".join(map(re.escape, definitions.views))
-            pattern = re.compile(rf"(?<!\w)(?:{names})(?!\w)", re.IGNORECASE)
-            known = caches.view_names = definitions, pattern
-        return known[1].search(query.sql) is not None
-
     def _snapshot(self, tenant: TenantId, table: RoutingTable) -> _Snapshot:
         caches = self._caches[tenant]
         latest = caches.latest
@@ -357,6 +342,11 @@ class AuthorizationStage:
             rewritten.filled(values, claims),
             lambda: (rewritten if rewritten.parts else rewrite_anew()).composed(values, claims),
         )
+
+
+def _may_name_view(query: Query, table: RoutingTable) -> bool:
+    views = table.access_of(query.principal.tenant).views
+    return bool(views) and query.statement().fingerprint.mentions(map(folded, views))
 
 
 def shards_denied(tables: Sequence[str]) -> PermissionDenied:
