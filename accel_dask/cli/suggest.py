@@ -10,7 +10,7 @@ import logging
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from accel_dask.client.transport import FlightTransport
@@ -155,6 +155,8 @@ def _of_dataset(dataset: Dataset, demands: Sequence[Demand], sizes: Sizes) -> It
         with suppress(AccelError):  # Skip a rollup that does not match the dataset's columns.
             content = content_of(dataset.dataset_id, rollup, sizes.columns)
             available.append(Available(content, sizes.fraction(content.dimensions)))
+    kept = frozenset[Dimension]().union(*(one.content.dimensions for one in available))
+    demands = [replace(d, requirement=sizes.generalized(d.requirement, kept)) for d in demands]
     taken = {folded(rollup.name) for rollup in dataset.all_rollups}
     limits = Limits(fraction=_MAX_FRACTION, bytes=math.inf, slot_bytes=sizes.rows)
     for _ in range(MAX_ROLLUPS - len(dataset.rollups)):
@@ -181,7 +183,10 @@ def _of_dataset(dataset: Dataset, demands: Sequence[Demand], sizes: Sizes) -> It
 
 
 def _name(dimensions: frozenset[Dimension], taken: set[str]) -> str:
-    parts = sorted(f"{one.grain}_{one.column}" if one.grain else one.column for one in dimensions)
+    parts = sorted(
+        f"{one.grain}_{one.column}" if one.grain else one.expression or one.column
+        for one in dimensions
+    )
     words = "_".join(["by", *parts]) if parts else "totals"
     plain = "".join(c if c.isascii() and c.isalnum() else "_" for c in words)[:50]
     name, number = plain, 2

@@ -4,7 +4,8 @@ Gateways report which rollups their queries need. The master accumulates these r
 for each dataset. The records in this module are not part of `ClusterView`.
 
 A measure can contain constants from a user's query, as in `sum(x) FILTER (WHERE city = 'Oslo')`.
-Measures must therefore never appear in logs, metrics or status.
+So can a dimension that is an expression. Those constants must never appear in logs, metrics or
+status.
 """
 
 from __future__ import annotations
@@ -40,6 +41,11 @@ class RollupRequirement:
     the query must read that part from the dataset's rows instead of the rollup. A rollup with
     smaller buckets can therefore make the query faster.
     """
+
+    @property
+    def formulas(self) -> frozenset[str]:
+        """The SQL of the measures, and of the dimensions that are expressions."""
+        return self.measures.union(one.expression for one in self.dimensions if one.expression)
 
 
 def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) -> RollupRequirement:
@@ -164,7 +170,9 @@ class Rejection:
     fraction: float | None = None
     """The rollup's row count divided by the dataset's. Set only if the rollup was too large."""
     suspects: frozenset[str] = frozenset()
-    """The measures that might have made the build fail. Empty if the build did not fail."""
+    """The measures and dimensions that might have made the build fail. Empty if it did not fail."""
+    distinct: tuple[tuple[str, int], ...] = ()
+    """The measured number of values of each dimension that is an expression."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -39,6 +39,7 @@ from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.query_planner.query_limits import check_scan_limits, limited_series
 from accel_dask.query_planner.repeatable import why_not_repeatable
 from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
+from accel_dask.query_planner.rollup.stored import may_compute
 from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.verdict import Estimator
 from accel_dask.sql.bind.columns import may_read
@@ -69,7 +70,8 @@ def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
 class NeedsWholeStatement(Exception):
     """Raised if a tile cannot be planned apart from its filters.
 
-    The conditions of a distributed query decide which rows each executor sends.
+    The conditions of a distributed query decide which rows each executor sends, and an expression
+    in a filter can be a dimension of a rollup.
     """
 
 
@@ -150,13 +152,15 @@ class CompiledQuery:
         Raises:
             QueryError: If the statement exceeds a limit or cannot be distributed.
             NotResident: If no executor can run it at the moment.
-            NeedsWholeStatement: If `arguments` has filters, and the query must be distributed.
+            NeedsWholeStatement: If the filters in `arguments` must be compiled with the tile.
         """
         parsed, filtered = self.names.parsed, arguments.columns()
         pruned, why_pruned = self.scans(routes, arguments, context)
         chosen, why_not = self._rollups.choose(
             pruned, arguments.values, filtered, context, compile_lock
         )
+        if any(n not in chosen and may_compute(routes[n], own) for n, own in filtered.items()):
+            raise NeedsWholeStatement
         scans = pruned.copy()
         for number, choice in chosen.items():
             scans[number] = choice.scan

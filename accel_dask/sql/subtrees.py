@@ -12,8 +12,7 @@ from accel_dask.sql.compose import Composed, listed_parts
 from accel_dask.sql.tree import SPAN, ParsedQuery
 
 INTERPRETED: Final = (
-    exp.Bracket, exp.DataType, exp.Dot, exp.Interval, exp.JSONPath, exp.Lambda, exp.Pivot,
-    exp.TableSample,
+    exp.Bracket, exp.DataType, exp.Dot, exp.Interval, exp.Lambda, exp.Pivot, exp.TableSample,
 )  # fmt: skip
 """The nodes inside which the parser reads an expression differently than elsewhere."""
 _WITH_LISTS: Final = frozenset([exp.Select, exp.Group, exp.Order, exp.In])

@@ -159,7 +159,7 @@ def test_measures_with_other_values_differ(one: str, other: str) -> None:
         "sum(x) OVER ()",
         "sum(DISTINCT x)",
         "max(s COLLATE nocase)",
-        "max(s::JSON)",
+        "max(s::BLOB)",
         "sum(x",
         "",
         pytest.param(f"sum({'(' * 900}x{')' * 900})", id="deep"),

@@ -36,6 +36,7 @@ DISTINCT |= {"customer": 500_000} | {f"c{n}": 2 + n for n in range(40)}
 COLUMNS = (
     Column(name="ts", type="TIMESTAMP"),
     *(Column(name=name, type="INTEGER") for name in (*DISTINCT, "price", "quantity")),
+    Column(name="payload", type="VARCHAR"),
 )
 DAY = "date_trunc('day', ts)"
 HOUR = 3600
@@ -357,11 +358,31 @@ def test_declared_rollups_take_precedence() -> None:
 
 def test_explanation_contains_no_constants_of_queries() -> None:
     site = Site()
-    site.run([requirement("store", "sum(price * 987654)")], steps=5)
+    site.run([requirement("store, price > 987654", "sum(price * 987654)")], steps=5)
     report = explain_rollups([site.ledger], site.now_ns)
     assert "987654" in str(site.rollups)
     assert [row.rollup for row in report.rollup_decisions] == [site.rollups[0].name]
     assert "987654" not in str(report)
+
+
+def test_expression_is_stored_unless_its_columns_have_few_values() -> None:
+    site = Site()
+    site.run([requirement("payload->>'kind', channel % 2")], steps=5)
+    assert site.serving(requirement("payload->>'kind', channel"))
+
+
+@pytest.mark.parametrize("cause", [MissingCause.NOT_SMALLER, MissingCause.FAILED])
+def test_unsuitable_expression_does_not_block_other_dimensions(cause: MissingCause) -> None:
+    site = Site()
+    good, bad = (requirement(f"{DAY}, payload->>'{key}'") for key in ("kind", "user"))
+    (user,) = bad.formulas - bad.measures
+    for _ in range(20):
+        site.run([good, good, bad])
+        names = [one.name for one in site.rollups if user in one.dimensions]
+        distinct = {user: ROWS} if names and cause is MissingCause.NOT_SMALLER else {}
+        site.facts = replace(site.facts, missing=dict.fromkeys(names, cause), distinct=distinct)
+    assert site.serving(good)
+    assert sum(user in one.dimensions for one in site.builds) == 1
 
 
 def test_estimates_are_close_and_learn_correlations() -> None:

@@ -223,7 +223,7 @@ def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
         (["r: s, count(*)"], "name: date_trunc"),
         (["a b: s; count(*)"], "'a b'"),
         (["r: s;"], "one measure"),
-        (["r: lower(s); count(*)"], "is not a dimension"),
+        (["r: md5(s); count(*)"], "is not a dimension"),
         (["r: date_trunc('decade', at); count(*)"], "is not a grain"),
         (["r: at, date_trunc('day', AT); count(*)"], "'at'.*two dimensions"),
         (["r: s; median(n)"], "is not a measure"),
@@ -284,3 +284,16 @@ def test_measures_of_single_rows_equal_those_of_groups_of_one_row() -> None:
         rows = connection.sql(f"SELECT n, {', '.join(table.row_sql)} FROM data ORDER BY 1")
         assert [str(kind) for kind in rows.types] == [column.type for column in table.columns]
         assert (rows.types, rows.fetchall()) == (groups.types, groups.fetchall())
+
+
+def test_values_of_expressions_are_counted_and_a_failure_spares_other_rollups(
+    tmp_path: Path,
+) -> None:
+    declared = ("bad: s::int; count(*)", "good: n // 2, upper(s) || 'x', m; count(*)")
+    order = order_for(tmp_path, *map(parse_rollup, declared))
+    load_shard(replace(order, rollups=()))
+    bad, good = load_rollups(order)
+    assert bad.error is not None
+    assert bad.error.code == ValidationFailed.code
+    assert good.ok is not None
+    assert good.ok.distinct_values == (2, 2, 2)

@@ -1,9 +1,10 @@
 """Parses and validates rollup declarations, and derives their table schemas.
 
-A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A measure is an
-aggregate of an expression over the columns, as described in the package `measures`.
+A dimension is a column, a truncated time such as `date_trunc('day', ts)`, or an expression such as
+`payload->>'kind'`. A measure is an aggregate of an expression. The package `measures` describes the
+expressions of both.
 
-In the rollup table, a dimension keeps its column's name and type. A truncated time is stored as the
+In the rollup table, a column keeps its name and type. A truncated time is stored as the
 start of its interval. Queries can therefore apply a function to the stored time, if the function's
 result is constant within the interval. For example, `year(ts)` gives the same result on a daily
 rollup as on the dataset.
@@ -11,11 +12,13 @@ rollup as on the dataset.
 
 from __future__ import annotations
 
+import hashlib
 import re
 import tomllib
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from accel_dask.errors import ConfigError, SchemaUnsupported
@@ -32,7 +35,10 @@ from accel_dask.model.datasets.measures.measure import (
 from accel_dask.model.datasets.measures.syntax import (
     Expression,
     UnsupportedExpression,
+    field_of,
+    parse_expression,
     plain_or_quoted,
+    sql_of,
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
@@ -40,7 +46,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.lexer.rules import QUOTED_NAME
-from accel_dask.sql.types import FLOATS, Type
+from accel_dask.sql.types import FLOATS, JSON, Type
 
 MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset.
@@ -60,14 +66,29 @@ _TABLE_PREFIX: Final = "rollup_"
 
 @dataclass(frozen=True, slots=True)
 class Dimension:
-    """A column that a rollup is grouped by."""
+    """A column or an expression that a rollup is grouped by."""
 
     column: str
+    """The name of the column in the rollup's table."""
     grain: str = ""
     """One of `GRAINS`, or an empty string if the values are not truncated."""
+    expression: str = ""
+    """The canonical SQL of the expression, or an empty string for a column of the dataset.
+
+    In an automatic rollup, it can contain constants from a user's query.
+    """
+
+    @staticmethod
+    def of(node: Expression) -> Dimension:
+        """Return the dimension that stores the values of `node`."""
+        if node.operator == "COLUMN" and not node.table:
+            return Dimension(node.value)
+        text = sql_of(node, lambda one: f"{one.table}.{plain_or_quoted(one.value)}".lstrip("."))
+        name = f"rollup:#{hashlib.sha256(text.encode()).hexdigest()[:16]}"
+        return Dimension(name, expression=text)
 
     def __str__(self) -> str:
-        name = plain_or_quoted(self.column)
+        name = self.expression or plain_or_quoted(self.column)
         return truncation(self.grain, name) if self.grain else name
 
 
@@ -79,6 +100,13 @@ class RollupTable:
     dimensions: tuple[tuple[Dimension, Column], ...]
     measures: tuple[tuple[Measure, Column], ...]
     """The stored measures. `count(*)` is first, and an average is stored as a sum and a count."""
+    computed: tuple[tuple[Column, Expression], ...] = ()
+    """The column and the typed expression of each dimension that is an expression."""
+
+    @property
+    def computed_sql(self) -> dict[str, str]:
+        """The SQL that computes each of `computed` from a row of the dataset, by column name."""
+        return {c.name: sql_of(node, lambda one: quoted(one.value)) for c, node in self.computed}
 
     @property
     def table(self) -> str:
@@ -91,7 +119,8 @@ class RollupTable:
     @property
     def key_sql(self) -> tuple[str, ...]:
         """The SQL that computes each dimension from a row of the dataset."""
-        return tuple(_key_sql(dimension, column) for dimension, column in self.dimensions)
+        computed = self.computed_sql
+        return tuple(computed.get(c.name) or _key_sql(one, c) for one, c in self.dimensions)
 
     @property
     def value_sql(self) -> tuple[str, ...]:
@@ -113,6 +142,9 @@ class RollupTable:
         items = ", ".join(f"{sql} AS {quoted(column.name)}" for sql, column in values)
         keys = [str(number + 1) for number in range(len(self.dimensions))]
         keys += filter(None, (measure.subgroup_sql for measure, _ in self.measures))
+        # GROUP BY would merge 0.0 and -0.0, which some functions distinguish.
+        computed = self.computed_sql
+        keys += [f"signbit({computed[c.name]})" for c, _ in self.computed if c.type in FLOATS]
         groups = f"GROUP BY {', '.join(keys)}" if keys else "HAVING count(*) > 0"
         return f"SELECT {items} FROM {source} {groups}"  # noqa: S608 - quoted names
 
@@ -139,14 +171,16 @@ def parse_rollup(text: str) -> Rollup:
         ConfigError: If the text does not have that form.
     """
     name, colon, rest = text.partition(":")
-    dimensions, semicolon, measures = rest.partition(";")
-    if not colon or not semicolon:
+    dimensions, *measures = _split(rest, ";")
+    if not colon or not measures:
         raise ConfigError(
             f"Invalid rollup {text!r}. Use the form NAME: DIMENSIONS; MEASURES, for example "
             "\"name: date_trunc('day', ts), carrier; count(*), sum(delay)\"."
         )
     return Rollup(
-        name=name.strip(), dimensions=split_list(dimensions), measures=split_list(measures)
+        name=name.strip(),
+        dimensions=split_list(dimensions),
+        measures=split_list(";".join(measures)),
     )
 
 
@@ -247,9 +281,14 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
     """
     by_name = {folded(column.name): column for column in columns}
     where = f"Dataset {dataset}, rollup {rollup.name!r}"
-    dimensions = []
+    dimensions, computed = [], []
     for text in rollup.dimensions:
         dimension = _dimension(where, text)
+        if dimension.expression:
+            dimension, column, node = _computed(where, text, by_name)
+            dimensions.append((dimension, column))
+            computed.append((column, node))
+            continue
         column = _find_column(where, dimension.column, by_name)
         _check_dimension(where, dimension, column)
         dimensions.append((replace(dimension, column=column.name), column))
@@ -272,6 +311,7 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
         name=rollup.name,
         dimensions=tuple(dimensions),
         measures=tuple((measure, column) for column, measure in measures.items()),
+        computed=tuple(computed),
     )
 
 
@@ -302,27 +342,36 @@ def resolve_rollups(
 
 def split_list(text: str) -> tuple[str, ...]:
     """Split a list at the commas that are outside parentheses and quotes."""
+    return tuple(filter(None, map(str.strip, _split(text, ","))))
+
+
+def _split(text: str, separator: str) -> list[str]:
     elements, depth, quote, start = [], 0, "", 0
     for at, letter in enumerate(text):
         if quote:
             quote = "" if letter == quote else quote
         elif letter in "\"'":
             quote = letter
-        elif letter == "," and depth == 0:
+        elif letter == separator and depth == 0:
             elements.append(text[start:at])
             start = at + 1
         else:
             depth += (letter == "(") - (letter == ")")
-    elements.append(text[start:])
-    return tuple(element.strip() for element in elements if element.strip())
+    return [*elements, text[start:]]
 
 
 def _dimension(where: str, text: str) -> Dimension:
     match = _DIMENSION.fullmatch(text)
     if match is None:
-        raise ConfigError(
-            f"{where}: {text!r} is not a dimension. Use a column name or date_trunc('day', column)."
-        )
+        try:
+            node = parse_expression(text)
+            expressions.check_operators(node)
+        except UnsupportedExpression as why:
+            raise ConfigError(
+                f"{where}: {text!r} is not a dimension: {why}. Use a column name, "
+                "date_trunc('day', column), or an expression over the dataset's columns."
+            ) from why
+        return Dimension.of(node)
     grain = (match["grain"] or match["width"] or "").lower()
     if grain and grain not in GRAINS:
         raise ConfigError(
@@ -330,6 +379,46 @@ def _dimension(where: str, text: str) -> Dimension:
             f"{', '.join(GRAINS)}."
         )
     return Dimension(_unquoted(match["over"] or match["plain"]), grain)
+
+
+def _computed(
+    where: str, text: str, by_name: dict[str, Column]
+) -> tuple[Dimension, Column, Expression]:
+    """Return the dimension, the stored column and the typed form of the expression `text`."""
+    try:
+        node = expressions.typed(parse_expression(text), partial(_reference, where, by_name))
+        if node.operator == "COLUMN" or not node.columns:
+            raise UnsupportedExpression("it is a constant, or a cast of a column to its own type")
+        if not can_group(node.type):
+            raise UnsupportedExpression(f"the type {node.type.abbreviated} cannot be a dimension")
+        dimension = Dimension.of(node)
+        parse_expression(dimension.expression)  # The canonical spelling can be longer.
+    except UnsupportedExpression as why:
+        raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
+    return dimension, Column(name=dimension.column, type=node.type.name), node
+
+
+def is_dimension_type(kind: str) -> bool:
+    """Return whether a column of the type `kind` can be a dimension."""
+    return kind not in FLOATS and expressions.is_scalar(Type.of(kind))
+
+
+def is_expression(dimension: str) -> bool:
+    """Return whether a dimension of a valid rollup is neither a column nor a truncated time."""
+    return _DIMENSION.fullmatch(dimension) is None
+
+
+def can_group(kind: Type) -> bool:
+    """Return whether an expression of the type `kind` can be a dimension."""
+    return expressions.is_scalar(kind) or kind == JSON
+
+
+def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expression:
+    """Return the typed expression for a name, which can be a path to a field of a struct."""
+    name, *path = (*node.table.split("."), node.value) if node.table else (node.value,)
+    column = _find_column(where, name, by_name)
+    struct = expressions.column(column.name, column.type)
+    return expressions.typed(field_of(struct, [*map(folded, path)]), lambda _: struct)
 
 
 def _measure(where: str, text: str) -> tuple[Function, Expression | None]:
@@ -344,13 +433,7 @@ def _measure(where: str, text: str) -> tuple[Function, Expression | None]:
 
 def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple[Measure, ...]:
     """Return the measures that a rollup must store for the declared measure `text`."""
-
-    def resolve(node: Expression) -> Expression:
-        if node.table:
-            raise UnsupportedExpression("qualified names and struct fields are not supported")
-        column = _find_column(where, node.value, by_name)
-        return expressions.column(column.name, column.type)
-
+    resolve = partial(_reference, where, by_name)
     function, argument = _measure(where, text)
     try:
         measures = stored_measures(function, argument and expressions.typed(argument, resolve))

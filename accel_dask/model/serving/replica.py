@@ -69,7 +69,7 @@ class Replica:
     """The estimated number of distinct values in each column, or 0 if the number is unknown.
 
     The numbers are in the same order as the epoch's columns. The master uses them to predict the
-    size of a rollup.
+    size of a rollup. For a rollup file, see `StoredRollup.distinct_values`.
     """
     error_code: str = ""
     retryable: bool = False

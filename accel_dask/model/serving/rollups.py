@@ -92,6 +92,12 @@ class StoredRollup:
     files: tuple[RollupFile, ...] = ()
     """One file for each of the epoch's shards. Empty if the epoch omits this rollup."""
     failure: RollupFailure | None = None
+    distinct_values: tuple[int, ...] = ()
+    """The most distinct values that each dimension has in one file.
+
+    The numbers are measured only if a dimension is an expression, which has no statistics. They
+    remain if the files are removed.
+    """
 
     @cached_property
     def by_id(self) -> Mapping[ShardId, RollupFile]:

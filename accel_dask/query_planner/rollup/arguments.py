@@ -1,4 +1,4 @@
-"""Converts the argument of an aggregate call in a query to the expression of a measure."""
+"""Converts an expression in a query to the expression of a measure or a dimension."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from accel_dask.model.names import quoted_text
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.calls import plain_arguments
-from accel_dask.sql.tree import IS_PLUS, called, parameter_of
+from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
 
 _ARITHMETIC: Final[dict[type, str]] = {
     exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.IntDiv: "//", exp.Mod: "%",
+    exp.DPipe: "||",
 }  # fmt: skip
 _PREDICATES: Final[dict[type, str]] = {
     exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
@@ -25,6 +26,7 @@ _PREDICATES: Final[dict[type, str]] = {
 }  # fmt: skip
 _CONNECTORS: Final[dict[type, str]] = {exp.And: "AND", exp.Or: "OR", exp.Not: "NOT"}
 _OPERATORS: Final = _ARITHMETIC | _PREDICATES | _CONNECTORS
+_ARROWS: Final[dict[type, str]] = {exp.JSONExtract: "->", exp.JSONExtractScalar: "->>"}
 
 Resolve = Callable[[exp.Column], Expression]
 
@@ -46,7 +48,12 @@ def measure_argument(call: exp.Expr, resolve: Resolve) -> Expression | None:
     return argument and typed(syntax.within_limits(argument), lambda column: column)
 
 
-def _converted(node: exp.Expr, resolve: Resolve) -> Expression:  # noqa: PLR0911 - one per node
+def row_expression(node: exp.Expr, resolve: Resolve) -> Expression:
+    """Return the typed form of the scalar expression `node`; see `measure_argument`."""
+    return typed(syntax.within_limits(_converted(node, resolve)), lambda column: column)
+
+
+def _converted(node: exp.Expr, resolve: Resolve) -> Expression:  # noqa: C901, PLR0911 - one per node
     def each(*nodes: exp.Expr) -> tuple[Expression, ...]:
         return tuple(_converted(one, resolve) for one in nodes)
 
@@ -61,18 +68,46 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Expression:  # noqa: PLR0911
             return syntax.negated(*each(node.this))
         case exp.Cast() if type(node) is exp.Cast and has_only(node, "this", "to"):
             return syntax.cast_to(_converted(node.this, resolve), declared_type(node.to))
-        case exp.Case() if node.this is None or isinstance(node.this, exp.Column):
+        case exp.TryCast() if has_only(node, "this", "to", "safe", "requires_string"):
+            return syntax.cast_to(each(node.this)[0], declared_type(node.to), "TRY_CAST")
+        case exp.Bracket(expressions=[index]) if span_of(index):
+            return Expression(syntax.SUBSCRIPT, each(node.this, index))
+        case exp.JSONExtract() | exp.JSONExtractScalar() if not called(node):
+            return syntax.call_of(_arrow_function(node), each(node.this, node.expression))
+        case exp.Case():
             arms = each(*(arm.args[key] for arm in node.args["ifs"] for key in ("this", "true")))
-            subject = None if node.this is None else resolve(node.this)
+            subject = None if node.this is None else _converted(node.this, resolve)
             return syntax.case_of(subject, arms, *each(node.args.get("default") or exp.Null()))
         case exp.DateDiff(args={"unit": exp.Var(name=unit)}):  # sqlglot reorders the arguments
             part = Expression("STRING", value=quoted_text(unit.lower()))
             return syntax.call_of(called(node), (part, *each(node.expression, node.this)))
         case exp.Func() if called(node):
-            return syntax.call_of(called(node), each(*node.iter_expressions()))
+            return syntax.call_of(called(node), each(*_arguments(node)))
         case _:
             found = Expression(_OPERATORS.get(type(node), ""), each(*_operands(node)))
             return Expression("NOT", (found,)) if node.args.get("negate") else found
+
+
+def _arrow_function(node: exp.Expr) -> str:
+    """Return the function that a JSON operator calls."""
+    around = node.parent
+    is_operand = isinstance(around, exp.Binary | exp.Predicate | exp.Not) and not called(around)
+    # DuckDB reads `x -> 'a' = y` as `x -> ('a' = y)`.
+    if type(node) is exp.JSONExtract and is_operand and type(around) not in _ARROWS:
+        raise UnsupportedExpression("-> needs parentheses there")
+    return syntax.ARROWS[_ARROWS[type(node)]]
+
+
+def _arguments(call: exp.Expr) -> list[exp.Expr]:
+    """Return the arguments of `call`, if its node is fully described by them."""
+    arguments = list(call.iter_expressions())
+    if isinstance(call, exp.Trim | exp.Substring) and (
+        not has_only(call, "this", "start", "length")
+        or not all(map(span_of, arguments))
+        or arguments != sorted(arguments, key=lambda one: span_of(one) or ())
+    ):
+        raise UnsupportedExpression(f"{called(call)} is not supported with that syntax")
+    return arguments
 
 
 def _literal(node: exp.Expr) -> Expression:
@@ -89,7 +124,7 @@ def _literal(node: exp.Expr) -> Expression:
 def _operands(node: exp.Expr) -> list[exp.Expr]:
     """Return the operands of an operator that a measure can contain."""
     operands = list(node.iter_expressions())
-    is_plain = has_only(node, "this", "expression", "expressions", "low", "high", "negate")
+    is_plain = has_only(node, "this", "expression", "expressions", "low", "high", "negate", "safe")
     if isinstance(node, exp.Is):
         is_plain &= isinstance(operands.pop(), exp.Null)
     # sqlglot and DuckDB group chains such as `a = b IS NULL` differently.

@@ -3,8 +3,8 @@
 One row of a rollup represents all table rows with one combination of dimension values. An
 aggregating SELECT can read the rollup under two conditions. First, its aggregates must be
 computable from the rollup's measures. Second, every column outside an aggregate must be a
-dimension. The dimensions keep their names in the rollup, so only the aggregates are rewritten. The
-rest of the SQL text is preserved.
+dimension, or be inside an expression that is one. Columns keep their names in the rollup, so only
+the aggregates and those expressions are rewritten. The rest of the SQL text is preserved.
 
 If the SELECT joins other tables, their columns are treated as additional columns of the rollup's
 rows. The join keys must be dimensions, and every row of the join's result must come from a row of
@@ -22,12 +22,13 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.measures import expressions
 from accel_dask.model.datasets.measures.measure import COUNT, Measure
-from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression
+from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, field_of
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
 from accel_dask.query_planner.rollup.arguments import measure_argument
+from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
@@ -41,7 +42,11 @@ from accel_dask.sql.calls import (
     without_filter,
 )
 from accel_dask.sql.compose import Sql, identifier
-from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
+from accel_dask.sql.frontends.duckdb.implicit_names import (
+    UNNAMED_FIELD,
+    is_unnamed_field,
+    last_name,
+)
 from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
@@ -89,8 +94,9 @@ class Fact:
         return dimension is not None and not dimension.grain
 
     def is_never_null(self, column: Expression) -> bool:
-        known = self.columns[folded(column.value)]
-        return not known.nullable and known.type not in FLOATS  # NaN is loaded as NULL
+        known = self.columns.get(folded(column.value))
+        # NaN is loaded as NULL.
+        return known is not None and not known.nullable and known.type not in FLOATS
 
 
 class RollupMatch:
@@ -108,6 +114,7 @@ class RollupMatch:
         self._bound = names
         self._scope = SelectScope(select, names)
         self.times: Final = TimeUses(self._scope, scan, text, names)
+        self.computed: Final = ComputedDimensions(self._scope, scan, names, self._measure_column)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self._arguments: dict[int, Expression | None] = {}
@@ -130,10 +137,12 @@ class RollupMatch:
         """
         name, columns = self._whole_fact.name, self._whole_fact.columns
         dimensions = {folded(column.name): found for found, column in rollup.dimensions}
+        self.computed.start(rollup)
         # Most rollups fail because they lack a dimension, so check dimensions before measures.
         self._check_columns(Fact(name, columns, dimensions))
         fact = Fact(name, columns, dimensions, dict(rollup.measures))
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
+        edits += self.computed.edits(outside=edits)
         return edits + list(self._names(edits))
 
     def matches(self, rollup: RollupTable) -> bool:
@@ -226,7 +235,15 @@ class RollupMatch:
             if dimension is None or dimension.grain:
                 raise NoMatch(f"the join key {name} is not a dimension of the rollup")
         for column in self._grouped_columns:
+            self._check_use(column, fact)
+
+    def _check_use(self, column: exp.Column, fact: Fact) -> None:
+        """Check that `column` is a dimension, or is inside an expression that is one."""
+        try:
             self._check_column(column, fact)
+        except NoMatch:
+            if not self.computed.replace(column):
+                raise
 
     @cached_property
     def _grouped_columns(self) -> list[exp.Column]:
@@ -275,7 +292,7 @@ class RollupMatch:
             if new := self._over_measures(row, call, "", fact):
                 return Edit(start=start, end=end, replacement=new)
             self._check_inside(call.expression, fact)
-            suffix = self._text.cut(self._span(function)[1], end)
+            suffix = self._text.cut(self._span(function)[1], end, self.computed.edits())
         new = self._over_measures(row, function, suffix, fact)
         if new is None and (distinct is not None or row.ignores_duplicates):
             self._check_inside(function, fact)
@@ -297,7 +314,13 @@ class RollupMatch:
         try:
             if id(call) not in self._arguments:
                 self._arguments[id(call)] = measure_argument(call, self._measure_column)
-            sql = rewrite.sql(row, self._arguments[id(call)], suffix)
+            argument = self._arguments[id(call)]
+            try:
+                sql = rewrite.sql(row, argument, suffix)
+            except UnsupportedExpression:
+                if argument is None or (stored := self.computed.within(argument)) == argument:
+                    raise
+                sql = rewrite.sql(row, stored, suffix)
         except UnsupportedExpression:
             return None
         if not rewrite.measures and row.ignores_duplicates:
@@ -307,10 +330,15 @@ class RollupMatch:
 
     def _record(self, rewrite: AggregateRewrite) -> None:
         self.measures |= rewrite.measures
+        self.computed.columns |= rewrite.dimensions
 
     def _measure_column(self, column: exp.Column) -> Expression:
         """Return the typed expression for a column reference in the argument of an aggregate."""
         found, known = self._scope.resolve(column), self._scope.column(column)
+        name, *path = found[1].split("\0") if found else [""]
+        if found and path and found[0] == self._whole_fact.name:
+            struct = self._whole_fact.columns[name]
+            return field_of(expressions.column(struct.name, struct.type), path)
         if found is None or known is None or found[1] != folded(column.name) or not found[0]:
             raise UnsupportedExpression("it uses a name that is not a dataset column")
         table = "" if found[0] == self._whole_fact.name else found[0]
@@ -335,14 +363,14 @@ class RollupMatch:
             self._check_inside(argument, fact)
         self.measures.add(COUNT)
         rows = qualified(fact.name, COUNT.column.name)
-        value = self._text.cut(*self._span(argument))
+        value = self._text.cut(*self._span(argument), self.computed.edits())
         counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, rows)
         return Sql(TOTAL_COUNT.formula, counts, filter=suffix)
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):
             if isinstance(inner, exp.Column):
-                self._check_column(inner, fact)
+                self._check_use(inner, fact)
 
     # Names
 
@@ -352,14 +380,19 @@ class RollupMatch:
         Each new edit adds `AS name` to a select-list item.
         """
         for item in self._select.expressions:
-            if isinstance(item, exp.Alias | exp.Aliases | exp.Column):
+            if isinstance(item, exp.Alias | exp.Aliases):
                 continue
             start, end = self._span(item)
             if not any(start <= edit.start and edit.end <= end for edit in edits):
                 continue
             if any(e.start == e.end == end for e in self._text.parsed.edits):
                 continue  # another edit already adds an alias
-            name = derived_name(self._text.text[start:end])
+            last = last_name(item)
+            name = last.name if last else derived_name(self._text.text[start:end])
+            if last and any(
+                not c.table and folded(c.name) == folded(last.name) for c in self._grouped_columns
+            ):
+                raise NoMatch(f"{name} is both a column and a field (add an alias with AS)")
             if name is None:
                 raise NoMatch("the name of a result column is unknown (add an alias with AS)")
             if folded(name) in self._scope.aliases:

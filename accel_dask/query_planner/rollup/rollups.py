@@ -161,6 +161,7 @@ class RollupChooser:
         read = {
             column.name for measure, column in files.table.measures if measure in match.measures
         }
+        read.update(match.computed.columns)
         mentions = self._names.parsed.mentions
         used = tuple(c for c in files.table.columns if c.name in read or mentions(folded(c.name)))
         return _Match(edits, used or files.table.columns, times)

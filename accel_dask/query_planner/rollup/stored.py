@@ -49,6 +49,8 @@ class Rollups(NamedTuple):
     keys: tuple[str, ...]
     time_columns: tuple[int, ...]
     """The indexes of the dataset's columns that some rollup truncates to a time grain."""
+    inputs: frozenset[str]
+    """The names of the columns from which some rollup computes a dimension."""
 
 
 def rollups_of(route: DatasetRoute) -> Rollups:
@@ -56,7 +58,14 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     files = tuple(_files(route, number) for number in range(len(route.rollups)))
     truncated = {c.name for one in files for found, c in one.table.dimensions if found.grain}
     columns = tuple(n for n, column in enumerate(route.columns) if column.name in truncated)
-    return Rollups(files, tuple(one.key for one in files), columns)
+    nodes = (node for one in files for _, node in one.table.computed)
+    inputs = frozenset(column.value for node in nodes for column in node.columns)
+    return Rollups(files, tuple(one.key for one in files), columns, inputs)
+
+
+def may_compute(route: DatasetRoute, columns: Sequence[str]) -> bool:
+    """Return whether a rollup of `route` has a dimension that is computed from one of `columns`."""
+    return bool(route.rollups) and not route.derive(rollups_of).inputs.isdisjoint(columns)
 
 
 def _files(base: DatasetRoute, number: int) -> RollupFiles:
@@ -75,6 +84,7 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
     )
     route = replace(base, columns=table.columns, shards=shards, table=table.table)
     row_sql = {column.name: measure.row_sql for measure, column in table.measures}
+    row_sql |= table.computed_sql
     plain = frozenset(column.name for one, column in table.dimensions if not one.grain)
     loaded = _loaded(route, frozenset())
     return RollupFiles(table, key, route, loaded, row_sql, plain, [n or 0 for n in counts])

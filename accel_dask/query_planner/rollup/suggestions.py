@@ -28,6 +28,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
+from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
@@ -80,8 +81,7 @@ def bound_requirements(
             continue
         try:
             match = _Requirements(select, scan, text, names)
-            dimensions, measures = match.required()
-            dimensions |= {Dimension(name) for table, name in filtered if table == number}
+            dimensions, measures = match.required({n for table, n in filtered if table == number})
             rollup = Rollup(
                 name="needed",
                 dimensions=tuple(map(str, dimensions)),
@@ -144,14 +144,15 @@ class _Requirements(RollupMatch):
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
         super().__init__(select, scan, text, names)
         self._uses: dict[str, _Uses] = {}
+        self._expressions: dict[str, Expression] = {}
         self.periods: set[str] = set()
         """The time columns that the query compares with the start or the end of a period.
 
         The `required` method fills this set.
         """
 
-    def required(self) -> tuple[frozenset[Dimension], frozenset[Measure]]:
-        """Return the required dimensions and measures.
+    def required(self, filtered: Set[str]) -> tuple[frozenset[Dimension], frozenset[Measure]]:
+        """Return the required dimensions, which include the `filtered` columns, and the measures.
 
         Raises:
             NoMatch: If the SELECT cannot use any rollup.
@@ -160,7 +161,7 @@ class _Requirements(RollupMatch):
         raw = {name: Dimension(column.name) for name, column in columns.items()}
         fact = _AnyRollup(self._whole_fact.name, columns, raw)
         self._check_columns(fact)
-        for name in self._joined & columns.keys():
+        for name in self._joined & columns.keys() | set(map(folded, filtered)):
             self._record_use(name, {""})
         for call in self._calls:
             self._rewritten(call, fact)
@@ -168,7 +169,24 @@ class _Requirements(RollupMatch):
             Dimension(columns[name].name, _coarsest(uses.grains, columns[name].type))
             for name, uses in self._uses.items()
         }
+        plain = {one.column for one in dimensions if not one.grain}
+        dimensions.update(map(Dimension.of, independent(self._expressions, plain)))
         return frozenset(dimensions), frozenset(self.measures)
+
+    def _check_use(self, column: exp.Column, fact: Fact) -> None:
+        node = self.computed.best_around(column)
+        if node is None or any(map(_is_period, node.walk())) or self._is_cheap(node, column):
+            super()._check_use(column, fact)
+        else:
+            self._expressions[node.key] = node
+
+    def _is_cheap(self, node: Expression, column: exp.Column) -> bool:
+        """Return whether the only column of `node` has few values, or can be truncated here."""
+        first, *others = {one.key: one.type for one in node.columns}.values()
+        return not others and (
+            first.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM}
+            or any(self.times.allows(column, grain) for grain in grains_of(first.name))
+        )
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
         super()._check_column(column, fact)

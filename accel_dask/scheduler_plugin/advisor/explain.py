@@ -1,7 +1,7 @@
 """Explains to operators which automatic rollups exist, and why.
 
-The report omits measures, because a measure can contain constants from a user's query. The
-functions in this module have no side effects.
+The report omits measures and the constants in dimensions, because those come from users' queries.
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations
@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from accel_dask.model.datasets.rollup import is_expression
 from accel_dask.model.rollup_workload import RollupLedger
+from accel_dask.sql.lexer.redaction import without_literals
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +63,10 @@ def explain_rollups(ledgers: Iterable[RollupLedger], now_ns: int) -> RollupRepor
             AutomaticRollupRow(
                 dataset=str(ledger.dataset_id),
                 rollup=one.rollup.name,
-                dimensions=one.rollup.dimensions,
+                dimensions=tuple(
+                    without_literals(text) if is_expression(text) else text
+                    for text in one.rollup.dimensions
+                ),
                 measures=len(one.rollup.measures),
                 is_built=one.is_built,
                 fraction=one.fraction,

@@ -23,7 +23,7 @@ from typing import Final
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset, Rollup
-from accel_dask.model.datasets.rollup import MAX_ROLLUPS
+from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression
 from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
     MIN_ROWS,
@@ -65,8 +65,8 @@ _MIN_GAIN_MS: Final = 100.0
 _MIN_MEASURE_QUERIES: Final = 2.5
 """A measure such as `sum(price * 1.2)` is stored only if more than this many queries use it.
 
-The limit applies to aggregates of expressions, not of plain columns. Query counts decay over time,
-so they can be fractional.
+The limit applies to dimensions that are expressions too, but not to aggregates of plain columns.
+Query counts decay over time, so they can be fractional.
 
 The limit excludes expressions whose constants differ from query to query.
 """
@@ -102,6 +102,8 @@ class Facts:
     """Maps the name of each built rollup to (fraction of the dataset's rows, size in bytes)."""
     missing: Mapping[str, MissingCause] = field(default_factory=dict)
     """The names of the rollups that are not being built, each with the reason."""
+    distinct: Mapping[str, int] = field(default_factory=dict)
+    """The measured number of values in a shard, by the SQL of each expression that was built."""
     is_changing: bool = False
     """Whether the tenant's free memory is temporarily lower, for example because of a publish."""
 
@@ -123,7 +125,13 @@ def with_reports(
 ) -> RollupLedger:
     """Decay the ledger's counts to `now_ns`, add the gateways' reports, and return the result."""
     elapsed = max(0, now_ns - ledger.at_ns)
-    counts = [count for report in reports for count in report.counts]
+    declared = filter(None, map(facts.content, facts.dataset.rollups))
+    kept = frozenset[Dimension]().union(*(one.dimensions for one in declared))
+    counts = [
+        replace(count, requirement=facts.sizes.generalized(count.requirement, kept))
+        for report in reports
+        for count in report.counts
+    ]
     read = frozenset[str]().union(*(report.read for report in reports))
     chosen = []
     for one in ledger.chosen:
@@ -170,7 +178,8 @@ class _Choice:
         self._built = [one for one in facts.dataset.all_rollups if one.name in facts.built]
         actual = [(rollup, facts.built[rollup.name][0]) for rollup in self._built]
         actual += [(one.rollup, one.fraction) for one in ledger.rejections if one.fraction]
-        self._sizes = facts.sizes.knowing(
+        distinct = dict(pair for one in ledger.rejections for pair in one.distinct)
+        self._sizes = facts.sizes.with_distinct({**distinct, **facts.distinct}).knowing(
             (content.dimensions, fraction)
             for rollup, fraction in actual
             if fraction and (content := facts.content(rollup))
@@ -199,7 +208,9 @@ class _Choice:
         facts = self._facts
         declared = {rollup.name.lower() for rollup in facts.dataset.rollups}
         for one in self.ledger.chosen:
-            rejection = Rejection(rollup=one.rollup, until_ns=self._now_ns + _REJECTION_NS)
+            distinct = tuple(p for p in facts.distinct.items() if p[0] in one.rollup.dimensions)
+            until_ns = self._now_ns + _REJECTION_NS
+            rejection = Rejection(rollup=one.rollup, until_ns=until_ns, distinct=distinct)
             cause = facts.missing.get(one.rollup.name)
             if not facts.is_enabled:
                 self._drop(one, "automatic rollups are turned off")
@@ -340,7 +351,7 @@ class _Choice:
         surplus_ms = max(0.0, self._total_saved_ms(kept) - len(kept) * build_ms)
         min_ms = max(_MIN_GAIN_MS if self._new else _MIN_BUILD_MS, build_ms - surplus_ms) + more_ms
         return propose(
-            [one for one in self._expected if one.requirement.measures <= allowed],
+            [one for one in self._expected if one.requirement.formulas <= allowed],
             [*self._declared, *self._available(kept)],
             self._sizes,
             Limits(
@@ -422,10 +433,10 @@ class _Choice:
         return [one for one in chosen if self._now_ns - one.since_ns >= _MIN_AGE_NS]
 
     def _uses(self) -> Counter[str]:
-        """Return the number of recent queries that use each measure."""
+        """Return the number of recent queries that use each measure and expression."""
         uses: Counter[str] = Counter()
         for demand in self._demands:
-            uses.update(dict.fromkeys(demand.requirement.measures, demand.queries))
+            uses.update(dict.fromkeys(demand.requirement.formulas, demand.queries))
         return uses
 
     def _is_plain(self, measure: str) -> bool:
@@ -433,15 +444,17 @@ class _Choice:
         return measure.partition("(")[2][:-1].strip('"') in self._plain_arguments
 
     def _suspects(self, rollup: Rollup) -> frozenset[str]:
-        """Return the measures to leave out after the build of `rollup` has failed.
+        """Return the measures and dimensions to leave out after the build of `rollup` has failed.
 
         An expression can make a build fail, for example by overflowing. Any expression that is not
         already part of a built rollup could be the cause. Return the half of these expressions that
         queries use least. If the next build fails too, the rest is halved again, so the failing
         expression is excluded after a few attempts.
         """
-        proven = {measure for other in self._built for measure in other.measures}
-        unproven = [one for one in rollup.measures if one not in proven and not self._is_plain(one)]
+        proven = {text for other in self._built for text in (*other.dimensions, *other.measures)}
+        formulas = [one for one in rollup.measures if not self._is_plain(one)]
+        formulas += filter(is_expression, rollup.dimensions)
+        unproven = [one for one in formulas if one not in proven]
         unproven.sort(key=self._uses().__getitem__)
         return frozenset(unproven[: (len(unproven) + 1) // 2])
 

@@ -6,24 +6,28 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence, Set
+from copy import copy
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch
-from accel_dask.model.datasets.rollup import Dimension
+from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
-from accel_dask.model.rollup_workload import serves_all
+from accel_dask.model.rollup_workload import RollupRequirement, serves_all
 from accel_dask.model.serving.replica import Replica
+from accel_dask.scheduler_plugin.advisor.expressions import guessed_values, inputs_of
 
 _SAMPLED_SHARDS: Final = 16
 _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
 _DIMENSION_BYTES: Final = 2
 _MEASURE_BYTES: Final = 8
+_MIN_REDUCTION: Final = 5
+"""An expression becomes a dimension only if its columns have this many times as many values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +36,16 @@ class ShardProfile:
 
     rows: int
     distinct: Mapping[str, int]
-    """Maps each column to its number of distinct values, if that number is known."""
+    """Maps each column and expression to its number of distinct values, if that number is known."""
     seconds: Mapping[str, float]
     """For each time column, the time between its earliest and its latest value."""
 
     def values(self, dimension: Dimension) -> float:
         """Return the number of distinct values of `dimension` in the shard."""
+        if text := dimension.expression:
+            return self.distinct.get(text) or guessed_values(
+                text, lambda name: self.values(Dimension(name))
+            )
         distinct = self.distinct.get(dimension.column, self.rows)
         seconds = self.seconds.get(dimension.column)
         if not dimension.grain or seconds is None:
@@ -75,7 +83,7 @@ class Sizes:
         self.columns: Final = tuple(columns)
         self.rows: Final = rows
         self.shards: Final = shards
-        self.profiles: Final = tuple(profile for profile in profiles if profile.rows)
+        self.profiles = tuple(profile for profile in profiles if profile.rows)
         self.spans: Final = spans or {}
         self._measured = sorted(measured, key=lambda one: -len(one[0]))
         self._fractions: dict[frozenset[Dimension], float] = {}
@@ -85,6 +93,32 @@ class Sizes:
         return Sizes(
             self.columns, self.rows, self.shards, self.profiles, measured, spans=self.spans
         )
+
+    def with_distinct(self, distinct: Mapping[str, int]) -> Sizes:
+        """Return an estimator that knows the number of values of some expressions, by their SQL."""
+        sizes = copy(self)
+        profiles = (replace(one, distinct={**distinct, **one.distinct}) for one in self.profiles)
+        sizes.profiles, sizes._fractions = tuple(profiles), {}  # noqa: SLF001 - its own copy
+        return sizes
+
+    def generalized(
+        self, requirement: RollupRequirement, kept: Set[Dimension]
+    ) -> RollupRequirement:
+        """Replace each expression that is not in `kept` with its columns, if they have few values.
+
+        The columns make a rollup hardly larger, and serve more queries.
+        """
+        dimensions = requirement.dimensions
+        scalars = {c.name for c in self.columns if is_dimension_type(c.type) and not is_time(c)}
+        for one in requirement.dimensions - kept:
+            if one.expression and (names := inputs_of(one.expression)) <= scalars:
+                columns = frozenset(map(Dimension, names))
+                if all(
+                    math.prod(map(shard.values, columns)) < _MIN_REDUCTION * shard.values(one)
+                    for shard in self.profiles
+                ):
+                    dimensions = dimensions - {one} | columns
+        return replace(requirement, dimensions=dimensions)
 
     def fraction(self, dimensions: frozenset[Dimension]) -> float:
         """Estimate the row count of a rollup with `dimensions`, as a fraction of the dataset's."""

@@ -10,6 +10,7 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.rollup import is_expression
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.rollups import MissingCause, StoredRollup
 from accel_dask.scheduler_plugin.advisor.policy import Facts
@@ -47,8 +48,10 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
     if epoch is None or placement is None:
         return None
     record = view.rollups(name, epoch.number)
-    built, missing = {}, {}
+    built, missing, distinct = {}, {}, dict[str, int]()
     for stored in record.rollups if record else ():
+        counts = zip(stored.rollup.dimensions, stored.distinct_values, strict=False)
+        distinct |= {text: count for text, count in counts if is_expression(text)}
         if size := _measured(stored, epoch, placement):
             built[stored.rollup.name] = size
         elif stored.cause is not None and stored.failure is not None:
@@ -62,6 +65,7 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
         budget_bytes=max(0, _budget_bytes(view, epoch, placement) - other_bytes),
         built=built,
         missing=missing,
+        distinct=distinct,
         is_changing=is_changing(view, dataset.tenant),
     )
 

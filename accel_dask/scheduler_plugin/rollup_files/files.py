@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import zip_longest
 from typing import Final
 
 from accel_dask.errors import QuotaExceeded
@@ -97,6 +98,9 @@ class RollupFiles:
             if not built:
                 files.append(file)
                 continue
+            counts = zip_longest(stored.distinct_values, built[0].distinct_values, fillvalue=0)
+            if (distinct := tuple(map(max, counts))) != stored.distinct_values:
+                stored = replace(stored, distinct_values=distinct)
             ready = {*file.ready, *(replica.worker for replica in built)}
             files.append(
                 file._replace(

@@ -52,7 +52,7 @@ class Edges(Struct, frozen=True):
     """
     buckets: tuple[EdgeBucket, ...]
     measures: Mapping[str, str]
-    """Maps each measure column of the rollup to SQL that computes the measure for a single row."""
+    """Maps each measure and computed dimension of the rollup to its SQL for a single row."""
     shards: frozenset[int]
     """The indexes of the shards of all `buckets`."""
 

@@ -96,7 +96,7 @@ class Function:
     returns_rows: bool = False
     """Whether a call can produce several rows, as `unnest` does."""
     in_measures: tuple[tuple[Type, ...], ...] = ()
-    """The argument types with which the expression in a rollup's measure may call the function."""
+    """The argument types with which a rollup's measures and dimensions may call the function."""
     fallback: Portable | None = None
     """The spellings for fallback engines. `fallback/calls.py` compiles more complex calls."""
 

@@ -50,6 +50,11 @@ _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
 _ALL_TIMES: Final = (*_TIMES, *(Type.of(f"TIMESTAMP_{unit}") for unit in ("S", "MS", "NS")))
 
 
+def _with_integer(*kinds: Type) -> tuple[tuple[Type, ...], ...]:
+    """Return the signatures that consist of `kinds` and an integer."""
+    return (*kinds, INTEGER), (*kinds, BIGINT)
+
+
 def _part(field: str, *, spark: str = "", **others: str) -> Portable:
     """Return the spellings of `extract(field FROM x)`. Most engines have a function `field`."""
     spellings = {
@@ -88,29 +93,37 @@ SCALAR_ROWS: Final = (
     *_numbers("random", DOUBLE, volatility=Volatility.VOLATILE),
 
     *_strings("""bin chr concat_ws decode format_bytes formatreadabledecimalsize
-        formatreadablesize hex/to_hex left left_grapheme ltrim md5 nfc_normalize overlay
-        regexp_escape regexp_replace replace reverse right right_grapheme rtrim sha1 sha256
-        split_part substring/substr substring_grapheme to_base64/base64 translate url_decode
-        url_encode""", VARCHAR),
+        formatreadablesize hex/to_hex left_grapheme ltrim md5 nfc_normalize overlay regexp_escape
+        reverse right_grapheme rtrim sha1 sha256 substring_grapheme to_base64/base64 translate
+        url_decode url_encode""", VARCHAR),
+    *_strings("left right", VARCHAR, in_measures=_with_integer(VARCHAR)),
+    *_strings("regexp_replace", VARCHAR, in_measures=((VARCHAR,) * 3, (VARCHAR,) * 4)),
+    *_strings("replace", VARCHAR, in_measures=((VARCHAR,) * 3,)),
+    *_strings("split_part", VARCHAR, in_measures=_with_integer(VARCHAR, VARCHAR)),
+    *_strings("substring/substr", VARCHAR, in_measures=(*_with_integer(VARCHAR),
+        *_with_integer(VARCHAR, INTEGER), *_with_integer(VARCHAR, BIGINT))),
     *_strings("lower/lcase upper/ucase", VARCHAR, leakproof=(VARCHAR,), in_measures=_OF_STRING),
-    *_strings("strip_accents trim", VARCHAR, leakproof=(VARCHAR,)),
+    *_strings("strip_accents trim", VARCHAR, leakproof=(VARCHAR,), in_measures=_OF_STRING),
     *_strings("icu_sort_key", VARCHAR, in_measures=_OF_STRINGS),
     *_strings("concat", results.concatenated),
     *_strings("length/len/char_length/character_length", BIGINT, leakproof=(VARCHAR,),
         in_measures=_OF_STRING,
         fallback=Portable((VARCHAR,), {"standard": "CHAR_LENGTH({0})"}, bits=40)),
-    *_strings("bit_length length_grapheme strpos/instr/position", BIGINT),
+    *_strings("bit_length length_grapheme", BIGINT),
+    *_strings("strpos/instr/position", BIGINT, in_measures=_OF_STRINGS),
     *_strings("octet_length", BIGINT, leakproof=(BLOB,)),
-    *_strings("strlen", BIGINT, leakproof=(VARCHAR,)),
-    *_strings("starts_with", BOOLEAN, in_measures=_OF_STRINGS),
-    *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches", BOOLEAN),
+    *_strings("strlen", BIGINT, leakproof=(VARCHAR,), in_measures=_OF_STRING),
+    *_strings("contains ends_with/suffix prefix regexp_full_match regexp_matches starts_with",
+        BOOLEAN, in_measures=_OF_STRINGS),
     *_strings("ascii unicode/ord", INTEGER),
     *_strings("encode from_base64 unhex", BLOB),
     *_strings("hash", Type.of("UBIGINT")),
-    *_strings("regexp_extract", results.concatenated),
+    *_strings("regexp_extract", results.concatenated,
+        in_measures=(*_OF_STRINGS, (VARCHAR, VARCHAR, INTEGER))),
     *_strings("regexp_extract_all"),
-    *_strings("""string_split/split/str_split/string_to_array
-        string_split_regex/regexp_split_to_array/str_split_regex""", list_of(VARCHAR)),
+    *_strings("string_split/split/str_split/string_to_array", list_of(VARCHAR),
+        in_measures=_OF_STRINGS),
+    *_strings("string_split_regex/regexp_split_to_array/str_split_regex", list_of(VARCHAR)),
     *_strings("format lpad printf rpad", VARCHAR, is_sized=True),
 
     *_times("date_diff/datediff", BIGINT, in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),

@@ -18,7 +18,7 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     """Create the rollup's table from `main.data`, sorted by its dimensions.
 
     Raises:
-        ValidationFailed: If a measure cannot be computed for some row.
+        ValidationFailed: If an expression cannot be computed for some row.
     """
     _check_types(connection, table)
     name = quoted(table.table)
@@ -33,24 +33,37 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     except (duckdb.DataError, duckdb.InvalidInputException) as error:
         # DuckDB's message is left out, because it contains values from the rows.
         raise ValidationFailed(
-            f"Rollup {table.name} cannot be built, because a measure raises "
-            f"{type(error).__name__} for some rows. A measure is computed for every row, including "
-            "those that queries filter out. Guard its expression with CASE, or drop the rollup."
+            f"Rollup {table.name} cannot be built, because a measure or a dimension raises "
+            f"{type(error).__name__} for some rows. Both are computed for every row, including "
+            "those that queries filter out. Guard the expression with CASE, or drop the rollup."
         ) from None
 
 
 def _check_types(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
-    """Verify that DuckDB and the planner agree on the type of each measure's argument."""
-    for number, (measure, _) in enumerate(table.measures, 1):
-        argument = measure.argument
-        if argument is None or argument.operator == "COLUMN" or measure.function == "count":
-            continue
-        (found,) = connection.sql(f"SELECT {measure.argument_sql} FROM main.data").types
-        if found != connection.sqltype(argument.type.name):
+    """Verify that DuckDB and the planner agree on the type of each expression."""
+    dimensions = enumerate(zip(table.dimensions, table.key_sql, strict=True), 1)
+    expected = [
+        (f"dimension number {number}", sql, column.type)
+        for number, ((dimension, column), sql) in dimensions
+        if dimension.expression
+    ]
+    expected += [
+        (f"the argument of measure number {number}", one.argument_sql, one.argument.type.name)
+        for number, (one, _) in enumerate(table.measures, 1)
+        if one.argument and one.argument.operator != "COLUMN" and one.function != "count"
+    ]
+    for what, sql, kind in expected:
+        try:
+            (found,) = connection.sql(f"SELECT {sql} FROM main.data").types
+        except duckdb.Error as error:  # For example, a regular expression is invalid.
             raise ValidationFailed(
-                f"Rollup {table.name} cannot be built, because the argument of measure number "
-                f"{number} has the type {found} in DuckDB, but the planner expected "
-                f"{argument.type}. Add an explicit CAST to that argument."
+                f"Rollup {table.name} cannot be built, because {what} raises "
+                f"{type(error).__name__}. Correct that expression, or drop the rollup."
+            ) from None
+        if found != connection.sqltype(kind):
+            raise ValidationFailed(
+                f"Rollup {table.name} cannot be built, because {what} has the type {found} in "
+                f"DuckDB, but the planner expected {kind}. Add an explicit CAST to it."
             )
 
 

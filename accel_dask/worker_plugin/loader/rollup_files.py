@@ -29,6 +29,7 @@ from accel_dask.worker_plugin.loader.build_shard import build, new_database, unl
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, RollupOutcome
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
+from accel_dask.worker_plugin.loader.validate import distinct_values
 
 _UNLIMITED_BYTES: Final = 2**62
 _NO_MEMORY: Final = (
@@ -113,6 +114,8 @@ def _build(
         rows = check_rollup(database, task.shard_id, table)
         # Executors test every file that they attach by reading `data`.
         database.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {quoted(table.table)}")
+        dimensions = [column for _, column in table.dimensions]
+        distinct = distinct_values(database, dimensions) if table.computed else ()
         database.execute("CHECKPOINT")
     file_bytes = file.stat().st_size
     if file_bytes > order.max_file_bytes:
@@ -126,6 +129,7 @@ def _build(
         row_checksum="",
         columns=table.columns,
         stats=(),
+        distinct_values=distinct,
         load_ms=round((time.monotonic() - started) * 1000),
         peak_memory_bytes=0,
     )

@@ -72,14 +72,14 @@ def validate(
         row_checksum=row_checksum(*hashes),
         stats=short[: len(task.columns)],
         fields=short[len(task.columns) :],
-        distinct_values=_distinct_values(connection, task.columns),
+        distinct_values=distinct_values(connection, task.columns),
         contradictions=tuple(
             find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
         ),
     )
 
 
-def _distinct_values(
+def distinct_values(
     connection: duckdb.DuckDBPyConnection, columns: Sequence[Column]
 ) -> tuple[int, ...]:
     """Estimate how many distinct values each column has. An estimate of 0 means unknown.

@@ -1,4 +1,4 @@
-"""Derives the DuckDB type of a measure's argument, and a key that identifies its value.
+"""Derives the DuckDB type of a rollup's expression, and a key that identifies its value.
 
 The SQL translators and the client can each add different casts to the same formula. Two expressions
 have the same key if they differ only in ways that cannot change a value:
@@ -24,11 +24,20 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Final
 
-from accel_dask.model.datasets.measures.syntax import LITERALS, Expression, UnsupportedExpression
+from accel_dask.model.datasets.measures.syntax import (
+    ARROWS,
+    CASTS,
+    LITERALS,
+    SUBSCRIPT,
+    Expression,
+    UnsupportedExpression,
+)
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
 from accel_dask.sql import types
+from accel_dask.sql.functions import results
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
+from accel_dask.sql.lexer.rules import unquoted
 from accel_dask.sql.types import BOOLEAN, DOUBLE, MAX_DIGITS, NULL, UNKNOWN, VARCHAR, Kind, Type
 
 _DOUBLE_DIGITS: Final = 15
@@ -41,6 +50,10 @@ _EXACT_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
 _COMMUTATIVE: Final = frozenset(["+", "*", "=", "<>", "AND", "OR"])
 _NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 """The opposite of each comparison. It also holds for NaN, which DuckDB orders after all numbers."""
+_NEVER_NULL: Final = frozenset(
+    ["+", "-", "*", "NEGATE", "IS NULL", "abs", "replace", "round", SORT_KEY, *_NEGATED]
+)
+"""The operators that return NULL only if an operand is NULL."""
 _SIGNATURES: Final = {
     **dict.fromkeys(["AND", "OR"], (BOOLEAN, BOOLEAN)),
     **dict.fromkeys(["LIKE", "ILIKE"], (VARCHAR, VARCHAR)),
@@ -65,6 +78,9 @@ def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expr
     node = replace(node, operands=tuple(typed(operand, resolve) for operand in node.operands))
     if node.operator == "CAST":
         return cast(node.operands[0], Type.of(node.value))
+    if node.operator == "TRY_CAST" and node.columns:
+        found = cast(node.operands[0], Type.of(node.value))
+        return replace(node, type=found.type, key=f"TRY({found.key},{found.type})")
     if not node.columns and not _is_never_null(node):
         # DuckDB gives an unpredictable type to a call with an argument that is always NULL.
         raise UnsupportedExpression(
@@ -100,7 +116,7 @@ def cast(node: Expression, kind: Type) -> Expression:
     """
     if node.type == kind and node.operator not in LITERALS:
         return node
-    if node.type not in {kind, NULL} and not is_scalar(node.type):
+    if node.type not in {kind, NULL, types.JSON} and not is_scalar(node.type):
         raise _unsupported("CAST", [node])
     return Expression("CAST", (node,), kind.name, type=kind, key=_converted_key(node, kind))
 
@@ -131,7 +147,7 @@ def _is_never_null(node: Expression) -> bool:
     keys = [operand.key for operand in node.operands]
     if node.operator == "nullif":
         return len(set(keys)) > 1 and all(map(_EXACT_NUMBER.fullmatch, keys))
-    return "NULL" not in keys and node.operator in {"+", "-", "*", "NEGATE", "IS NULL", SORT_KEY}
+    return "NULL" not in keys and node.operator in _NEVER_NULL
 
 
 def _converted_key(node: Expression, target: Type) -> str:
@@ -234,6 +250,32 @@ def _date_diff(node: Expression) -> tuple[Type, list[str]]:
     return kind, [unit.lower() if node.operands[0].operator == "STRING" else unit, *times]
 
 
+def _concatenation(node: Expression) -> tuple[Type, list[str]]:
+    if not all(one.type == VARCHAR and one.key != "NULL" for one in node.operands):
+        raise _unsupported(node.operator, node.operands)
+    return VARCHAR, [one.key for one in node.operands]
+
+
+def _json_member(node: Expression) -> tuple[Type, list[str]]:
+    document, path = node.operands[0], node.operands[-1]
+    if document.operator == "CAST" and document.type == types.JSON:
+        document = document.operands[0] if document.operands[0].type == VARCHAR else document
+    # A path with a wildcard returns a list.
+    is_path = path.operator in {"STRING", "NUMBER"} and "*" not in path.value
+    if len(node.operands) != 2 or document.type not in {VARCHAR, types.JSON} or not is_path:
+        raise _unsupported(node.operator, node.operands)
+    return types.JSON if node.operator == ARROWS["->"] else VARCHAR, [document.key, path.value]
+
+
+def _subscript(node: Expression) -> tuple[Type, list[str]]:
+    value, index = node.operands
+    name = unquoted(index.value) if index.operator == "STRING" else None
+    kind = results.subscript([value.type, replace(index.type, literal=name)])
+    if not kind.name or index.operator not in {"STRING", "NUMBER"}:
+        raise _unsupported("a subscript", node.operands)
+    return kind, [value.key, folded(index.value) if value.type.fields else index.value]
+
+
 def _by_signature(node: Expression) -> tuple[Type, list[str]]:
     row, operands = FUNCTIONS.get(node.operator), node.operands
     if row is not None and row.returns == DOUBLE:  # DuckDB converts any number for such a function.
@@ -255,6 +297,9 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[Type, list[str]]]]] = {
     **dict.fromkeys(["NEGATE", "abs"], _sign),
     **dict.fromkeys(["=", "<>", "<", "<=", ">", ">=", "BETWEEN", "IN"], _comparison),
     **dict.fromkeys(["coalesce", "greatest", "least"], _choice),
+    **dict.fromkeys(["||", "concat"], _concatenation),
+    **dict.fromkeys(ARROWS.values(), _json_member),
+    SUBSCRIPT: _subscript,
     "CASE": _case,
     "IS NULL": lambda node: (BOOLEAN, [node.operands[0].key]),
     "date_diff": _date_diff,
@@ -263,6 +308,13 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[Type, list[str]]]]] = {
 }
 """For each operator, the function that returns its result type and the keys of its operands."""
 OPERATORS: Final = names_where(lambda row: row.in_measures).union(
-    _RULES, _SIGNATURES, LITERALS, ["CAST", "COLUMN"]
+    _RULES, _SIGNATURES, LITERALS, CASTS, ["COLUMN"]
 )
-"""The operators and functions that a measure can contain."""
+"""The operators and functions that a measure or a dimension can contain."""
+
+
+def check_operators(node: Expression) -> None:
+    """Raise `UnsupportedExpression` if `node` calls a function that is not in `OPERATORS`."""
+    for part in node.walk():
+        if part.operator not in OPERATORS:
+            raise UnsupportedExpression(f"the function {part.operator} is not supported")

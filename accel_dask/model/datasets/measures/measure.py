@@ -12,8 +12,8 @@ from functools import cache
 from typing import Final
 
 from accel_dask.model.datasets.measures.expressions import (
-    OPERATORS,
     cast,
+    check_operators,
     is_scalar,
     typed,
 )
@@ -167,9 +167,8 @@ def parse_aggregate(text: str) -> tuple[Function, Expression | None]:
         raise UnsupportedExpression(f"the aggregate {function} is not supported")
     if FUNCTIONS[function].arity == 0:
         raise UnsupportedExpression(f"{function} takes no argument")
-    for node in argument.walk() if argument else ():
-        if node.operator not in OPERATORS:
-            raise UnsupportedExpression(f"the function {node.operator} is not supported")
+    if argument is not None:
+        check_operators(argument)
     return FUNCTIONS[function], argument
 
 

@@ -1,4 +1,4 @@
-"""Parses and prints measures, which are written in a subset of DuckDB's SQL.
+"""Parses and prints the expressions of rollups, which are written in a subset of DuckDB's SQL.
 
 The grammar has no subqueries, parameters or table functions. A loader receives only SQL that was
 printed from the parsed tree, never the user's original text.
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import UNKNOWN, Type
 
@@ -23,7 +23,7 @@ _MAX_DEPTH: Final = 40
 
 _TOKEN: Final = re.compile(
     r"""\s*+((?:\d+(?:\.\d+)?(?:[eE][-+]?\d+)?(?![\w.]))|'(?:[^'\0]|'')*+'|"(?:[^"\0]|"")++"
-    |[^\W\d]\w*+(?![$])|::|//|<>|[<>!=]=|-(?!-)|/(?!\*)|[+*%(),.<>=])""",
+    |[^\W\d]\w*+(?![$])|::|//|<>|->>?|\|\||[<>!=]=|-(?!-)|/(?!\*)|[\[\]+*%(),.<>=])""",
     re.VERBOSE,
 )
 _WORD: Final = re.compile(r"[^\W\d]\w*")
@@ -46,13 +46,20 @@ _TYPES: Final = {
     **dict.fromkeys(["decimal", "numeric"], "DECIMAL"),
     **dict.fromkeys(["varchar", "text"], "VARCHAR"),
     "int8": "BIGINT",
+    "json": "JSON",
     "timestamptz": "TIMESTAMP WITH TIME ZONE",
 }
+_JSON_KEY: Final = re.compile(r"""'(?:([A-Za-z_]\w*)|\$\."([A-Za-z_]\w*)")'""", re.ASCII)
+ARROWS: Final = {"->": "json_extract", "->>": "json_extract_string"}
+"""The function that each JSON operator stands for."""
+SUBSCRIPT: Final = "[]"
+"""The operator that reads a field of a struct, an element of a list or a value of a map."""
+CASTS: Final = frozenset(["CAST", "TRY_CAST"])
 LITERALS: Final = frozenset(["NUMBER", "STRING", "BOOLEAN", "NULL"])
 
 
 class UnsupportedExpression(Exception):
-    """Raised if an expression cannot be part of a measure. The message gives the reason."""
+    """Raised if an expression cannot be part of a rollup. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,10 +106,24 @@ def parse_call(text: str) -> tuple[str, Expression | None]:
     Raises:
         UnsupportedExpression: If the text is not such a call.
     """
-    if len(text) > MAX_CHARACTERS:
-        raise UnsupportedExpression(f"it is longer than {MAX_CHARACTERS:,} characters")
     function, argument = _Parser(text).call()
     return function, argument and within_limits(argument)
+
+
+def parse_expression(text: str) -> Expression:
+    """Parse a scalar expression.
+
+    Raises:
+        UnsupportedExpression: If the text is not an expression that a rollup can compute.
+    """
+    return within_limits(_Parser(text).scalar())
+
+
+def field_of(struct: Expression, path: Sequence[str]) -> Expression:
+    """Return the expression that reads the field of `struct` to which the names in `path` lead."""
+    for name in path:
+        struct = Expression(SUBSCRIPT, (struct, Expression("STRING", value=quoted_text(name))))
+    return struct
 
 
 def within_limits(node: Expression) -> Expression:
@@ -133,10 +154,10 @@ def negated(node: Expression) -> Expression:
     return Expression("NUMBER", value=f"-{node.value}")
 
 
-def cast_to(node: Expression, kind: Type) -> Expression:
+def cast_to(node: Expression, kind: Type, operator: str = "CAST") -> Expression:
     if kind.name.partition("(")[0] not in _TYPES.values():
         raise UnsupportedExpression(f"a cast to {kind.abbreviated} is not supported")
-    return Expression("CAST", (node,), kind.name)
+    return Expression(operator, (node,), kind.name)
 
 
 def case_of(
@@ -153,7 +174,12 @@ def case_of(
 def call_of(name: str, arguments: tuple[Expression, ...]) -> Expression:
     if name == "if" and len(arguments) == 3:
         return Expression("CASE", arguments)
-    return Expression(FUNCTIONS[name].name if name in FUNCTIONS else name, arguments)
+    name = FUNCTIONS[name].name if name in FUNCTIONS else name
+    path = arguments[-1] if name in ARROWS.values() and arguments else NULL
+    if path.operator == "STRING" and (key := _JSON_KEY.fullmatch(path.value)):
+        # 'kind', '$."kind"' and '$.kind' are the same path.
+        arguments = (*arguments[:-1], Expression("STRING", value=f"'$.{key[1] or key[2]}'"))
+    return Expression(name, arguments)
 
 
 _Pieces = Sequence[str | Expression]
@@ -178,8 +204,8 @@ def pieces_of(node: Expression) -> _Pieces:
     if node.operator == "COLUMN" or node.operator in LITERALS:
         return [node]
     parts = list(map(pieces_of, node.operands))
-    if node.operator == "CAST":
-        return ["CAST(", *parts[0], f" AS {node.value})"]
+    if node.operator in CASTS:
+        return [f"{node.operator}(", *parts[0], f" AS {node.value})"]
     if node.operator == "CASE":
         arms = [
             [" WHEN ", *c, " THEN ", *r] for c, r in zip(parts[:-1:2], parts[1::2], strict=True)
@@ -193,6 +219,7 @@ def pieces_of(node: Expression) -> _Pieces:
         for operand, part in zip(node.operands, parts, strict=True)
     )
     special: dict[str, _Pieces] = {
+        SUBSCRIPT: [*first, "[", *parts[-1], "]"],
         "NEGATE": ["-", *first],
         "NOT": ["NOT ", *first],
         "IS NULL": [*first, " IS NULL"],
@@ -212,13 +239,16 @@ def plain_or_quoted(name: str) -> str:
 
 
 def _is_atom(node: Expression) -> bool:
-    return not node.operands or node.operator in {"CAST", "CASE"} or node.operator.islower()
+    is_enclosed = node.operator in {*CASTS, "CASE", SUBSCRIPT} or node.operator.islower()
+    return is_enclosed or not node.operands
 
 
 class _Parser:
     """A recursive-descent parser. It rejects chained comparisons, such as `a < b < c`."""
 
     def __init__(self, text: str) -> None:
+        if len(text) > MAX_CHARACTERS:
+            raise UnsupportedExpression(f"it is longer than {MAX_CHARACTERS:,} characters")
         self._tokens: list[str] = []
         at, text = 0, text.rstrip()
         while at < len(text):
@@ -249,6 +279,11 @@ class _Parser:
         self._expect("")
         return function, argument
 
+    def scalar(self) -> Expression:
+        node = self._expression()
+        self._expect("")
+        return node
+
     def _expression(self) -> Expression:
         self._depth += 1
         if self._depth > _MAX_DEPTH:
@@ -267,9 +302,9 @@ class _Parser:
         return Expression("NOT", (self._predicate(),)) if self._skip("not") else self._predicate()
 
     def _predicate(self) -> Expression:
-        left = self._sum()
+        left = self._value()
         if self._peek() in _COMPARISONS:
-            return Expression(_COMPARISONS[self._take()], (left, self._sum()))
+            return Expression(_COMPARISONS[self._take()], (left, self._value()))
         has_is = self._skip("is")
         is_negated = self._skip("not")
         if has_is:
@@ -282,12 +317,19 @@ class _Parser:
         elif self._skip("in"):
             node = Expression("IN", (left, *self._arguments()))
         elif self._peek() in {"like", "ilike"}:
-            node = Expression(self._take().upper(), (left, self._sum()))
+            node = Expression(self._take().upper(), (left, self._value()))
         elif is_negated:
             raise self._unexpected()
         else:
             return left
         return Expression("NOT", (node,)) if is_negated else node
+
+    def _value(self) -> Expression:
+        node = self._sum()
+        while (sign := self._peek()) == "||" or sign in ARROWS:
+            self._take()
+            node = call_of(ARROWS.get(sign, sign), (node, self._sum()))
+        return node
 
     def _sum(self) -> Expression:
         return self._chain(("+", "-"), lambda: self._chain(("*", "/", "//", "%"), self._factor))
@@ -295,6 +337,9 @@ class _Parser:
     def _factor(self) -> Expression:
         is_negative = self._skip("-")
         node = self._operand()
+        while self._skip("["):
+            node = Expression(SUBSCRIPT, (node, self._expression()))
+            self._expect("]")
         while self._skip("::"):
             node = Expression("CAST", (node,), self._type())
         return negated(node) if is_negative else node
@@ -307,11 +352,11 @@ class _Parser:
             return node
         if self._skip("case"):
             return self._case()
-        if self._skip("cast"):
-            self._expect("(")
+        if word.upper() in CASTS and self._peek(1) == "(":
+            self._at += 2
             node = self._expression()
             self._expect("as")
-            node = Expression("CAST", (node,), self._type())
+            node = Expression(word.upper(), (node,), self._type())
             self._expect(")")
             return node
         if word in _TYPES and self._peek(1).startswith("'"):
@@ -346,7 +391,7 @@ class _Parser:
         return self._take()
 
     def _case(self) -> Expression:
-        subject = None if self._peek() == "when" else self._column()
+        subject = None if self._peek() == "when" else self._value()
         operands: list[Expression] = []
         while self._skip("when"):
             operands.append(self._expression())

@@ -26,7 +26,14 @@ MAX_IN_LIST: Final = 10_000
 MAX_TREE_DEPTH: Final = 600
 """The maximum depth of the syntax tree. It is lower than DuckDB's limit on expression depth."""
 
-_DIALECT = DuckDB()
+
+class _Dialect(DuckDB):
+    def to_json_path(self, path: exp.Expr | None) -> exp.Expr | None:
+        """Keep a JSON path as a literal. sqlglot's own nodes lose its spelling and position."""
+        return path
+
+
+_DIALECT = _Dialect()
 
 _QUERY_WORDS: Final = frozenset(
     ["select", "with", "from", "(", "values", "pivot", "unpivot", "summarize"]
@@ -212,14 +219,7 @@ _ALLOWED_NODES: Final = """
     Star Subquery Table TableAlias Tuple Union Var Where Window WindowSpec With WithinGroup
 """
 _ALLOWED: Final = frozenset(getattr(exp, name) for name in _ALLOWED_NODES.split())
-_ALLOWED_BASES: Final = (
-    exp.Func,
-    exp.Binary,
-    exp.Unary,
-    exp.Predicate,
-    exp.JSONPath,
-    exp.JSONPathPart,
-)
+_ALLOWED_BASES: Final = (exp.Func, exp.Binary, exp.Unary, exp.Predicate)
 _UNCONDITIONAL: Final = frozenset(
     [
         exp.Alias, exp.And, exp.Cast, exp.Column, exp.EQ, exp.GTE, exp.Identifier, exp.Literal,

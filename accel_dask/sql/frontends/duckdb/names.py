@@ -123,7 +123,8 @@ _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
 _TOKEN: Final = re.compile(
     rf"""\s*(?:(?P<number>\d+(?:\.\d+)?)(?![\w.])|(?P<text>{STRING}|\$\d+)
     |(?P<name>(?:[^\W\d][\w$]*|{QUOTED_NAME})(?:\.(?:[^\W\d][\w$]*|{QUOTED_NAME}))*)
-    |(?P<symbol>::|\|\||\[\]|<>|[<>!=]=|[-+*/%(),<>=]))""",
+    |(?P<symbol>::|\|\||\[\]|->>|<>|[<>!=]=|->(?=\s*(?:{STRING}|\d+)\s*(?:->|\)|$))
+    |[-+*/%(),<>=\[\]]))""",
     re.VERBOSE,
 )
 _PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -310,8 +311,8 @@ class _Reader:
 
     def _concatenation(self) -> str:
         name = self._sum()
-        while self._skip("||"):
-            name = f"({name} || {self._sum()})"
+        while self._next() in {"||", "->", "->>"}:
+            name = f"({name} {self._take()} {self._sum()})"
         return name
 
     def _sum(self) -> str:
@@ -327,7 +328,11 @@ class _Reader:
         return name
 
     def _factor(self) -> str:
+        is_name = self._tokens[self._at][0] == "name" and self._next().lower() != "case"
         name = self._operand()
+        while is_name and self._skip("["):
+            name = f"{name}[{self.expression()}]"
+            self._expect("]")
         while self._skip("::"):
             name = f"CAST({name} AS {self._type()})"
         return name

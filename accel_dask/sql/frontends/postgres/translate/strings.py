@@ -316,6 +316,16 @@ def _array_to_string(_: Context, items: Value, separator: Value) -> Value:
     )
 
 
+def _split_part(_: Context, value: Value, separator: Value, position: Value) -> Value:
+    template = "split_part({0}, {1}, {2})"
+    if not (separator.is_constant and separator.text):  # DuckDB would split into characters.
+        template = (
+            f"CASE WHEN {{2}} IS NULL THEN NULL WHEN {{1}} <> '' THEN {template} WHEN {{1}} = '' "
+            "AND {0} IS NOT NULL THEN CASE WHEN abs({2}) = 1 THEN {0} ELSE '' END END"
+        )
+    return composed(template, types.TEXT, value, separator, position)
+
+
 def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value:
     known = key.known("a JSON key")
     if known is None:
@@ -385,12 +395,7 @@ STRING_FUNCTIONS: Final = (
     *declare("replace translate", "text text text > text"),
     *declare("strpos position", "text text > int4", "strpos({0}, {1})"),
     *declare("starts_with", "text text > bool"),
-    *declare(
-        "split_part",
-        "text text int4 > text",
-        "CASE WHEN {0} IS NULL OR {2} IS NULL THEN NULL WHEN {1} <> '' THEN {call} WHEN {1} = '' "
-        "THEN CASE WHEN abs({2}) = 1 THEN {0} ELSE '' END END",
-    ),
+    *declare("split_part", "text text int4", _split_part),
     *declare("substr substring", "text int4; text int4 int4", _substring),
     *declare("substring", "text text", partial(_first_match, 1)),
     *declare("regexp_replace", "text text text; text text text text", _replace_matches),

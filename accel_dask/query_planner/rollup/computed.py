@@ -1,0 +1,187 @@
+"""Finds the expressions of a SELECT that a rollup stores as dimensions, or could store.
+
+An expression is replaced only around a column that the rollup lacks, and only the smallest stored
+expression is replaced. A select-list item that is computed from grouping keys is therefore still
+computed from those keys.
+
+A rollup file exists only if its expressions succeeded for every row of its shard. Reading a stored
+value therefore never hides an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence, Set
+from dataclasses import replace
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.measures import expressions
+from accel_dask.model.datasets.measures.syntax import CASTS, Expression, UnsupportedExpression
+from accel_dask.model.datasets.rollup import RollupTable, can_group
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded
+from accel_dask.model.sort_keys import SORT_KEY
+from accel_dask.query_planner.rollup.aggregates import qualified
+from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
+from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.nodes import bare
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.compose import Sql
+from accel_dask.sql.tree import Edit, span_of
+from accel_dask.sql.types import Kind
+
+_KEEPS_VALUES: Final = frozenset([
+    "||", "coalesce", "concat", "lower", "nullif", "replace", "strip_accents", "trim", "upper",
+    SORT_KEY,
+])  # fmt: skip
+"""The functions whose result has about as many distinct values as their argument."""
+_CONNECTIVES: Final = frozenset(["AND", "NOT", "OR"])
+
+
+class ComputedDimensions:
+    """Replaces the expressions of one SELECT with the dimensions of one rollup at a time."""
+
+    def __init__(self, scope: SelectScope, scan: Scan, names: Names, resolve: Resolve) -> None:
+        self._scope, self._resolve = scope, resolve
+        self._table = folded(scan.reference.node.alias_or_name)
+        self._item_names = names.bindings.item_names
+        self._converted: dict[int, Expression | None] = {}
+        self._stored: dict[str, Column] = {}
+        self._edits: dict[int, Edit] = {}
+        self._keys: dict[str, exp.Expr] = {}
+        """For each dimension, the first replaced expression that might be a grouping key."""
+        self.columns: set[str] = set()
+        """The names of the rollup's columns that the replacements read."""
+
+    def start(self, rollup: RollupTable) -> None:
+        """Forget the replacements so far, and use the dimensions of `rollup` from now on."""
+        self._stored = {node.key: column for column, node in rollup.computed}
+        self._edits, self._keys, self.columns = {}, {}, set()
+
+    def replace(self, column: exp.Column) -> bool:
+        """Replace the smallest stored expression around `column`. Return False if there is none."""
+        for node, (start, end), found in self._around(column) if self._stored else ():
+            if (stored := self._column_for(found)) is None:
+                continue
+            # DuckDB compares grouping keys by their spelling, so two spellings must not become one.
+            is_key = _clause_of(node) not in {"where", "joins", ""}
+            first = self._keys.setdefault(stored.name, node) if is_key else node
+            if not same_expression(first, node, self._scope):
+                return False
+            sql = qualified(self._table, stored.name)
+            if stored.type != found.type.name:
+                sql = Sql("CAST({} AS {})", sql, found.type)
+            self._edits[id(node)] = Edit(start=start, end=end, replacement=sql)
+            self.columns.add(stored.name)
+            return True
+        return False
+
+    def edits(self, outside: Sequence[Edit] = ()) -> list[Edit]:
+        """Return the replacements so far, except those inside another one or inside `outside`."""
+        own = self._edits.values()
+        return [
+            one
+            for one in own
+            if not any(
+                other is not one and other.start <= one.start and one.end <= other.end
+                for other in (*own, *outside)
+            )
+        ]
+
+    def within(self, node: Expression) -> Expression:
+        """Return the argument of an aggregate with stored expressions replaced by their columns."""
+        if not self._stored:
+            return node
+        if (stored := self._column_for(node)) is not None:
+            return expressions.cast(expressions.column(stored.name, stored.type), node.type)
+        operands = tuple(map(self.within, node.operands))
+        if operands == node.operands:
+            return node
+        return expressions.typed(replace(node, operands=operands), lambda column: column)
+
+    def best_around(self, column: exp.Column) -> Expression | None:
+        """Return the expression around `column` that would be the best dimension, if any.
+
+        That is the largest one, apart from outer functions that would not make the rollup smaller.
+        More queries can share the dimension without those, and a cast might fail on some rows.
+        """
+        found = [one for _, _, one in self._around(column) if can_group(one.type)]
+        return next(filter(_reduces, reversed(found)), None)
+
+    def _column_for(self, node: Expression) -> Column | None:
+        stored = self._stored.get(node.key)
+        is_usable = stored is not None and (stored.type == node.type.name or node.type.is_exact)
+        return stored if is_usable else None
+
+    def _around(self, column: exp.Column) -> Iterator[tuple[exp.Expr, tuple[int, int], Expression]]:
+        """Yield the expressions around `column` that a rollup can compute, smallest first."""
+        node: exp.Expr | None = column
+        while node is not None and not isinstance(node, exp.Query):
+            if node.arg_key != "ifs" and type(node) is not exp.Paren and (span := span_of(node)):
+                if (found := self._expression(node)) is None:
+                    return
+                if found.operator != "COLUMN" and not self._may_read_alias(node):
+                    yield node, span, found
+            node = node.parent
+
+    def _expression(self, node: exp.Expr) -> Expression | None:
+        if id(node) not in self._converted:
+            try:
+                found = row_expression(node, self._own_column)
+            except UnsupportedExpression:
+                found = None
+            self._converted[id(node)] = found
+        return self._converted[id(node)]
+
+    def _own_column(self, column: exp.Column) -> Expression:
+        found = self._resolve(column)
+        if id(column) in self._item_names or any(one.table for one in found.columns):
+            raise UnsupportedExpression("it uses an alias or a column of another table")
+        return found
+
+    def _may_read_alias(self, node: exp.Expr) -> bool:
+        """Return whether a name in `node` might mean an alias that hides a column."""
+        scope, names = self._scope, (one.parts[0].name for one in node.find_all(exp.Column))
+        if _clause_of(node) not in {"having", "order"} or scope.aliases.isdisjoint(
+            map(folded, names)
+        ):
+            return False
+        items = map(bare, scope.select.expressions) if type(node.parent) is exp.Ordered else ()
+        return not any(same_expression(node, item, scope) for item in items)
+
+
+def _clause_of(node: exp.Expr) -> str:
+    """Return sqlglot's name for the clause that contains `node`, or '' inside an aggregate."""
+    while node.parent is not None and not isinstance(node.parent, exp.Select):
+        node = node.parent
+        if is_aggregate(node) and node.find_ancestor(exp.Window) is None:
+            return ""
+    return node.arg_key or ""
+
+
+def _reduces(node: Expression) -> bool:
+    """Return whether the outermost operation of `node` is worth storing."""
+    if node.operator in CASTS:
+        source = node.operands[0].type
+        is_rounded = source.kind is Kind.FLOAT or source.scale > node.type.scale
+        return source.is_time or (is_rounded and node.type.is_exact)
+    if node.operator == "NOT":  # `x IS NOT NULL` has no inner expression that could be replaced.
+        return node.operands[0].operator in {"BETWEEN", "IN", "IS NULL", "ILIKE", "LIKE"}
+    return node.operator not in _CONNECTIVES and node.operator not in _KEEPS_VALUES
+
+
+def independent(nodes: Mapping[str, Expression], columns: Set[str]) -> Iterator[Expression]:
+    """Yield the `nodes` that cannot be computed from `columns` and the other nodes.
+
+    `nodes` has expressions by their keys.
+    """
+
+    def is_derived(node: Expression) -> bool:
+        if node.operator == "COLUMN":
+            return node.value in columns
+        return all(one.key in nodes or is_derived(one) for one in node.operands)
+
+    return (node for node in nodes.values() if not is_derived(node))

@@ -1,0 +1,47 @@
+"""Guesses how many distinct values an expression has, until a loader has measured that number.
+
+The functions in this module have no side effects.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final
+
+from accel_dask.model.datasets.measures.syntax import Expression, parse_expression
+
+_ASSUMED_VALUES: Final = 20
+"""The assumed number of values of a JSON field or a similar expression.
+
+Dashboards mostly group and filter by expressions that have few values. The guess must be low,
+because only a rollup that is built can correct it.
+"""
+_CONDITIONS: Final = frozenset([
+    "=", "<>", "<", "<=", ">", ">=", "AND", "BETWEEN", "ILIKE", "IN", "IS NULL", "LIKE", "NOT",
+    "OR",
+])  # fmt: skip
+
+_parsed = lru_cache(maxsize=4096)(parse_expression)
+
+
+def inputs_of(expression: str) -> frozenset[str]:
+    """Return the names of the columns that the canonical SQL `expression` reads."""
+    return frozenset(column.value for column in _parsed(expression).columns)
+
+
+def guessed_values(expression: str, of_column: Callable[[str], float]) -> float:
+    """Guess the number of distinct values of `expression`, given that of each column."""
+
+    def guess(node: Expression) -> float:
+        if node.operator == "COLUMN":
+            return of_column(node.value)
+        if node.operator == "CASE":
+            return sum(map(guess, (*node.operands[1::2], node.operands[-1])))
+        combinations = math.prod(map(guess, node.operands))
+        if node.operator in {"+", "-", "*", "/", "||", "CAST", "concat"}:
+            return combinations
+        return min(combinations, 2 if node.operator in _CONDITIONS else _ASSUMED_VALUES)
+
+    return min(guess(_parsed(expression)), math.prod(map(of_column, inputs_of(expression))))
