@@ -95,7 +95,7 @@ class Block:
     @property
     def has_sets(self) -> bool:
         """Whether the block uses GROUPING SETS, ROLLUP or CUBE."""
-        return _has_sets(self.select.args.get("group"))
+        return has_sets(self.select.args.get("group"))
 
 
 class BlockReader:
@@ -332,10 +332,11 @@ def partitioning_columns(table: exp.Table, scope: SelectScope) -> list[set[str]]
     name = folded(table.alias_or_name)
     resolved = (filter(None, (scope.resolve(unparenthesized(key)) for key in one)) for one in keys)
     columns = [{column for source, column in one if source == name} for one in resolved]
-    return columns if all(columns) and not _has_sets(group) else []
+    return columns if all(columns) and not has_sets(group) else []
 
 
-def _has_sets(group: exp.Expr | None) -> bool:
+def has_sets(group: exp.Expr | None) -> bool:
+    """Return whether the GROUP BY clause `group` uses GROUPING SETS, ROLLUP or CUBE."""
     return group is not None and any(map(_is_set, group.expressions))
 
 
@@ -390,6 +391,17 @@ def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
 def from_clauses(select: exp.Select) -> list[exp.Expr]:
     """Return the FROM and JOIN clauses of `select`."""
     return clauses_of(select, "from_", "joins")
+
+
+def from_span(select: exp.Select, text: SplicedText) -> tuple[int, int]:
+    """Return the start and end of the FROM clause of `select`, including its joins."""
+    spans = [span_of(clause, text) for clause in from_clauses(select)]
+    return spans[0][0], max(end for _, end in spans)
+
+
+def sort_elements(select: exp.Select) -> list[exp.Expr]:
+    """Return the elements of the ORDER BY clause of `select`."""
+    return [ordered for order in clauses_of(select, "order") for ordered in order.expressions]
 
 
 def source_parts(select: exp.Select) -> list[exp.Expr]:

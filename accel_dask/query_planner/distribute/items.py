@@ -16,7 +16,7 @@ from accel_dask.query_planner.distribute.blocks import (
 from accel_dask.sql.bind.columns import least_width
 from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.nodes import own_nodes, unparenthesized
-from accel_dask.sql.bind.scopes import Key, Names
+from accel_dask.sql.bind.scopes import Key, Names, SelectScope
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
@@ -44,7 +44,7 @@ def star_names(block: Block) -> list[str]:
     return [quoted(column.name) for column in block.spread.route.columns]
 
 
-def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
+def item_name(item: exp.Expr, scope: SelectScope, text: SplicedText) -> str:
     """Return the quoted name of a result column.
 
     Raises:
@@ -54,9 +54,7 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
         return quoted(item.alias)
     if (last := last_name(item)) is not None:
         column = last.parent
-        return quoted(
-            block.scope.spelling_of(column) if isinstance(column, exp.Column) else last.name
-        )
+        return quoted(scope.spelling_of(column) if isinstance(column, exp.Column) else last.name)
     span = span_of(item, text)
     if given := _given_name(span[1], text):
         return given
@@ -144,7 +142,7 @@ class SourceWriter:
     def _write_item(self, item: exp.Expr) -> str:
         """Rewrite a select-list item and return its quoted name."""
         count = len(self.edits)
-        name = item_name(item, self._block, self._text)
+        name = item_name(item, self._block.scope, self._text)
         self._replace(item, is_item=True)
         if isinstance(item, exp.Alias) or len(self.edits) == count:
             return name

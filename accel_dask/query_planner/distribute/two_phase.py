@@ -1,0 +1,203 @@
+"""Splits an aggregating SELECT into partial aggregates and the expressions that merge them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded, quoted
+from accel_dask.query_planner.distribute.aggregates import aggregate_of
+from accel_dask.query_planner.distribute.blocks import (
+    NotMergeable,
+    group_elements,
+    group_key,
+    has_sets,
+    sort_elements,
+    span_of,
+    value_parts,
+)
+from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.nodes import bare, clauses_of, own_nodes, unparenthesized
+from accel_dask.sql.bind.result_columns import is_by_all
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import below, calls_in, distinct_argument, function_of, is_aggregate
+from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit, called
+
+KEY: Final = "accel_k"
+PARTIAL: Final = "accel_p"
+_MAX_DISTINCT: Final = 2
+
+
+def names_other_item(node: exp.Expr, scope: SelectScope) -> bool:
+    """Return whether `node` is a name that the select list gives to another expression."""
+    is_name = isinstance(node, exp.Column) and not node.table
+    return is_name and folded(node.name) in scope.aliases and not scope.is_own_alias(node)
+
+
+class TwoPhaseAggregation:
+    """The columns of a SELECT's partial query, and the edits that make the SELECT read them.
+
+    The partial query can run on subsets of the rows, or with additional grouping keys.
+    """
+
+    def __init__(
+        self,
+        scope: SelectScope,
+        grouping: Sequence[exp.Expr],
+        text: SplicedText,
+        names: Names,
+        name_of: Callable[[str, str], str] = lambda name, _: name,
+    ) -> None:
+        """Split the SELECT of `scope`, whose grouping keys are `grouping`.
+
+        `text` prints the expressions of the partial query. `name_of` returns the name of a column,
+        given a default name and the column's SQL.
+
+        Raises:
+            NotMergeable: If an expression cannot be computed from partial results.
+        """
+        self._scope, self._grouping, self._text, self._names = scope, grouping, text, names
+        self._name_of, select = name_of, scope.select
+        self._has_sets = has_sets(select.args.get("group"))
+        self.keys: Final[dict[str, str]] = {}
+        """The SQL of each key by its name: `grouping`, then the arguments of DISTINCT calls."""
+        self.key_nodes: Final[list[exp.Expr]] = []
+        self.partials: Final[dict[str, str]] = {}
+        """The SQL of each partial aggregate by its name."""
+        self.states: Final[dict[str, str]] = {}
+        """Maps a column that holds an aggregate's state to the SQL that restores the state."""
+        self.edits: Final[list[Edit]] = []
+        self.reads_aliases = False
+        """Whether an expression after the select list refers to an alias."""
+        for key in grouping:
+            self._add_key(key)
+        calls = [call for part in value_parts(select) for call in calls_in(part)]
+        for number, call in enumerate(calls):
+            self._add_call(call, f"{PARTIAL}{number}")
+        if any(
+            part.find(exp.Query) for part in (*select.expressions, *clauses_of(select, "group"))
+        ):
+            raise NotMergeable("the select list or GROUP BY of an aggregation contains a subquery")
+        if not (self.keys or self.partials):
+            raise NotMergeable("the query has neither grouping keys nor aggregates")
+        for item in select.expressions:
+            self._replace_keys(bare(item), "expressions")
+        for clause in clauses_of(select, "having", "qualify"):
+            self._replace_keys(clause.this, clause.key)
+        for element in group_elements(select.args["group"]) if self._has_sets else ():
+            self._replace_node(element, self._key_column(group_key(element, scope)))
+        for by in (ordered.this for ordered in sort_elements(select)):
+            if id(by) not in names.bindings.item_names and not is_by_all(by):
+                self._replace_keys(by, "order")
+
+    def _sql(self, node: exp.Expr) -> str:
+        return self._text.cut(*span_of(node, self._text))
+
+    def _replace_node(self, node: exp.Expr, sql: str) -> None:
+        start, end = span_of(node, self._text)
+        self.edits.append(Edit(start=start, end=end, replacement=sql))
+
+    def _add_key(self, node: exp.Expr) -> None:
+        sql = self._sql(node)
+        self.keys[self._name_of(f"{KEY}{len(self.keys)}", sql)] = sql
+        self.key_nodes.append(node)
+
+    def _add_call(self, call: exp.Expr, name: str) -> None:
+        """Add the partial results of an aggregate as columns that start with `name`."""
+        if call.find(exp.Query):
+            raise NotMergeable("an aggregate contains a subquery")
+        if (argument := distinct_argument(call)) is not None:
+            # The first phase groups by the argument, and the second one aggregates its values.
+            first = len(self._grouping)
+            if not self._key_column(argument, slice(first, None)):
+                self._add_key(argument)
+            if len(self.keys) - first > _MAX_DISTINCT:
+                raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
+            self._replace_node(argument, self._key_column(argument, slice(first, None)))
+            return
+        phases = aggregate_of(call, self._names.type_of)
+        if phases is None:
+            raise NotMergeable(f"{called(function_of(call))} needs all rows at once")
+        pieces, columns = {key: self._sql(node) for key, node in phases.nodes.items()}, []
+        for number, template in enumerate(phases.parts):
+            sql = template.format(**pieces)
+            columns.append(
+                column := self._name_of(name + f"_{number}" * (len(phases.parts) > 1), sql)
+            )
+            self.partials[column] = sql
+            if phases.state:
+                self.states[column] = f"{phases.state.format(column)} AS {column}"
+        self._replace_node(call, phases.final.format(*columns))
+
+    def _key_column(self, node: exp.Expr, among: slice | None = None) -> str:
+        """Return the column of the partial results that has the key `node`, or '' if none has.
+
+        `among` selects some of the `keys`. By default, these are the keys of the user's query.
+        """
+        keys = [*zip(self.keys, self.key_nodes, strict=True)][among or slice(len(self._grouping))]
+        return next((name for name, key in keys if same_expression(node, key, self._scope)), "")
+
+    def _replace_keys(self, root: exp.Expr, clause: str) -> None:
+        """Replace the grouping keys in `root` with the key columns of the partial results.
+
+        `clause` is sqlglot's name for the clause that contains `root`.
+        """
+        pending = [(root, False)]
+        while pending:
+            node, is_windowed = pending.pop()
+            field_name = self._field_name(node) if is_unnamed_field(node) else ""
+            node = unparenthesized(node)
+            if not is_windowed and is_aggregate(node):
+                continue
+            if isinstance(node, exp.Literal | exp.Null | exp.Boolean):
+                # Such a node can be part of the syntax, as in `IS NULL` or `DECIMAL(9, 2)`.
+                if self._has_sets and node in map(unparenthesized, self._grouping):
+                    raise NotMergeable("a grouping set contains a constant")
+                continue
+            if isinstance(node, exp.Query):
+                if not self._names.is_closed(node):
+                    raise NotMergeable("a subquery refers to the grouping columns")
+                continue
+            if clause != "expressions" and self._is_alias(node):
+                self._check_alias(node, clause)
+                self.reads_aliases = True
+                continue
+            key = self._key_column(node)
+            # In HAVING, `x + 1` is not the grouping key `x + 1` if `x` is an alias.
+            if key and not (clause == "having" and any(map(self._is_alias, own_nodes(node)))):
+                self._replace_node(node, field_name + key)
+            elif isinstance(node, exp.Column):
+                raise NotMergeable(f"{node.name} is not a grouping key")
+            else:
+                pending += below(node, is_windowed)
+
+    def _is_alias(self, node: exp.Expr) -> bool:
+        return names_other_item(node, self._scope)
+
+    def _check_alias(self, name: exp.Expr, clause: str) -> None:
+        """Check that DuckDB reads `name` as an alias, even if a column has the same name.
+
+        HAVING prefers the alias unless the column is a grouping key. Other clauses prefer the
+        column.
+        """
+        column = self._scope.resolve(name)
+        is_preferred = clause == "having" and column is not None and column[0] != ""
+        if self._key_column(name) or (column is not None and not is_preferred):
+            raise NotMergeable(f"{name.name} is both a column and the alias of another expression")
+
+    def _field_name(self, argument: exp.Expr) -> str:
+        """Return the prefix `"x" := ` that preserves the field name in `struct_pack(x)`.
+
+        The merge query renames the column `x`. Without the prefix, the field would be renamed too.
+
+        Raises:
+            NotMergeable: If the argument is not a plain column.
+        """
+        scope = self._scope
+        if scope.column(argument) is None or folded(argument.name) in scope.aliases:
+            raise NotMergeable(UNNAMED_FIELD)
+        return f"{quoted(argument.name)} := "
