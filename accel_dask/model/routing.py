@@ -121,6 +121,8 @@ class DatasetRoute:
     """The names of the rollups that must not be read, because they gave a wrong result."""
     is_view: bool = False
     """Whether this route stands for a view in a catalog listing. If so, it has no data."""
+    distinct_values: tuple[int, ...] = field(default=(), compare=False)
+    """The `Replica.distinct_values` of the largest shard, or nothing if it is not loaded."""
     derived: dict[Hashable, Any] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
@@ -504,6 +506,7 @@ class Router:
             disabled_rollups=frozenset(
                 name for of, name in self._disabled if of == epoch.dataset_id
             ),
+            distinct_values=_distinct_values(view, epoch),
         )
 
 
@@ -516,6 +519,13 @@ def _access(
         latest = TenantAccess.of(view.records(Role, tenant), view.records(SqlView, tenant))
         access[tenant] = before[tenant] if before.get(tenant) == latest else latest
     return access
+
+
+def _distinct_values(view: ClusterView, epoch: Epoch) -> tuple[int, ...]:
+    largest = max(epoch.shards, key=lambda shard: shard.rows or 0, default=None)
+    replicas = view.replicas_of(largest.shard_id) if largest else ()
+    known = (one.distinct_values for one in replicas)
+    return next((one for one in known if len(one) == len(epoch.columns)), ())
 
 
 def _row_counts(stored: StoredRollup) -> tuple[int | None, ...]:

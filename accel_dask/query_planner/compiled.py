@@ -41,6 +41,7 @@ from accel_dask.query_planner.repeatable import why_not_repeatable
 from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
 from accel_dask.query_planner.rollup.stored import may_compute
 from accel_dask.query_planner.route import route, shard_reads
+from accel_dask.query_planner.sharing.tiles import TileCompiler
 from accel_dask.query_planner.verdict import Estimator
 from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.resolve import parameter_types, resolve
@@ -96,6 +97,7 @@ class CompiledQuery:
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
         self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
+        self._tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
 
     @cached_property
     def filter(self) -> Filter | None:
@@ -201,6 +203,7 @@ class CompiledQuery:
             not_repeatable=self._not_repeatable,
             statement=self._bound,
             filtered=frozenset([(n, name) for n, names in filtered.items() for name in names]),
+            candidate=self._tiles.candidate(printer, run, assignment, context),
         )
 
     def _printer(self, chosen: Mapping[int, Choice], compile_lock: LockProvider) -> Printer:

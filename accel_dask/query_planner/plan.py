@@ -234,6 +234,8 @@ class QueryPlan:
     """The bound statement. All plans from one compilation share this object."""
     filtered: frozenset[tuple[int, str]] = field(default=frozenset(), repr=False, compare=False)
     """The columns of the filters that were compiled apart from `statement`; see `Filter`."""
+    candidate: object = field(default=None, repr=False, compare=False)
+    """A `sharing.tiles.Candidate` if the statement might share a scan with other tiles."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -32,6 +32,7 @@ class _Counters:
     rows: int = 0
     reuse: dict[str, int] = field(default_factory=lambda: {"hit": 0, "rollup": 0, "scan": 0})
     saved_cpu_seconds: float = 0.0
+    shared: int = 0
 
 
 class Metrics(Collector):
@@ -71,6 +72,7 @@ class Metrics(Collector):
         if receipt.reuse and receipt.outcome == "OK":
             counters.reuse[receipt.reuse] += count
             counters.saved_cpu_seconds += receipt.saved_cpu_ms / 1000 * count
+            counters.shared += receipt.shared_by > 0
 
     def collect(self) -> Iterator[Metric]:
         self._flush()
@@ -98,6 +100,11 @@ class Metrics(Collector):
             "CPU time that the results of all cache hits originally took to compute",
             labels=("tenant",),
         )
+        shared = CounterMetricFamily(
+            "accel_gateway_shared_scan_queries",
+            "Number of successful queries whose result came from a scan shared with other tiles",
+            labels=("tenant",),
+        )
         bounds = [*(str(float(bound)) for bound in _BUCKETS), "+Inf"]
         for tenant, counters in self._counters.items():
             for outcome, count in counters.outcomes.copy().items():
@@ -108,4 +115,5 @@ class Metrics(Collector):
             for kind, count in counters.reuse.items():
                 reuse.add_metric((tenant, kind), count)
             saved.add_metric((tenant,), counters.saved_cpu_seconds)
-        yield from (queries, seconds, rows, reuse, saved)
+            shared.add_metric((tenant,), counters.shared)
+        yield from (queries, seconds, rows, reuse, saved, shared)

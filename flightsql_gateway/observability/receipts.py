@@ -169,6 +169,11 @@ class Receipt(Struct, frozen=True, kw_only=True):
     """Why the result did not come from the result cache or a rollup."""
     saved_cpu_ms: float = 0.0
     """For a cache hit, the CPU time that computing the result originally took."""
+    shared_by: int = 0
+    """The number of tiles that were computed by one shared scan, including this query.
+
+    It is 0 if the query ran alone. `cpu_ms` is the query's equal share of the scan's CPU time.
+    """
     repeats: int = 1
     """The number of queries that this receipt represents. Repeated cache hits share a receipt."""
     request: str = ""

@@ -49,9 +49,11 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.result_cache.versions import result_version
 from flightsql_gateway.pipeline.running import RunningQuery
+from flightsql_gateway.pipeline.sharing.stage import SharedScans
 from flightsql_gateway.pipeline.translation.clock import with_clock
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
 from flightsql_gateway.pipeline.upkeep.background import BackgroundQueries
@@ -120,6 +122,9 @@ class Pipeline:
         )
         self.results: Final = ResultCache(
             routing, parts.observations, tenants, is_enabled=parts.caches_results
+        )
+        self.sharing: Final = SharedScans(
+            parts.execution, parts.monitor, self.compile_locks, tenants
         )
         background = BackgroundQueries(
             self.planner, parts.admission, parts.execution, parts.monitor
@@ -322,8 +327,7 @@ class Pipeline:
                     return running.unchanged(plan)
                 with self.results.lookup(query, plan, running.scope) as cached:
                     if (stream := running.cached_result(cached)) is None:
-                        self._admit(running, cached.stop_sharing)
-                        stream = running.store(cached, self._execute(running, plan))
+                        stream = running.store(cached, self._compute(running, plan, cached))
             except AccelError as error:
                 if (fallback := self._fallback_for(running, error)) is None:
                     if isinstance(error, ResourceExhausted) and running.slot is None:
@@ -371,6 +375,20 @@ class Pipeline:
         running.slot = self.admission.admit(tenant, running.quota, running.scope, user, on_backlog)
         running.record.queue_ms = running.slot.queue_ms
 
+    def _compute(
+        self, running: RunningQuery, plan: QueryPlan | None, cached: Lookup | Bypass
+    ) -> BatchStream:
+        """Compute a result that is not cached. A query that bypasses the cache shares no scan."""
+        admit = partial(self._admit, running, cached.stop_sharing)
+        execute = partial(self._execute, running, plan)
+        if plan is None or isinstance(cached, Bypass):
+            admit()
+            stream = execute()
+        else:
+            stream = self.sharing.compute(running, plan, admit, execute)
+        self.verifier.note(running.query, stream.plan)
+        return stream
+
     def _execute(self, running: RunningQuery, plan: QueryPlan | None) -> BatchStream:
         """Run the plan on an executor. Make a new plan if the executors or epochs change."""
         query, record = running.query, running.record
@@ -389,7 +407,6 @@ class Pipeline:
         started = time.monotonic()
         stream = self._parts.execution.start(order, running.scope)
         record.run_ms = (time.monotonic() - started) * 1000
-        self.verifier.note(query, stream.plan)
         return stream
 
     def _fallback_for(

@@ -85,7 +85,7 @@ class QueryRecord:
     saved_cpu_ms: float | None = None
     """The CPU time that a cache hit saved. None if the query was not a hit."""
     queue_ms = run_ms = _total_ms = 0.0
-    rows = bytes = 0
+    rows = bytes = shared_by = 0
     error: AccelError | None = None
     _outcome = ""
     """`OK` or an error code, once the query has finished."""
@@ -232,6 +232,7 @@ class QueryRecord:
             predicted_scan_rows=plan.verdict.scan_rows if plan else None,
             limits=dict(zip(_LIMITS, _limits_of(plan.limits), strict=True)) if plan else {},
             **self._reuse(plan),
+            shared_by=self.shared_by,
             request=query.options.name,
             **(_measured(parts, measured) if measured else {}),
         )

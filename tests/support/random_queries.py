@@ -8,6 +8,7 @@ fails at run time: divisors are never zero, and strings are cast only with `try_
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
@@ -244,6 +245,9 @@ _LITERALS = {
     "ts": ["TIMESTAMP '2023-12-01 00:00:00'", "TIMESTAMP '2024-01-10 12:00:00'"],
     "bool": ["true", "false"],
 }  # fmt: skip
+_NEEDS_ALL_ROWS = re.compile(
+    "OVER|ORDER BY|grouping|median|quantile|mad|histogram|approx|product|regr|arg_|_by|any_value"
+)
 _COMPARE = ["=", "<", ">=", "<=", ">", "<>"]
 _JOINS = ["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "SEMI JOIN", "ANTI JOIN"]
 
@@ -283,6 +287,29 @@ class QueryWriter:
         if order == "limit":
             sql += self._limit()
         return RandomQuery(sql, columns)
+
+    def page(self, tiles: int) -> list[RandomQuery]:
+        """Return aggregating queries with one FROM clause, and one WHERE clause with `{marker}`."""
+        choose, source = self._choose, self.source(0)
+        where = self._where(source, 0).replace(" WHERE ", " WHERE (", 1)
+        where = f"{where}) AND {{marker}}" if where else " WHERE {marker}"
+        queries: list[RandomQuery] = []
+        while len(queries) < tiles:
+            if choose.chance(25):
+                items, kinds = self._aggregates(source, inexact=False)
+                selected = Selected(f"SELECT {_named(items)} FROM {source.sql}{where}", kinds)
+            else:
+                selected = self._grouped(source, where, may_be_inexact=False)
+            if _NEEDS_ALL_ROWS.search(selected.sql.replace(source.sql, "").replace(where, "")):
+                continue
+            count = len(selected.kinds)
+            if choose.chance(50):
+                queries.append(self._with_ties(selected.sql, choose.integer(0, count - 1), count))
+            else:
+                columns = tuple(range(choose.integer(0, count)))
+                order = self._order(columns) if columns else ""
+                queries.append(RandomQuery(selected.sql + order, columns or None))
+        return queries
 
     def _with_ties(self, sql: str, by: int, count: int) -> RandomQuery:
         """Return a limited query with ties, which must be broken by the remaining columns."""

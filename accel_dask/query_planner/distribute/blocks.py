@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import Enum
+from types import MappingProxyType
 from typing import Final
 
 from sqlglot import exp
@@ -105,9 +106,9 @@ class BlockReader:
         self,
         text: SplicedText,
         names: Names,
-        spread: AbstractSet[int],
-        everywhere: AbstractSet[int],
-        disjoint: Mapping[int, frozenset[str]],
+        spread: AbstractSet[int] = frozenset(),
+        everywhere: AbstractSet[int] = frozenset(),
+        disjoint: Mapping[int, frozenset[str]] = MappingProxyType({}),
     ) -> None:
         """Create a reader for one statement.
 
@@ -134,15 +135,38 @@ class BlockReader:
         """
         parts = [*source_parts(select), *select.expressions]
         block = self._rows_of(select, _CLAUSES, parts)
+        self._check_whole(block.scope, parts)
+        if (keys := _keys_of(block.scope)) is not None:
+            block.kind, block.keys = BlockKind.GROUPS, keys
+        block.limit = _limit(select)
+        return block
+
+    def grouping_keys(self, scope: SelectScope) -> list[exp.Expr]:
+        """Return the keys of a SELECT that has one grouping set and can aggregate in two phases.
+
+        The SELECT is not split across executors, so its joins can be of any kind.
+
+        Raises:
+            NotMergeable: If the SELECT cannot be computed in this way.
+        """
+        select = scope.select
+        self._check_clauses(scope, _CLAUSES - {"qualify"})
+        self._check_whole(scope, [*source_parts(select), *select.expressions])
+        _limit(select)
+        keys, group = _keys_of(scope), select.args.get("group")
+        is_grouped = group or select.args.get("having") or any(map(calls_in, value_parts(select)))
+        if keys is None or has_sets(group) or (is_grouped and select.args.get("distinct")):
+            raise NotMergeable("the query does not have exactly one level of groups")
+        return keys
+
+    def _check_whole(self, scope: SelectScope, parts: list[exp.Expr]) -> None:
+        select = scope.select
         self._check_deterministic([*select.iter_expressions()])
         self._check_functions(select)
         self._check_subqueries(parts)
-        self._check_columns(block, parts)
+        self._check_columns(scope, parts)
         if aggregates_in_subquery(select, self._names):
             raise NotMergeable("a subquery aggregates rows of the outer query")
-        self._read_groups(block)
-        self._read_limit(block)
-        return block
 
     def read_complete(self, select: exp.Select) -> Block:
         """Split `select` so that each executor computes final result rows.
@@ -168,7 +192,7 @@ class BlockReader:
         ):
             raise NotMergeable("the query aggregates all rows")
         block.kind = BlockKind.COMPLETE
-        self._read_limit(block)
+        block.limit = _limit(select)
         return block
 
     def read_source(self, select: exp.Select) -> Block:
@@ -182,7 +206,7 @@ class BlockReader:
         self._check_deterministic(parts)
         self._check_functions(*parts)
         self._check_subqueries(parts)
-        self._check_columns(block, parts)
+        self._check_columns(block.scope, parts)
         if any(not _is_equi_join(join, block.scope) for join in select.args.get("joins") or ()):
             raise NotMergeable("a join has no equality condition, so its result can be very large")
         block.kind = BlockKind.SOURCE
@@ -194,6 +218,18 @@ class BlockReader:
         `clauses` names the clauses that the SELECT can have. `parts` are the syntax nodes that the
         executors will evaluate.
         """
+        scope = SelectScope(select, self._names)
+        self._check_clauses(scope, clauses)
+        spread = [scan for scan in scope.scans.values() if id(scan.reference.node) in self._spread]
+        if len(spread) != 1:
+            raise NotMergeable("the query joins several tables that are spread over executors")
+        scan = spread[0]
+        if not self._names.bindings.keeps_rows(scan.reference.node, select):
+            raise NotMergeable("a join needs all rows of a table that is spread over executors")
+        return Block(select, scope, scan, tuple(self._others(parts, scan)))
+
+    def _check_clauses(self, scope: SelectScope, clauses: frozenset[str]) -> None:
+        select = scope.select
         for clause, value in select.args.items():
             if value and clause not in clauses:
                 raise NotMergeable(f"the query uses {clause.rstrip('_').upper()}")
@@ -202,16 +238,8 @@ class BlockReader:
             raise NotMergeable("the query uses DISTINCT ON")
         if self._text.start_of(select) is None or select.args.get("from_") is None:
             raise NotMergeable("the query uses syntax that cannot be rewritten")
-        scope = SelectScope(select, self._names)
         if not scope.is_plain:
             raise NotMergeable("the FROM clause is not a simple join of tables and subqueries")
-        spread = [scan for scan in scope.scans.values() if id(scan.reference.node) in self._spread]
-        if len(spread) != 1:
-            raise NotMergeable("the query joins several tables that are spread over executors")
-        scan = spread[0]
-        if not self._names.bindings.keeps_rows(scan.reference.node, select):
-            raise NotMergeable("a join needs all rows of a table that is spread over executors")
-        return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
         """Yield a scan for each table that the clauses in `parts` read. Omit the scan `spread`."""
@@ -260,44 +288,44 @@ class BlockReader:
                     if row.is_aggregate and not row.ignores_order:
                         raise NotMergeable(f"{row.name} depends on the row order")
 
-    def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
+    def _check_columns(self, scope: SelectScope, parts: list[exp.Expr]) -> None:
         """Check that the SELECT uses only the columns of its own tables.
 
         `parts` lists the clauses to check. They must not refer to aliases of the select list.
         """
-        if not self._names.is_closed(block.select):
+        if not self._names.is_closed(scope.select):
             raise NotMergeable("the table that a column belongs to cannot be determined")
         for part in parts:
             for node in own_nodes(part):
                 is_column = isinstance(node, exp.Column) and not isinstance(node.this, exp.Star)
-                if is_column and block.scope.resolve(node) is None:
+                if is_column and scope.resolve(node) is None:
                     raise NotMergeable(f"{node.name} is not a column of the query's tables")
 
-    def _read_groups(self, block: Block) -> None:
-        select = block.select
-        values = value_parts(select)
-        calls = any(any(calls_in(part)) for part in values)
-        windows = any(isinstance(node, exp.Window) for part in values for node in own_nodes(part))
-        group = select.args.get("group")
-        if group is None and not calls and not select.args.get("having"):
-            if windows:
-                raise NotMergeable("a window function needs all rows at once")
-            if select.args.get("distinct") is None:
-                return
-            block.keys = [bare(item) for item in select.expressions]
-        elif group is not None:
-            block.keys = _group_keys(group, block.scope)
-        block.kind = BlockKind.GROUPS
-        if any(key.find(exp.Star, exp.Window) for key in block.keys):
-            raise NotMergeable("a grouping key contains * or a window function")
-        if any(key.find(exp.Placeholder) for key in block.keys):
-            raise NotMergeable("the query groups by a parameter")
 
-    def _read_limit(self, block: Block) -> None:
-        for clause in clauses_of(block.select, "limit", "offset"):
-            if count_of(clause) is None:
-                raise NotMergeable(f"the value of {clause.key.upper()} is not an integer literal")
-        block.limit = limit_of(block.select)
+def _keys_of(scope: SelectScope) -> list[exp.Expr] | None:
+    """Return the grouping keys of a SELECT, or None if it returns individual rows."""
+    select, keys = scope.select, []
+    values, group = value_parts(select), select.args.get("group")
+    if group is not None:
+        keys = _group_keys(group, scope)
+    elif not any(map(calls_in, values)) and not select.args.get("having"):
+        if any(isinstance(node, exp.Window) for part in values for node in own_nodes(part)):
+            raise NotMergeable("a window function needs all rows at once")
+        if select.args.get("distinct") is None:
+            return None
+        keys = [bare(item) for item in select.expressions]
+    if any(key.find(exp.Star, exp.Window) for key in keys):
+        raise NotMergeable("a grouping key contains * or a window function")
+    if any(key.find(exp.Placeholder) for key in keys):
+        raise NotMergeable("the query groups by a parameter")
+    return keys
+
+
+def _limit(select: exp.Select) -> int | None:
+    for clause in clauses_of(select, "limit", "offset"):
+        if count_of(clause) is None:
+            raise NotMergeable(f"the value of {clause.key.upper()} is not an integer literal")
+    return limit_of(select)
 
 
 def span_of(node: exp.Expr, text: SplicedText) -> tuple[int, int]:

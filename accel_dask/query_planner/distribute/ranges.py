@@ -43,13 +43,13 @@ def range_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> 
     """Yield edits that speed up time zone conversions and `count(DISTINCT ...)`."""
     if not names.bindings.is_complete:
         return
-    yield from _zone_edits(text, names, placeholders)
+    yield from zone_edits(text, names, placeholders)
     # Each group would need a bitmap of its own, and so would each run of a correlated subquery.
     if isinstance(tree := text.parsed.tree, exp.Select) and not tree.args.get("group"):
         yield from _distinct_edits(tree, text, names, placeholders)
 
 
-def _zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> list[Edit]:
+def zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> list[Edit]:
     """Return edits that speed up expressions such as `ts AT TIME ZONE 'Europe/Paris'`.
 
     Each edit adds a hint to the conversion. If any conversion of a column cannot be edited, the

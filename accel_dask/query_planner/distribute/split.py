@@ -70,7 +70,7 @@ class Printer:
         if assignment.spread is not None:
             if self._spread is None:
                 with compile_lock():
-                    self._spread = SpreadQuery(self._rebound(run.scans, context))
+                    self._spread = SpreadQuery(self.rebound(run.scans, context))
             return self._spread.fragment(run, assignment.spread, series, context, compile_lock)
         key = guard_key(series)
         template = self._local.get(key) or self._local.put(
@@ -92,13 +92,17 @@ class Printer:
         others = [*names.parsed.edits, *prefixes] if self._edits else []
         # An edit of an aggregate copies parts of it, and the copies would lack other edits.
         if series or any(a.start < b.end and b.start < a.end for a in self._edits for b in others):
-            names, rollups = self._rebound(scans, context), {}
+            names, rollups = self.rebound(scans, context), {}
         elif self._edits:
             names = names.with_edits(self._edits)
         return _local_template(names, series, context.tenant, rollups)
 
-    def _rebound(self, scans: Sequence[Scan], context: PlanContext) -> Names:
-        """Return the statement with a tree that has the aggregates over the rollups' measures."""
+    def rebound(self, scans: Sequence[Scan], context: PlanContext) -> Names:
+        """Return the statement with a tree that has the aggregates over the rollups' measures.
+
+        Raises:
+            RewriteRejected: If the statement cannot read the rollups.
+        """
         if not self._rollups:
             return self._names
         try:

@@ -125,9 +125,8 @@ class TwoPhaseAggregation:
         pieces, columns = {key: self._sql(node) for key, node in phases.nodes.items()}, []
         for number, template in enumerate(phases.parts):
             sql = template.format(**pieces)
-            columns.append(
-                column := self._name_of(name + f"_{number}" * (len(phases.parts) > 1), sql)
-            )
+            column = self._name_of(name + f"_{number}" * (len(phases.parts) > 1), sql)
+            columns.append(column)
             self.partials[column] = sql
             if phases.state:
                 self.states[column] = f"{phases.state.format(column)} AS {column}"

@@ -1,0 +1,124 @@
+"""Combines tiles that have the same source into one statement.
+
+The statement groups the source once, by the keys of all tiles. It then merges those groups with one
+grouping set for each tile. Applying the grouping sets to the rows themselves would be slower than
+separate statements. DuckDB computes every value, including a key for sorting, so the gateway only
+has to select a tile's rows and compare bytes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
+from accel_dask.query_planner.distribute.templates import Run
+from accel_dask.query_planner.plan import Fragment
+from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.sharing.tiles import KeyColumn, Tile
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.constants import SECOND
+from accel_dask.sql.printers.duckdb import restore_parameters
+
+_MAX_TILES: Final = 32
+_MAX_KEYS: Final = 16
+_FEW_GROUPS: Final = 30_000
+"""Merging this many groups of a shard costs less than the statements that it replaces."""
+_MAX_GROUPS: Final = 500_000
+_ROWS_PER_GROUP: Final = 8
+"""With more than `_FEW_GROUPS`, a scan is shared only if its groups have this many rows."""
+
+
+class SharedScan(Struct, frozen=True):
+    """The statement for several tiles, and the layout of its result."""
+
+    fragment: Fragment
+    tiles: int
+    sets: Mapping[frozenset[str], int]
+    """For each `Tile.grouping`, the value of the first result column in its rows."""
+    columns: Mapping[str, int]
+    """The index of the result column of each expression in `Tile.outputs`."""
+
+    def covers(self, tile: Tile) -> bool:
+        """Return whether the result has all rows and columns of a `tile` with the same source."""
+        return tile.grouping in self.sets and all(map(self.columns.__contains__, tile.outputs))
+
+
+def is_worth_sharing(tiles: Sequence[Tile], run: Run) -> bool:
+    """Return whether statistics predict that one scan is cheaper than a scan for each tile."""
+    if len(tiles) > _MAX_TILES or len({name for tile in tiles for name in tile.keys}) > _MAX_KEYS:
+        return False
+    rows = max(scan.route.shards[_largest_shard(scan)].rows or 0 for scan in run.scans)
+    if rows <= _FEW_GROUPS:
+        return True
+    columns = [tile.template.key_columns for tile in tiles]
+    limit = max(_FEW_GROUPS, min(rows / _ROWS_PER_GROUP, _MAX_GROUPS))
+    # The groups of each single tile are sent to the gateway.
+    are_small = all(_groups(own, run) <= _FEW_GROUPS for own in columns)
+    return are_small and _groups(frozenset[KeyColumn]().union(*columns), run) <= limit
+
+
+def _largest_shard(scan: Scan) -> int:
+    return max(scan.shards, key=lambda index: scan.route.shards[index].rows or 0)
+
+
+def _groups(columns: Iterable[KeyColumn], run: Run) -> float:
+    """Estimate the combinations of `columns` in a shard, assuming that they are independent."""
+    values: dict[int, dict[str, float]] = {}
+    for table, name, grain in columns:
+        if table < 0:
+            return math.inf
+        own = values.setdefault(table, {})
+        own[name] = max(own.get(name, 1), _distinct_values(run.datasets[table], name, grain))
+    return math.prod(
+        min(math.prod(own.values()), max(run.scans[table].rows or math.inf, 1))
+        for table, own in values.items()
+    )
+
+
+def _distinct_values(scan: Scan, name: str, grain: str) -> float:
+    route = scan.route
+    index = next((n for n, column in enumerate(route.columns) if column.name == name), None)
+    if index is None:
+        return math.inf
+    known = route.distinct_values[index] if route.distinct_values else 0
+    count = known or (3 if route.columns[index].type == "BOOLEAN" else math.inf)
+    times = value_range(route, index, [_largest_shard(scan)]) if grain else None
+    return min(count, (times[1] - times[0]) / SECOND / GRAIN_SECONDS[grain] + 1) if times else count
+
+
+def shared_scan(tiles: Sequence[Tile], run: Run, alone: Fragment) -> SharedScan:
+    """Return the statement that computes `tiles`.
+
+    The source is that of the first tile, for which `run` and the fragment `alone` were planned.
+    """
+    keys = {name: sql for tile in tiles for name, sql in tile.keys.items()}
+    partials = {name: sql for tile in tiles for name, sql in tile.partials.items()}
+    grouped = [name for name in keys if any(name in tile.grouping for tile in tiles)]
+    sets = {
+        tile.grouping: sum(
+            [1 << n for n, key in enumerate(grouped[::-1]) if key not in tile.grouping]
+        )
+        for tile in tiles
+    }
+    outputs = dict.fromkeys([sql for tile in tiles for sql in tile.outputs])
+    read = {table: [*names] for table, names in run.filtered.items()}
+    for table, names in (both for tile in tiles for both in tile.template.columns.items()):
+        read.setdefault(table, []).extend(names)
+    source = tiles[0].template.source.fill(replace(run, filtered=read))
+    inner = ", ".join([f"{sql} AS {name}" for name, sql in (keys | partials).items()])
+    by_keys = f" GROUP BY {', '.join([str(n + 1) for n in range(len(keys))])}" if keys else ""
+    set_number = f"grouping({', '.join(grouped)})" if grouped else "0"
+    outer = ", ".join([f"{sql} AS accel_{n}" for n, sql in enumerate([set_number, *outputs])])
+    by_sets = ", ".join([f"({', '.join(filter(one.__contains__, grouped))})" for one in sets])
+    sql = (
+        f"SELECT {outer} FROM (SELECT {inner} {source}{by_keys}) AS accel_groups "  # noqa: S608 - the users' SQL
+        f"GROUP BY GROUPING SETS ({by_sets})"
+    )
+    hot = tuple([executor for executor in alone.candidates if not executor.is_cold])
+    fragment = replace(alone, sql=restore_parameters(sql), candidates=hot)
+    return SharedScan(fragment, len(tiles), sets, {sql: n for n, sql in enumerate(outputs, 1)})

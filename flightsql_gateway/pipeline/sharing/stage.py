@@ -1,0 +1,165 @@
+"""Runs a shared scan, or waits for one. If a scan fails, each of its statements runs alone."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Final, NoReturn
+
+from accel_dask.errors import AccelError, QueryCancelled, QueryError, ResourceExhausted
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.sharing.tiles import Candidate
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from flightsql_gateway.pipeline.execution.execute import Execution, Order
+from flightsql_gateway.pipeline.record import BatchStream
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
+from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
+from flightsql_gateway.pipeline.running import RunningQuery
+from flightsql_gateway.pipeline.sharing.pages import Member, Pages, ScanRun
+from flightsql_gateway.pipeline.sharing.rows import SharedRows
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+log = logging.getLogger(__name__)
+
+TIME_SHARE: Final = 1 / 3
+"""The share of its remaining time that a statement spends on a shared scan before it runs alone."""
+_MAX_ROWS: Final = 100_000
+_MAX_BYTES: Final = 4 * 1024 * 1024
+"""The limits on the result of a shared scan. They bound the gateway's work for each tile."""
+_MEMORY_PARTS: Final = 4
+"""The results of a tenant's shared scans use at most `result_cache_bytes / _MEMORY_PARTS`."""
+
+
+class SharedScans:
+    """Computes the results of statements, together with other tiles if possible. Thread-safe."""
+
+    def __init__(
+        self,
+        execution: Execution,
+        monitor: CancelMonitor,
+        compile_locks: CompileLocks,
+        tenants: TenantStates,
+    ) -> None:
+        self._execution = execution
+        self._monitor = monitor
+        self._compile_locks = compile_locks
+        self.pages: Final = TenantLocal(tenants, lambda _: Pages())
+
+    def compute(
+        self,
+        running: RunningQuery,
+        plan: QueryPlan,
+        admit: Callable[[], None],
+        run_alone: Callable[[], BatchStream],
+    ) -> BatchStream:
+        """Return the result of `plan`, from a shared scan or else from `run_alone`.
+
+        `admit` waits for a slot. A statement needs none while it waits for another one's scan.
+
+        Raises:
+            AccelError: The errors of `admit` and `run_alone`, or a timeout or cancellation.
+        """
+        query, principal, candidate = running.query, running.query.principal, plan.candidate
+        if not isinstance(candidate, Candidate) or len(query.sql) > MAX_LENGTH:
+            admit()
+            return run_alone()
+        pages, roles = self.pages[plan.tenant], (principal.roles, query.is_rewritten)
+        page = roles, principal.claims, candidate.condition, query.parameters
+        member = pages.join(page, candidate)
+        try:
+            if len(member.page.members) > 1:
+                is_cancelled, length = running.raise_if_ended, len(query.sql)
+                lock = self._compile_locks.of(plan.tenant, is_cancelled, length, principal.user)
+                with suppress(ResourceExhausted):  # The statement can run without compiling more.
+                    pages.analyze(member, roles, lock)
+            if (stream := self._shared(running, plan, pages, member, admit)) is not None:
+                return stream
+            if running.slot is None:
+                admit()
+            try:
+                return run_alone()
+            except QueryError:
+                pages.exclude(member)
+                raise
+        finally:
+            pages.leave(member)
+
+    def _shared(
+        self,
+        running: RunningQuery,
+        plan: QueryPlan,
+        pages: Pages,
+        member: Member,
+        admit: Callable[[], None],
+    ) -> BatchStream | None:
+        run, is_own = pages.covering(member), False
+        if run is None:
+            admit()
+            run, is_own = pages.start(member, plan.fragments[0])
+        if run is None or member.tile is None:
+            return None
+        started, scope = time.monotonic(), running.scope
+        if is_own:
+            self._run(running, plan, pages, member, run)
+        else:
+            running.mark_untypical()
+            running.release_slot()
+        if not run.has_ended:
+            ended = pages.waiter(run)
+            scope.on_end(ended.set)
+            try:
+                ended.wait(TIME_SHARE * scope.remaining())
+            finally:
+                scope.on_end(None)
+        stream = run.rows.stream(member.tile, plan) if run.rows else None
+        if stream is None:
+            scope.check()
+            return None
+        running.record.shared_by = run.scan.tiles
+        running.record.run_ms = (time.monotonic() - started) * 1000
+        return stream
+
+    def _run(
+        self, running: RunningQuery, plan: QueryPlan, pages: Pages, member: Member, run: ScanRun
+    ) -> None:
+        """Run a shared scan in the slot of `running`. Its errors are not reported to any client."""
+        query, rows = running.query, None
+        memory = plan.limits.result_cache_bytes // _MEMORY_PARTS
+
+        def give_up() -> NoReturn:
+            """Leave retries to the statements themselves, which can be planned again."""
+            running.mark_untypical()
+            raise QueryCancelled("The executors or epochs of a shared scan have changed.")
+
+        def replan(table: RoutingTable, _avoid: frozenset[str]) -> QueryPlan:
+            return shared if table.is_same_for(plan.tenant, running.table) else give_up()
+
+        try:
+            limits = replace(
+                plan.limits, max_result_rows=_MAX_ROWS, max_result_bytes=min(_MAX_BYTES, memory)
+            )
+            shared = replace(plan, fragments=(run.scan.fragment,), limits=limits)
+            order = Order(
+                query_id=running.record.query_id,
+                user=query.principal.user,
+                parameters=query.parameters,
+                describe_only=False,
+                plan=shared,
+                planned_on=running.table,
+                replan=replan,
+                on_trouble=give_up,
+            )
+            deadline = time.monotonic() + TIME_SHARE * running.scope.remaining()
+            own = self._monitor.open(running.has_ended, deadline, "A shared scan timed out.")
+            with closing(own), closing(self._execution.start(order, own)) as stream:
+                rows = SharedRows(run.scan, stream)
+        except AccelError as error:
+            log.info("Query %s could not share a scan: %s", running.record.query_id, error.code)
+            if isinstance(error, QueryError):
+                pages.suspend(run.tiles)
+        finally:
+            pages.end(member, run, rows, memory)

@@ -1,0 +1,243 @@
+"""Tiles that share a scan keep their own errors, limits and cancellation."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
+
+import pytest
+from gateway_world import FakeExecutor, World, _shard_id, flights
+from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
+
+from accel_dask.errors import ExecutorUnavailable, InvalidQuery, MemoryLimit, QueryCancelled
+from accel_dask.metastore.records import put_record
+from accel_dask.model.ids import TenantId, WorkerId
+from accel_dask.model.principal import Principal
+from accel_dask.model.serving.replica import Replica, ReplicaState
+from accel_dask.model.serving.ticket import Ticket
+from accel_dask.model.tenant import Quota
+from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.sharing import pages
+
+ACME = TenantId("acme")
+COUNT = "SELECT count(*) FROM flights WHERE id < {}"
+TOP = "SELECT carrier, max(id) FROM flights WHERE id < {} GROUP BY 1 ORDER BY 2 DESC"
+TOTAL = "SELECT sum(id) FROM flights WHERE id < {}"
+LAST = "SELECT max(id) FROM flights WHERE id < {}"
+FRAGILE = "SELECT CAST(max(id) * 10 AS TINYINT) FROM flights WHERE id < {}"
+"""A tile that fails from `id < 14` on."""
+PAGE = (COUNT, TOP, TOTAL, LAST)
+
+
+def expected(tile: str, end: int) -> list[tuple[Any, ...]]:
+    return {
+        COUNT: [(end,)],
+        TOP: [(f"C{n % 3}", n) for n in range(end - 1, end - 4, -1)],
+        TOTAL: [(sum(range(end)),)],
+        LAST: [(end - 1,)],
+        FRAGILE: [(10 * end - 10,)],
+    }[tile]
+
+
+def is_shared(ticket: Ticket) -> bool:
+    return "GROUPING SETS" in ticket.sql
+
+
+class Site:
+    """A gateway whose pages expire only when the test advances `now`."""
+
+    def __init__(self, world: World, pool: ThreadPoolExecutor) -> None:
+        self.world, self._pool, self.now = world, pool, 0.0
+        world.tenant("acme", Quota(concurrency=1, deadline_ms=3 * LONG_MS, queue_wait_ms=LONG_MS))
+        self.executor: FakeExecutor = world.serve("acme", {"flights": (1, [flights()])})
+        world.start()
+        self.pipeline = world.app.pipeline
+        self.pages = self.pipeline.sharing.pages[ACME]
+        pages.Pages.__init__(self.pages, clock=lambda: self.now)
+        self.release = threading.Event()
+
+    def rows(
+        self,
+        tile: str,
+        end: int,
+        options: Options = DEFAULTS,
+        is_cancelled: Callable[[], bool] = lambda: False,
+    ) -> list[tuple[Any, ...]]:
+        principal = Principal("acme", ACME, ("admin",))
+        query = Query(sql=tile.format(end), principal=principal, options=options)
+        with self.pipeline.run(query, is_cancelled) as result:
+            return [tuple(row.values()) for batch in result.batches() for row in batch.to_pylist()]
+
+    def start(self, tile: str, end: int, **options: Any) -> Future[list[tuple[Any, ...]]]:
+        return self._pool.submit(self.rows, tile, end, **options)
+
+    def show(self, end: int, tiles: Sequence[str] = PAGE) -> list[bool]:
+        """Check the results of a page, and return which of its tickets were shared scans."""
+        before, self.now = len(self.executor.tickets), self.now + pages.GAP_SECONDS / 10
+        for tile in tiles:
+            assert self.rows(tile, end) == expected(tile, end)
+        return [*map(is_shared, self.executor.tickets[before:])]
+
+    def block(self, test: Callable[[Ticket], bool]) -> None:
+        """Make the executor hold the tickets that pass `test` until `release` is set."""
+
+        def hold(ticket: Ticket) -> None:
+            if test(ticket):
+                self.release.wait(LONG_SECONDS)
+
+        self.executor.before = hold
+
+    def share(self, end: int, **leader: Any) -> Future[list[tuple[Any, ...]]]:
+        """Start the shared scan of a known page, and hold it in the executor."""
+        self.show(end - 1)
+        self.rows(COUNT, end)
+        self.block(is_shared)
+        future = self.start(TOP, end, **leader)
+        wait_until(lambda: is_shared(self.executor.tickets[-1]))
+        return future
+
+    def wait_for_followers(self, count: int) -> None:
+        page = next(reversed(self.pages._open.values()))
+        wait_until(lambda: len(next(iter(page.sources.values())).runs[0].waiters) == count)
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    with closing(World()) as world, ThreadPoolExecutor(4) as pool:
+        made = Site(world, pool)
+        yield made
+        made.release.set()
+
+
+def test_first_statement_of_a_page_runs_alone(site: Site) -> None:
+    assert site.show(10) == [False] * 4
+    assert site.show(11) == [False, True]
+    assert site.show(12, [TOP]) == [False]
+    site.now += 2 * pages.GAP_SECONDS
+    assert site.show(12, [TOTAL]) == [False]
+
+
+def test_prediction_follows_the_latest_page(site: Site) -> None:
+    site.show(10)
+    assert site.show(11, [COUNT, TOP]) == [False, True]
+    assert site.show(12, [COUNT, TOP]) == [False, False]
+    assert site.show(13) == [False, False, True]
+
+
+def test_statements_that_wait_for_a_slot_share_a_scan(site: Site) -> None:
+    site.block(lambda _: True)
+    futures = [site.start(COUNT, 10)]
+    wait_until(lambda: site.executor.tickets)
+    futures += [site.start(tile, 10) for tile in PAGE[1:]]
+    wait_until(lambda: site.pipeline.admission.load(ACME)[1] == 3)
+    site.release.set()
+    assert [one.result(PROMPT_SECONDS) for one in futures] == [expected(t, 10) for t in PAGE]
+    assert [*map(is_shared, site.executor.tickets)] == [False, True]
+
+
+def test_tile_with_many_groups_runs_alone(site: Site) -> None:
+    shard = _shard_id("acme", "flights", 2, 0)
+    replica = Replica(
+        worker=WorkerId("w1"), shard_id=shard, worker_incarnation=0, state=ReplicaState.READY,
+        distinct_values=(50_000, 3, 50_000, 1),
+    )  # fmt: skip
+    put_record(site.world.store, replica)
+    executor = site.world.serve("acme", {"flights": (2, [flights(rows=50_000)])}, generation=2)
+    many = "SELECT id, count(*) FROM flights WHERE id < {} GROUP BY 1 ORDER BY 1 DESC LIMIT 1"
+    for end in (10, 11):
+        executor.tickets.clear()
+        results = [site.rows(tile, end) for tile in (COUNT, TOP, many, TOTAL)]
+    assert results[1:] == [expected(TOP, 11), [(10, 1)], expected(TOTAL, 11)]
+    assert [*map(is_shared, executor.tickets)] == [False, True, False]
+
+
+def test_query_that_bypasses_the_cache_runs_alone(site: Site) -> None:
+    site.show(10)
+    site.show(11, [COUNT, TOP])
+    assert site.rows(TOTAL, 11, Options(use_cache=False)) == expected(TOTAL, 11)
+    assert not is_shared(site.executor.tickets[-1])
+
+
+def test_failing_tile_fails_alone_and_is_left_out(site: Site) -> None:
+    site.show(10, [*PAGE, FRAGILE])
+    assert site.show(20) == [False, True, False, False, False]
+    for end in (20, 21):
+        with pytest.raises(InvalidQuery, match="out of range"):
+            site.rows(FRAGILE, end)
+    assert site.show(21) == [True]
+    site.now += pages.SUSPENDED_SECONDS
+    site.show(11, [*PAGE, FRAGILE])
+    assert site.show(12, [*PAGE, FRAGILE]) == [False, True]
+
+
+def test_scan_that_exceeds_a_limit_is_not_repeated(site: Site) -> None:
+    def refuse(ticket: Ticket) -> None:
+        if is_shared(ticket):
+            raise MemoryLimit("The query exceeded the memory limit.")
+
+    site.executor.before, tiles = refuse, (COUNT, TOP, TOTAL)
+    site.show(10, tiles)
+    assert site.show(11, tiles) == [False, True, False, False]
+    assert site.show(12, tiles) == [False] * 3
+
+
+def test_tile_beyond_its_own_limit_gets_its_own_ticket(site: Site) -> None:
+    site.show(10)
+    assert site.show(11, [COUNT, TOTAL]) == [False, True]
+    site.rows(TOP, 11, Options(limits=(("max_result_rows", 2),)))
+    assert site.executor.tickets[-1].max_result_rows == 2
+    assert site.show(11, [LAST]) == []
+
+
+def test_canceled_leader_does_not_affect_the_others(site: Site) -> None:
+    canceled = threading.Event()
+    leader = site.share(11, is_cancelled=canceled.is_set)
+    followers = {tile: site.start(tile, 11) for tile in (TOTAL, LAST)}
+    site.wait_for_followers(2)
+    canceled.set()
+    assert isinstance(leader.exception(PROMPT_SECONDS), QueryCancelled)
+    for tile, future in followers.items():
+        assert future.result(PROMPT_SECONDS) == expected(tile, 11)
+    assert site.pipeline.admission.load(ACME) == (0, 0)
+
+
+def test_canceled_follower_does_not_affect_the_others(site: Site) -> None:
+    canceled = threading.Event()
+    leader = site.share(11)
+    follower = site.start(TOTAL, 11, is_cancelled=canceled.is_set)
+    site.wait_for_followers(1)
+    assert site.pipeline.admission.load(ACME) == (1, 0)
+    canceled.set()
+    assert isinstance(follower.exception(PROMPT_SECONDS), QueryCancelled)
+    site.release.set()
+    assert leader.result(PROMPT_SECONDS) == expected(TOP, 11)
+    assert site.show(11, [LAST]) == []
+
+
+def test_slow_scan_leaves_time_to_run_alone(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flightsql_gateway.pipeline.sharing.stage.TIME_SHARE", 0.002)
+    site.show(10)
+    site.block(is_shared)
+    assert site.start(COUNT, 11).result(PROMPT_SECONDS) == expected(COUNT, 11)
+    assert site.start(TOP, 11).result(PROMPT_SECONDS) == expected(TOP, 11)
+
+
+def test_lost_executor_does_not_fail_the_tiles(site: Site) -> None:
+    def fail(ticket: Ticket) -> None:
+        if is_shared(ticket):
+            raise ExecutorUnavailable("The executor is stopping.")
+
+    site.show(10)
+    site.executor.before = fail
+    assert site.show(11) == [False, True, False, False, False]
+
+
+def test_scan_of_a_replaced_epoch_is_not_read(site: Site) -> None:
+    site.show(10)
+    assert site.show(11, [COUNT, TOP]) == [False, True]
+    site.world.serve("acme", {"flights": (2, [flights()[5:]])}, generation=2)
+    assert site.rows(TOTAL, 11) == [(sum(range(5, 11)),)]

@@ -1,0 +1,211 @@
+"""A tile that shares a scan has the result that it has alone, and that plain DuckDB returns."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import duckdb
+import pytest
+from access_site import ADMIN, PROTOCOLS, AccessSite, access_site
+from executor_builders import TENANT
+from query_results import difference, plain_result, to_result
+from random_queries import QueryWriter, SeededChoices, World, as_loaded, make_world
+
+from accel_dask.errors import QueryError
+from accel_dask.model.access.roles import Grant, Mask
+from accel_dask.model.datasets.rollup import parse_rollup
+from flightsql_gateway.pipeline.requests.options import RESULT_CACHE
+from flightsql_gateway.pipeline.sharing.pages import Pages
+
+pytestmark = pytest.mark.property
+
+PAGES = int(os.environ.get("ACCEL_SHARED_PAGES", "5"))
+ALONE = {RESULT_CACHE: "off"}
+SALES = """
+SELECT TIMESTAMPTZ '2025-03-01 00:00:00+00' + to_minutes(i * 2) AS ts, (i % 7)::INT AS store,
+    ['web', 'app', 'shop', NULL][1 + (hash(i) % 4)::INT] AS channel,
+    ((hash(i, 1) % 9973)::INT * 0.01)::DECIMAL(9, 2) AS price, nullif(i % 5, 0)::INT AS quantity
+FROM range(24000) t(i)
+"""
+STORES = "SELECT i::INT AS store, 'region ' || i % 3 AS region FROM range(6) t(i)"
+JOINED = "sales JOIN stores ON sales.store = stores.store"
+PORTABLE = (
+    "SELECT count(*) AS n FROM sales WHERE {where}",
+    "SELECT sum(price) AS total, max(quantity) AS most FROM sales WHERE {where}",
+    "SELECT avg(quantity) AS mean FROM sales WHERE {where}",
+    "SELECT store, sum(price) AS total FROM sales WHERE {where} GROUP BY 1 ORDER BY 2 DESC LIMIT 3",
+    "SELECT store, count(*) AS n FROM sales WHERE {where} GROUP BY store ORDER BY store",
+)
+TILES = (
+    *PORTABLE,
+    "SELECT sum(price), count(*) AS n, 1 AS n, NULL FROM sales WHERE {where}",
+    "SELECT DISTINCT channel FROM sales WHERE {where} ORDER BY channel DESC NULLS FIRST",
+    "SELECT count(DISTINCT store) AS stores FROM sales WHERE {where}",
+    "SELECT channel FROM sales WHERE {where} GROUP BY ALL ORDER BY sum(price) LIMIT 2 OFFSET 1",
+    "SELECT channel, count(*) FROM sales WHERE {where} GROUP BY 1 HAVING count(*) % 2 ORDER BY ALL",
+    (
+        "SELECT CAST(ts AT TIME ZONE 'America/New_York' AS DATE) AS day, sum(price) AS total "
+        "FROM sales WHERE {where} GROUP BY 1 ORDER BY 1"
+    ),
+    f"SELECT region, sum(price) AS total FROM {JOINED} WHERE {{where}} GROUP BY 1 ORDER BY 1",
+    f"SELECT max(region) AS region, min(price) AS low FROM {JOINED} WHERE {{where}}",
+)
+_numbers = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def engine() -> Iterator[duckdb.DuckDBPyConnection]:
+    with duckdb.connect(config={"threads": 1}) as made:
+        made.execute("SET GLOBAL TimeZone = 'UTC'")
+        made.execute(f"CREATE TABLE sales AS {SALES}; CREATE TABLE stores AS {STORES}")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def world(engine: duckdb.DuckDBPyConnection) -> World:
+    made = make_world(engine, "w", 7)
+    as_loaded(engine, made)
+    return made
+
+
+@pytest.fixture(scope="module")
+def site(
+    tmp_path_factory: pytest.TempPathFactory, engine: duckdb.DuckDBPyConnection, world: World
+) -> Iterator[AccessSite]:
+    hourly = parse_rollup(
+        "hourly: date_trunc('hour', ts), store, channel; sum(price), min(price), avg(quantity), "
+        "max(quantity)"
+    )
+    with access_site(tmp_path_factory.mktemp("sharing")) as made:
+        for name in ("sales", "stores", *map(world.table, ("fact", "more", "dim", "none"))):
+            rows = engine.table(name).to_arrow_table()
+            shards = [rows[:100], rows[100:]] if len(rows) > 100 else [rows]
+            made.serve(name, shards, replicas=2, rollups=(hourly,) if name == "sales" else ())
+        made.switch()
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def _pages_do_not_expire(site: AccessSite) -> None:
+    pages = site.app.pipeline.sharing.pages[TENANT]
+    Pages.__init__(pages, clock=lambda: 0.0)
+
+
+def new_period(more: str = "") -> str:
+    minute = next(_numbers)
+    start = f"2025-03-03 {minute // 60:02}:{minute % 60:02}:00"
+    return f"ts >= '{start}' AND ts < '2025-03-29 07:30:00'{more}"
+
+
+def shared_by(site: AccessSite, count: int) -> list[int]:
+    return [receipt["shared_by"] for receipt in site.connection(ADMIN).receipts(count)][::-1]
+
+
+def show(
+    site: AccessSite, tiles: Sequence[str], where: str, user: str = ADMIN, protocol: str = "flight"
+) -> list[Any]:
+    return [site.result(user, tile.format(where=where), protocol) for tile in tiles]
+
+
+@pytest.mark.parametrize(
+    ("more", "reuse"), [("", "rollup"), (" AND price > 3", "scan"), (" AND price < 0", "scan")]
+)
+def test_known_page_shares_scans(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, more: str, reuse: str
+) -> None:
+    show(site, TILES, new_period(more))
+    assert not any(shared_by(site, len(TILES)))
+    where = new_period(more)
+    results = show(site, TILES, where)
+    receipts = site.connection(ADMIN).receipts(len(TILES))[::-1]
+    assert [one["shared_by"] for one in receipts] == [0, *[10] * 10, 2, 2]
+    assert {one["reuse"] for one in receipts} == {reuse}
+    assert [one["rows"] for one in receipts] == [len(rows) for _, rows in results]
+    for tile, result in zip(TILES, results, strict=True):
+        sql = tile.format(where=where)
+        assert result == site.result(ADMIN, sql, headers=ALONE), sql
+        assert result[1] == list(plain_result(engine, sql).rows), sql
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_restricted_users_share_only_their_own_rows(site: AccessSite, protocol: str) -> None:
+    mask = Mask(column="price", expression="price + CAST(claim('least') AS INTEGER)")
+    columns = ("ts", "store", "price", "quantity")
+    policy = "store >= CAST(claim('least') AS INTEGER)"
+    site.role("clerk", Grant(table="sales", columns=columns, where=policy, masks=(mask,)))
+    users = [ADMIN, *(site.user(f"clerk{n}", "clerk", least=str(n)) for n in (2, 4))]
+    for where in (new_period(), new_period()):
+        results = [show(site, PORTABLE, where, user, protocol) for user in users]
+    assert [*map(bool, shared_by(site, 15))] == [False, True, True, True, True] * 3
+    for user, own in zip(users, results, strict=True):
+        alone = [show(site, [tile], new, user, protocol)[0] for tile, new in _respelled(where)]
+        assert not any(shared_by(site, len(PORTABLE)))
+        assert own == alone
+    assert [len(own[4][1]) for own in results] == [7, 5, 3]
+
+
+def _respelled(where: str) -> Iterator[tuple[str, str]]:
+    """Yield each tile with an equivalent condition that no other statement has."""
+    return ((tile, f"{where} AND store > -{next(_numbers)}") for tile in PORTABLE)
+
+
+def test_parameters_distinguish_pages(site: AccessSite, engine: duckdb.DuckDBPyConnection) -> None:
+    with site.connection(ADMIN, "postgres").cursor() as cursor:
+
+        def rows(tile: str, store: int) -> list[Any]:
+            cursor.execute(tile.format(where="store <> %s AND quantity > %s"), (store, 1))
+            return list(cursor.fetchall())
+
+        for tile in PORTABLE:
+            rows(tile, 0)
+        for tile, store in itertools.product((PORTABLE[0], *PORTABLE[3:], PORTABLE[1]), (1, 2)):
+            sql = tile.format(where=f"store <> {store} AND quantity > 1")
+            assert rows(tile, store) == engine.execute(sql).fetchall()
+    assert shared_by(site, 8) == [0, 0, *[4] * 6]
+
+
+@pytest.mark.parametrize(
+    "tile",
+    [
+        "SELECT store, to_days(store * 9) + to_months(6 - store) AS i {} GROUP BY 1 ORDER BY 2",
+        "SELECT if(store < 3, 'a', 'B') COLLATE NOCASE AS c, count(*) {} GROUP BY 1 ORDER BY 1",
+        "SELECT store, sum(price) / sum(sum(price)) OVER () {} GROUP BY 1 ORDER BY 1",
+        "SELECT store, count(*) AS n {} GROUP BY 1 HAVING n > 9 ORDER BY -n, 1",
+        "SELECT store, unnest([1, 2]) AS n {} GROUP BY 1 ORDER BY ALL",
+        "SELECT store, count(*) {} GROUP BY ROLLUP (store) ORDER BY ALL",
+        "SELECT DISTINCT count(*) > 0 {} GROUP BY store",
+        "SELECT store, count(*) {} GROUP BY 1 ORDER BY 1 LIMIT 50 PERCENT",
+    ],
+)
+def test_other_statements_run_alone(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, tile: str
+) -> None:
+    tiles = [*PORTABLE[:3], tile.format("FROM sales WHERE {where}")]
+    show(site, tiles, new_period())
+    where = new_period()
+    show(site, tiles[:3], where)
+    sql = tiles[3].format(where=where)
+    assert not difference(plain_result(engine, sql), to_result(site.table(ADMIN, sql)), [0])
+    assert [count > 0 for count in shared_by(site, 4)] == [False, True, True, False]
+
+
+def test_random_pages(site: AccessSite, engine: duckdb.DuckDBPyConnection, world: World) -> None:
+    shared = 0
+    for seed in range(PAGES):
+        page = QueryWriter(SeededChoices(seed), world).page(7)
+        for marker, query in itertools.product((f"{seed} < 9998", f"{seed} < 9999"), page):
+            sql = query.sql.replace("{marker}", marker)
+            try:
+                expected = plain_result(engine, query.oracle.replace("{marker}", marker))
+            except duckdb.Error:
+                with pytest.raises(QueryError):
+                    site.table(ADMIN, sql)
+                continue
+            found = to_result(site.table(ADMIN, sql))
+            assert not difference(expected, found, query.order), sql
+        shared += sum(map(bool, shared_by(site, len(page))))
+    print(f"{shared} of {7 * PAGES} tiles shared a scan")
+    assert shared >= 2 * PAGES
