@@ -66,6 +66,7 @@ from flightsql_gateway.pipeline.execution.execute import Execution
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
+from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.flight_sql.endpoint import FlightEndpoint
@@ -171,6 +172,7 @@ class GatewayApp:
                     self._observations.flush,
                     self.routing.may_be_outdated,
                 ),
+                advice=RollupAdvice(self.routing, store),
                 monitor=self._watch,
                 observations=self._observations,
                 tenants=tenants,

@@ -115,6 +115,12 @@ def read_rollup_ledgers(store: StateStore) -> list[RollupLedger]:
     return list(_decoded(store.read(ROLLUP_LEDGERS).items, RollupLedger))
 
 
+def read_rollup_ledger(store: StateStore, dataset: DatasetId) -> RollupLedger | None:
+    """Return the stored ledger of a dataset's automatic rollups, or None if it has none."""
+    item = store.get(rollup_ledger_key(dataset))
+    return next(_decoded([item] if item else [], RollupLedger), None)
+
+
 def write_rollup_ledger(store: StateStore, token: FencingToken, ledger: RollupLedger) -> None:
     """Store a dataset's ledger of automatic rollups. Operators and the next leader read it."""
     put = PutOp(rollup_ledger_key(ledger.dataset_id), zlib.compress(_UNSORTED.encode(ledger)))

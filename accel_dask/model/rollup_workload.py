@@ -139,6 +139,8 @@ class Demand:
     """See `RequirementCount.firsts`. This count decays like `queries`."""
     since_ns: int = 0
     """The time at which a gateway first reported such a query."""
+    is_too_large: bool = False
+    """Whether a rollup with these dimensions would have too many rows. EXPLAIN reports this."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ chooses executors and prints their SQL.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
@@ -29,6 +29,7 @@ from accel_dask.query_planner.filters import Arguments, Filter, conjunct_paramet
 from accel_dask.query_planner.physical import shard_ids
 from accel_dask.query_planner.plan import (
     Assignment,
+    Miss,
     Notes,
     PlanContext,
     QueryPlan,
@@ -158,7 +159,7 @@ class CompiledQuery:
         """
         parsed, filtered = self.names.parsed, arguments.columns()
         pruned, why_pruned = self.scans(routes, arguments, context)
-        chosen, why_not = self._rollups.choose(
+        chosen, misses = self._rollups.choose(
             pruned, arguments.values, filtered, context, compile_lock
         )
         if any(n not in chosen and may_compute(routes[n], own) for n, own in filtered.items()):
@@ -179,13 +180,18 @@ class CompiledQuery:
             fragment = printer.fragment(run, assignment, series, context, compile_lock)
         except RewriteRejected as error:
             plan = self.plan(sql, arguments, routes, replace(context, use_rollups=False))
-            return replace(plan, rollups=(f"none: the rewritten query was rejected: {error}",))
+            miss = Miss(f"the rewritten query was rejected: {error}")
+            return replace(plan, rollups=(f"none: {miss}",), misses=dict.fromkeys(chosen, miss))
 
         def reasons() -> Iterator[str]:
             yield from why_pruned
             yield from (f"rollup {one}" for one in chosen.values())
             yield from (*self._reasons, *assignment.reasons)
             yield from (source.because for source in fragment.inputs)
+
+        def rollups() -> Iterable[str]:
+            why_not = [f"none for {routes[n].dataset_id}: {miss}" for n, miss in misses.items()]
+            return dict.fromkeys([*map(str, chosen.values()), *why_not])
 
         return QueryPlan(
             tenant=context.tenant,
@@ -199,7 +205,9 @@ class CompiledQuery:
             verdict=verdict,
             reasons=Notes(reasons),
             routes=tuple(map(routes.__getitem__, self._first_tables)),
-            rollups=Notes(lambda: dict.fromkeys([*map(str, chosen.values()), *why_not])),
+            rollups=Notes(rollups),
+            rollup_tables=chosen.keys(),
+            misses=misses,
             not_repeatable=self._not_repeatable,
             statement=self._bound,
             filtered=frozenset([(n, name) for n, names in filtered.items() for name in names]),

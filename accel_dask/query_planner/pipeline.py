@@ -186,8 +186,11 @@ def warm_up() -> None:
     parse("WITH a AS (SELECT x FROM t) SELECT count(*) FROM a GROUP BY x", TenantId("a"), Quota())
 
 
-def explain(plan: QueryPlan) -> str:
-    """Return a readable description of the plan, step by step."""
+def explain(plan: QueryPlan, advice: str = "") -> str:
+    """Return a readable description of the plan, step by step.
+
+    `advice` is the result of `why_no_rollup`. It replaces the shorter notes on unused rollups.
+    """
     limits = plan.limits
     lines = [f"tenant {plan.tenant}"]
     lines += [
@@ -196,7 +199,8 @@ def explain(plan: QueryPlan) -> str:
         + (f", {used.cold_shards} of them cold" if used.cold_shards else "")
         for used in plan.datasets
     ]
-    lines += [f"rollup: {note}" for note in plan.rollups]
+    notes = [note for note in plan.rollups if not (advice and note.startswith(("none:", "none ")))]
+    lines += [f"rollup: {note}" for note in (*notes, advice) if note]
     lines += [
         f"bound: {plan.verdict}",
         (

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from sqlglot import exp
@@ -73,6 +73,21 @@ class Notes(Sequence[str]):
 
     def __repr__(self) -> str:
         return repr(tuple(self))
+
+
+class Miss(NamedTuple):
+    """The reason why a table of a statement does not read a rollup."""
+
+    reason: str
+    rollup: str = ""
+    """The name of the rollup, or an empty string if the reason applies to all of them."""
+    closeness: int = 0
+    """How much of the statement the rollup can serve. Only the closest rollup is reported."""
+    remedy: str = ""
+    """What would make the statement read the rollup. It is set only if the rollup matches."""
+
+    def __str__(self) -> str:
+        return f"{self.rollup}: {self.reason}" if self.rollup else self.reason
 
 
 class FragmentKind(StrEnum):
@@ -227,7 +242,11 @@ class QueryPlan:
     parameters: tuple[str, ...] = ()
     """The type of the column that each parameter is compared with, or '' where it is unknown."""
     rollups: Sequence[str] = ()
-    """Notes that say which rollups are used, and why the other declared rollups are not."""
+    """Notes that say which rollups are used, and why other tables read none of theirs."""
+    rollup_tables: Collection[int] = field(default=(), repr=False, compare=False)
+    """The indexes of the tables of `statement` that are read from a rollup."""
+    misses: Mapping[int, Miss] = field(default_factory=dict, repr=False, compare=False)
+    """By its index, why each other table that has rollups reads none of them."""
     not_repeatable: str = ""
     """The reason why two runs on the same data could give different results, or '' if none."""
     statement: Names | None = field(default=None, repr=False, compare=False)

@@ -17,6 +17,7 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
+from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 
 
 class Descriptions:
@@ -26,10 +27,12 @@ class Descriptions:
         self,
         planner: Planner,
         results: ResultCache,
+        advice: RollupAdvice,
         run: Callable[[Query, Callable[[], bool]], QueryResult],
     ) -> None:
         self._planner = planner
         self._results = results
+        self._advice = advice
         self._run = run
 
     def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
@@ -76,7 +79,9 @@ class Descriptions:
             AccelError: In the same cases as `Pipeline.run`.
         """
         quota = self._planner.routing.current().quota_of(query.principal.tenant)
-        local = evaluate_locally(query, quota, self._planner, self._results, is_cancelled)
+        local = evaluate_locally(
+            query, quota, self._planner, self._results, self._advice, is_cancelled
+        )
         if local is not None:
             return local.plan, local.schema
         plan = self.check(query, is_cancelled)

@@ -20,6 +20,7 @@ from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
+from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 
 _EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
 _ANALYZE: Final = re.compile(r"ANALYZE\b", re.IGNORECASE)
@@ -30,6 +31,7 @@ def evaluate_locally(
     quota: Quota,
     planner: Planner,
     results: ResultCache,
+    advice: RollupAdvice,
     is_cancelled: Callable[[], bool],
 ) -> LocalStream | None:
     """Evaluate `query` in the gateway and return the result, or None if that is not possible.
@@ -46,7 +48,7 @@ def evaluate_locally(
     if statement is not None:
         query = structs.replace(query, sql=statement)
         plan = planner.plan(query, is_cancelled=is_cancelled)
-        lines = explanation(query, plan, results).splitlines()
+        lines = explanation(query, plan, results, advice).splitlines()
         plan = replace(plan, not_repeatable="the output of EXPLAIN depends on the caches")
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:
@@ -55,7 +57,7 @@ def evaluate_locally(
     return None if result is None else LocalStream(*result)
 
 
-def explanation(query: Query, plan: QueryPlan, results: ResultCache) -> str:
+def explanation(query: Query, plan: QueryPlan, results: ResultCache, advice: RollupAdvice) -> str:
     """Return the output of EXPLAIN for `query`.
 
     The output has the plan and a `reuse` line. That line predicts how the result would be produced
@@ -74,7 +76,7 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache) -> str:
     else:
         source = "rollup" if any(used.rollup for used in plan.datasets) else "scan"
         reuse = [f"reuse: {source}", f"result cache: {cache}"]
-    tenant, _, passes = explain(plan).partition("\n")
+    tenant, _, passes = explain(plan, advice.sentence(query, plan)).partition("\n")
     return "\n".join([tenant, *reuse, passes])
 
 

@@ -52,6 +52,7 @@ from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.result_cache.versions import result_version
+from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.sharing.stage import SharedScans
 from flightsql_gateway.pipeline.translation.clock import with_clock
@@ -77,6 +78,7 @@ class PipelineParts:
     fallback: Fallback
     catalogs: Catalogs
     system_tables: SystemTables
+    advice: RollupAdvice
     monitor: CancelMonitor
     observations: Observations
     tenants: TenantStates
@@ -133,13 +135,14 @@ class Pipeline:
         self.verifier: Final = Verifier(
             routing, self.results, background, tenants, parts.verify_share
         )
+        self.advice: Final = parts.advice
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
         self.transactions: Final = Transactions(routing)
         self.user_rates: Final = UserRates(tenants)
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
-        self._descriptions = Descriptions(self.planner, self.results, self.run)
+        self._descriptions = Descriptions(self.planner, self.results, self.advice, self.run)
         self._parts = parts
 
     def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:
@@ -315,7 +318,7 @@ class Pipeline:
         """Return the result from the gateway itself, the cache, an executor or a fallback."""
         query = running.query
         rows = evaluate_locally(
-            query, running.quota, self.planner, self.results, running.raise_if_ended
+            query, running.quota, self.planner, self.results, self.advice, running.raise_if_ended
         )
         if rows is not None:
             return running.result(rows)

@@ -114,7 +114,7 @@ def test_rollup_is_added_and_dropped_without_publishes(shop: Shop) -> None:
     explained = shop.session.explain(QUERY)
     assert "rollup: daily of acme.sales (105 rows)" in explained
     assert '"main"."rollup_daily"' in explained
-    assert "rollup: none for acme.sales: daily: id is not a dimension" in (
+    assert "no rollup of acme.sales, because the closest one, daily, does not fit" in (
         shop.session.explain("SELECT count(DISTINCT id) FROM sales")
     )
 

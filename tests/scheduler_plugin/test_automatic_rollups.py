@@ -382,6 +382,8 @@ def test_unsuitable_expression_does_not_block_other_dimensions(cause: MissingCau
         distinct = {user: ROWS} if names and cause is MissingCause.NOT_SMALLER else {}
         site.facts = replace(site.facts, missing=dict.fromkeys(names, cause), distinct=distinct)
     assert site.serving(good)
+    too_large = [one.requirement for one in site.ledger.demands if one.is_too_large]
+    assert too_large == [bad] * (cause is MissingCause.NOT_SMALLER)
     assert sum(user in one.dimensions for one in site.builds) == 1
 
 

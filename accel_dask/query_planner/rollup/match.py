@@ -61,6 +61,8 @@ _CLAUSES: Final = frozenset(
         "distinct", "with_",
     ]
 )  # fmt: skip
+_AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table's named columns"
+_ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (
     exp.Unnest,
     exp.Explode,
@@ -72,6 +74,29 @@ _REFUSED: Final = (
 
 class NoMatch(Exception):
     """Raised if a SELECT cannot use a rollup. The message gives the reason."""
+
+    closeness = 0
+    """See `Miss.closeness`."""
+
+    def __init__(self, reason: str, remedy: str = "rewrite the query to avoid that") -> None:
+        super().__init__(reason)
+        self.remedy = remedy
+
+
+class TooFine(NoMatch):
+    """Raised if a rollup has a time column only at a coarser grain than a SELECT needs."""
+
+    closeness = 1
+
+
+class MissingMeasure(NoMatch):
+    """Raised if a rollup has the dimensions for a SELECT, but cannot compute an aggregate."""
+
+    closeness = 2
+
+    def __init__(self, aggregate: str) -> None:
+        super().__init__(f"{aggregate} is not a measure of the rollup")
+        self.aggregate = aggregate
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,9 +150,9 @@ class RollupMatch:
         self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
-            raise NoMatch("the query has a window function over individual rows")
+            raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
-            raise NoMatch("the query returns individual rows rather than groups")
+            raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
 
     def edits(self, rollup: RollupTable) -> list[Edit]:
         """Return the edits that make the SELECT read `rollup`.
@@ -184,7 +209,7 @@ class RollupMatch:
         if self._has_subqueries:
             for query in (child for node in self._own_nodes() for child in node.iter_expressions()):
                 if isinstance(query, exp.Query) and not self._is_closed(query):
-                    raise NoMatch("a subquery might be correlated")
+                    raise NoMatch("a subquery might be correlated", "write it as a join")
 
     def _is_closed(self, query: exp.Expr) -> bool:
         inner = query.this if isinstance(query, exp.Subquery) else query
@@ -194,7 +219,10 @@ class RollupMatch:
         joins = self._select.args.get("joins") or ()
         preserves_rows = self._bound.bindings.keeps_rows(self._scan.reference.node, self._select)
         if not preserves_rows or any(join.method for join in joins):
-            raise NoMatch("this type of join needs the individual rows")
+            raise NoMatch(
+                "this type of join needs the individual rows",
+                "use an inner join with ON or USING, or put the table before a LEFT JOIN",
+            )
         self._joined = frozenset(
             folded(column.name) for join in joins for column in join.args.get("using") or ()
         )
@@ -203,7 +231,7 @@ class RollupMatch:
         if isinstance(node, _REFUSED):
             raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-            raise NoMatch("the query selects all columns with *")
+            raise NoMatch("the query selects all columns with *", _AGGREGATE)
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
@@ -270,7 +298,7 @@ class RollupMatch:
         if dimension is None:
             raise NoMatch(f"{column.name} is not a dimension of the rollup")
         if dimension.grain and not self.times.allows(column, dimension.grain):
-            raise NoMatch(
+            raise TooFine(
                 f"{column.name} is used at a finer grain than {dimension.grain}, which is the "
                 "grain of the rollup"
             )
@@ -301,7 +329,7 @@ class RollupMatch:
             new = self._counted(arguments[0], suffix, fact)
         if new is None:
             what = self._text.text[slice(*self._span(function))]
-            raise NoMatch(f"{what[:60]} is not a measure of the rollup")
+            raise MissingMeasure(what[:60])
         return Edit(start=start, end=end, replacement=new)
 
     def _over_measures(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:
@@ -392,11 +420,11 @@ class RollupMatch:
             if last and any(
                 not c.table and folded(c.name) == folded(last.name) for c in self._grouped_columns
             ):
-                raise NoMatch(f"{name} is both a column and a field (add an alias with AS)")
+                raise NoMatch(f"{name} is both a column and a field", _ALIAS)
             if name is None:
-                raise NoMatch("the name of a result column is unknown (add an alias with AS)")
+                raise NoMatch("the name of a result column is unknown", _ALIAS)
             if folded(name) in self._scope.aliases:
-                raise NoMatch("two result columns have the same name")
+                raise NoMatch("two result columns have the same name", _ALIAS)
             alias = identifier(name)
             yield Edit(start=end, end=end, replacement=Sql(" AS {}", alias), alias=alias)
 

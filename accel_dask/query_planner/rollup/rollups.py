@@ -10,6 +10,7 @@ import logging
 import math
 from collections.abc import Hashable, Mapping, Sequence, Set
 from itertools import filterfalse, repeat
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -20,7 +21,7 @@ from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.set_orders import order_edits
-from accel_dask.query_planner.plan import PlanContext
+from accel_dask.query_planner.plan import Miss, PlanContext
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.periods import Limit, Period, era
 from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
@@ -36,6 +37,9 @@ from accel_dask.sql.tree import Edit, Values
 logger = logging.getLogger(__name__)
 
 _MAX_EDGES: Final = 8
+_CLOSENESS: Final = attrgetter("closeness")
+_MATCHES: Final = 3
+"""The `Miss.closeness` of a rollup that has the dimensions and measures for a SELECT."""
 
 
 class _Bucketed(NamedTuple):
@@ -80,7 +84,7 @@ class RollupChooser:
         self._names = names
         self._text = SplicedText(names.parsed, numbered_marks(names.parsed))
         self._selects = [own_select(table.node) for table in names.parsed.tables]
-        self._matches = Memo[Hashable, list[_Match | str] | str](2 + 2 * len(self._selects))
+        self._matches = Memo[Hashable, list[_Match | Miss] | Miss](2 + 2 * len(self._selects))
         """For a table and its rollups, the match or the reason for rejecting each rollup."""
 
     def choose(
@@ -90,7 +94,7 @@ class RollupChooser:
         filtered: Mapping[int, Sequence[str]],
         context: PlanContext,
         compile_lock: LockProvider,
-    ) -> tuple[dict[int, Choice], list[str]]:
+    ) -> tuple[dict[int, Choice], dict[int, Miss]]:
         """Return the rollup to read by the index of each scan that has one, and why others do not.
 
         A rollup has one file per shard. It is used only if the files for all required shards are in
@@ -98,7 +102,7 @@ class RollupChooser:
         `filtered` has the columns of each table that separately compiled filters read.
         """
         chosen: dict[int, Choice] = {}
-        notes = []
+        misses: dict[int, Miss] = {}
         for number, (select, scan) in enumerate(zip(self._selects, scans, strict=True)):
             if select is None or not scan.route.rollups or not context.use_rollups:
                 continue
@@ -113,14 +117,14 @@ class RollupChooser:
             columns = filtered.get(number, ())
             best = (
                 matches
-                if isinstance(matches, str)
+                if isinstance(matches, Miss)
                 else _cheapest(scan, rollups, matches, columns, values, context.avoid)
             )
-            if isinstance(best, str):
-                notes.append(f"none for {scan.route.dataset_id}: {best}")
+            if isinstance(best, Miss):
+                misses[number] = best
             else:
                 chosen[number] = best
-        return chosen, notes
+        return chosen, misses
 
     def edits(self, chosen: Mapping[int, Choice]) -> list[Edit]:
         """Return the edits that make the statement read the `chosen` rollups."""
@@ -128,14 +132,14 @@ class RollupChooser:
         orders = order_edits(self._text, self._names, selects)
         return [*(edit for choice in chosen.values() for edit in choice.match.edits), *orders]
 
-    def _match(self, select: exp.Select, scan: Scan) -> list[_Match | str] | str:
+    def _match(self, select: exp.Select, scan: Scan) -> list[_Match | Miss] | Miss:
         try:
             match = RollupMatch(select, scan, self._text, self._names)
             return [
                 self._matched(match, scan, files) for files in scan.route.derive(rollups_of).files
             ]
         except (NoMatch, RecursionError) as reason:
-            return str(reason)
+            return Miss(str(reason))
         except Exception as error:
             # The base rows give the same result, so a bug in matching must not fail the query.
             logger.exception(
@@ -144,14 +148,14 @@ class RollupChooser:
                 without_literals(self._text.text),
                 exc_info=without_text(error),
             )
-            return "matching failed because of an error; see the gateway's log"
+            return Miss("matching failed because of an error; see the gateway's log")
 
-    def _matched(self, match: RollupMatch, scan: Scan, files: RollupFiles) -> _Match | str:
+    def _matched(self, match: RollupMatch, scan: Scan, files: RollupFiles) -> _Match | Miss:
         match.measures.clear()
         try:
             edits = tuple(match.edits(files.table))
         except NoMatch as reason:
-            return str(reason)
+            return Miss(str(reason), files.table.name, reason.closeness)
         columns = [column.name for column in scan.route.columns]
         times = tuple(
             _Bucketed(columns.index(column.name), one, match.times.limits(column.name), not number)
@@ -170,44 +174,45 @@ class RollupChooser:
 def _cheapest(
     scan: Scan,
     rollups: Rollups,
-    matches: Sequence[_Match | str],
+    matches: Sequence[_Match | Miss],
     filtered: Sequence[str],
     values: Values,
     avoid: Set[str],
-) -> Choice | str:
-    """Return the cheapest of the `rollups` of `scan`, or the reasons for rejecting all of them."""
+) -> Choice | Miss:
+    """Return the cheapest of the `rollups` of `scan`, or why the closest one is not read."""
     periods: dict[int, Period] = {}
     best: tuple[float, int, RollupFiles, _Match] | None = None
     reasons, table_rows = list(matches), math.inf if (n := scan.rows) is None else n
     for number, (files, match) in enumerate(zip(rollups.files, matches, strict=True)):
-        if files.table.name in scan.route.disabled_rollups:
-            reasons[number] = "it is disabled, because it gave a wrong result"
-        elif not files.plain_dimensions.issuperset(filtered):
+        name = files.table.name
+        if not files.plain_dimensions.issuperset(filtered):
             missing = next(filterfalse(files.plain_dimensions.__contains__, filtered))
-            reasons[number] = f"{missing} is not a dimension of the rollup"
-        elif isinstance(match, str):
+            reasons[number] = Miss(f"{missing} is not a dimension of the rollup", name)
+        elif isinstance(match, Miss):
             continue
-        elif (
-            not files.loaded.issuperset(scan.shards)
-            or (rows := sum(map(files.counts.__getitem__, scan.shards))) >= table_rows
+        elif name in scan.route.disabled_rollups:
+            reason = "it is disabled for giving a wrong result"
+            reasons[number] = Miss(reason, name, _MATCHES, "drop it, and report the bug")
+        elif not files.loaded.issuperset(scan.shards) or (
+            avoid and not files.is_resident(scan.shards, avoid)
         ):
-            reasons[number] = (
-                "the rollup is not loaded for every shard, or is not smaller than the table"
-            )
-        elif avoid and not files.is_resident(scan.shards, avoid):
-            reasons[number] = "not all of its shards are in memory"
+            remedy = "wait until they are built, or look for a warning in `accel-dask status`"
+            reasons[number] = Miss("not all of its shards are in memory", name, _MATCHES, remedy)
+        elif (rows := sum(map(files.counts.__getitem__, scan.shards))) >= table_rows:
+            remedy = "declare one with fewer dimensions"
+            reasons[number] = Miss("it is not smaller than the table", name, _MATCHES, remedy)
         else:
             for time in match.times:
                 if time.column not in periods:
                     periods[time.column] = Period(scan, time.column, time.limits, values)
             cost = _cost(match, periods, rows, table_rows) if match.times else rows
             if isinstance(cost, str):
-                reasons[number] = cost
+                remedy = "select a period of whole buckets, or declare a rollup with smaller ones"
+                reasons[number] = Miss(cost, name, _MATCHES, remedy)
             elif best is None or cost < best[0]:
                 best = cost, rows, files, match
     if best is None:
-        both = zip(rollups.files, reasons, strict=True)
-        return "; ".join([f"{files.table.name}: {reason}" for files, reason in both])
+        return max([one for one in reasons if isinstance(one, Miss)], key=_CLOSENESS)
     _, rows, files, match = best
     edges = _edges(scan, files, match, periods) if match.times else None
     return Choice(files, match, Scan(scan.reference, files.route, scan.shards, edges), rows)

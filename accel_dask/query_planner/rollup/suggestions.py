@@ -18,6 +18,7 @@ from accel_dask.model.datasets.measures.syntax import Expression
 from accel_dask.model.datasets.rollup import (
     Dimension,
     check_rollups,
+    is_dimension_type,
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
@@ -29,13 +30,13 @@ from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
-from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
+from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.types import BOOLEAN, Kind
+from accel_dask.sql.types import BOOLEAN, Kind, Type
 
 
 class TableRequirement(NamedTuple):
@@ -61,12 +62,17 @@ def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, .
 
 
 def bound_requirements(
-    names: Names, routes: Sequence[DatasetRoute], filtered: Set[tuple[int, str]] = frozenset()
+    names: Names,
+    routes: Sequence[DatasetRoute],
+    filtered: Set[tuple[int, str]] = frozenset(),
+    outcomes: dict[int, RollupRequirement | NoMatch] | None = None,
 ) -> tuple[TableRequirement, ...]:
     """Return the requirements of a bound statement. `routes` has the route of each table.
 
     `filtered` lists further columns that must be dimensions, each with the index of its table.
+    `outcomes` receives the requirement of each table by its index, or the reason why it has none.
     """
+    outcomes = {} if outcomes is None else outcomes
     text = SplicedText(names.parsed, numbered_marks(names.parsed))
     scans = [
         Scan(reference=reference, route=route, shards=())
@@ -89,13 +95,22 @@ def bound_requirements(
             )
             check_rollups(dataset, [rollup])
             requirement = content_of(dataset, rollup, scan.route.columns)
-        except (NoMatch, AccelError, RecursionError):
+        except (NoMatch, AccelError, RecursionError) as error:
+            outcomes[number] = _obstacle(error)
             continue
         periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
-        found.append(
-            TableRequirement(dataset, replace(requirement, periods=periods), own_rows / sum(rows))
-        )
+        outcomes[number] = requirement = replace(requirement, periods=periods)
+        found.append(TableRequirement(dataset, requirement, own_rows / sum(rows)))
     return tuple(found)
+
+
+def _obstacle(error: Exception) -> NoMatch:
+    """Return the reason why no rollup can serve a SELECT whose analysis raised `error`."""
+    if isinstance(error, MissingMeasure):
+        return NoMatch(f"no rollup can store {error.aggregate}", "use another aggregate")
+    if isinstance(error, NoMatch):
+        return error
+    return NoMatch("the query is too complex", "use fewer or shorter expressions")
 
 
 @dataclass
@@ -165,6 +180,13 @@ class _Requirements(RollupMatch):
             self._record_use(name, {""})
         for call in self._calls:
             self._rewritten(call, fact)
+        for column in map(columns.__getitem__, self._uses):
+            if not is_dimension_type(column.type):
+                raise NoMatch(
+                    f"{column.name} has the type {Type.of(column.type).abbreviated}, which cannot "
+                    "be a dimension",
+                    "group and filter by an expression with few values, such as a CASE",
+                )
         dimensions = {
             Dimension(columns[name].name, _coarsest(uses.grains, columns[name].type))
             for name, uses in self._uses.items()

@@ -29,6 +29,7 @@ from accel_dask.model.rollup_workload import (
     MIN_ROWS,
     Chosen,
     Decision,
+    Demand,
     Rejection,
     RollupLedger,
     RollupRequirement,
@@ -164,7 +165,8 @@ def decide(ledger: RollupLedger, facts: Facts) -> RollupLedger:
     if choice.ledger.decisions != ledger.decisions:
         # Sort by savings per byte, because the last rollup is dropped first if memory runs short.
         chosen = tuple(sorted(chosen, key=lambda one: -one.saved_ms / max(1, one.bytes)))
-    return replace(choice.ledger, chosen=chosen, note=note)
+    demands = tuple(map(choice.with_size, choice.ledger.demands))
+    return replace(choice.ledger, chosen=chosen, demands=demands, note=note)
 
 
 class _Choice:
@@ -198,6 +200,12 @@ class _Choice:
         self._plain_arguments = {"*", *(column.name for column in facts.sizes.columns)}
         self._worth: dict[str, float] = {}
         """Maps each rollup's name to its recent or expected savings, whichever is greater."""
+
+    def with_size(self, demand: Demand) -> Demand:
+        """Return `demand` with a current value of `is_too_large`."""
+        sizes, dimensions = self._sizes, demand.requirement.dimensions
+        is_large = bool(sizes.profiles) and sizes.fraction(dimensions) > _MAX_ESTIMATED_FRACTION
+        return demand if demand.is_too_large == is_large else replace(demand, is_too_large=is_large)
 
     def drop_unusable(self) -> None:
         """Drop the rollups that are not allowed, are invalid, or turned out to be unusable.

@@ -121,7 +121,9 @@ def explain(body: bytes, call: FlightCall) -> bytes:
         )
     with call.pipeline.prepared(request, call.is_cancelled) as query:
         plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
-    return json.dumps(explanation(query, plan, call.pipeline.results)).encode()
+    return json.dumps(
+        explanation(query, plan, call.pipeline.results, call.pipeline.advice)
+    ).encode()
 
 
 def read_body(body: bytes) -> dict[str, Any]:

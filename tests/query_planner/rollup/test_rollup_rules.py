@@ -106,8 +106,8 @@ at is used at a finer grain than day | select count(*) from flights where "at" =
 at is used at a finer grain than day | select hour("at"), count(*) from flights group by 1
 at is used at a finer grain than day | select strftime("at", '%H'), count(*) from flights group by 1
 at is used at a finer grain than day | select count(*) from flights where "at" >= carrier::varchar::timestamp
-at is used at a finer grain than week | select date_trunc('month', "at"), avg(fee) from flights group by all
-day is used at a finer grain than month | select year(day), week(day), sum(price) from flights group by all
+avg(fee) is not a measure | select date_trunc('month', "at"), avg(fee) from flights group by all
+sum(price) is not a measure | select year(day), week(day), sum(price) from flights group by all
 window function | select count(*) over () as n, carrier from flights
 window function | select distinct carrier, rank() over (order by carrier) as r from flights
 x is not a dimension | select carrier, max(x) over () as m, count(*) from flights group by carrier, x
@@ -123,7 +123,7 @@ string_agg has additional arguments | select string_agg(name, ',' order by name)
 max has additional arguments | select max(name, 2) from flights
 x is not a dimension | select count(distinct x) from flights
 delay is not a dimension | select sum(price) filter (where delay > 2) as s from flights
-alias with AS | select count(*) filter (where flag IS TRUE) from flights
+name of a result column | select count(*) filter (where flag IS TRUE) from flights
 join | select count(*) from flights full join airlines using (carrier)
 join | select count(*) from flights right join airlines using (carrier)
 join | select count(*) from airlines left join flights using (carrier)

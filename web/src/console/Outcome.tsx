@@ -5,7 +5,8 @@ import { formatAge, formatCount, formatDuration, formatNumber, formatTime } from
 import type { Dataset, Problem, ResultSource } from "../shared/types";
 import { Chart } from "./Chart";
 import { Grid } from "./Grid";
-import { download, type Format, FORMATS, MAX_CHARACTERS, MAX_ROWS, type Result } from "./results";
+import { download, type Format, FORMATS, MAX_CHARACTERS, MAX_ROWS } from "./results";
+import { type Result, whyNoRollup } from "./results";
 import { Choice, Icon, Menu, Placeholder, Spinner, useNow } from "./widgets";
 
 export type Outcome =
@@ -153,13 +154,25 @@ function ResultView(
         </p>
       )}
       {view === "Table" ? <Grid result={result} /> : <Chart result={result} />}
-      <Provenance result={result} />
+      <Provenance client={props.client} sql={props.sql} result={result} />
     </>
   );
 }
 
-function Provenance({ result: { source, datasets } }: { result: Result }) {
+function Provenance({ client, sql, result }: { client: Client; sql: string; result: Result }) {
+  const { source, datasets } = result;
   const now = useNow(30_000);
+  const [advice, setAdvice] = useState("");
+  const explaining = useRef(new AbortController());
+  useEffect(() => () => explaining.current.abort(), []);
+
+  function explain() {
+    whyNoRollup(client, sql, explaining.current.signal).then(
+      (sentence) => setAdvice(sentence || "The query would read a rollup now."),
+      () => setAdvice("The query could not be explained."),
+    );
+  }
+
   if (!source && !datasets.length) return null;
   const [label, tone, meaning] = (source && SOURCES[source.kind]) ?? [];
   const times = datasets.map(({ data_as_of }) => Date.parse(data_as_of ?? ""));
@@ -171,8 +184,13 @@ function Provenance({ result: { source, datasets } }: { result: Result }) {
           <span class={`badge ${tone}`}>{label}</span>
           <span>
             {meaning}
-            {source.reason && `, because ${source.reason}`}.
+            {source.reason && `, because ${source.reason.split("; rollup: ")[0]}`}. {advice}
           </span>
+          {!advice && (source.kind === "scan" || source.kind === "cold") && (
+            <button type="button" class="link" onClick={explain}>
+              Why no rollup?
+            </button>
+          )}
         </p>
       )}
       <p class="versions">

@@ -85,6 +85,13 @@ export async function runStatement(
   return { ...JSON.parse(body), epochs, isTruncated: false };
 }
 
+/** Return the sentence of EXPLAIN on why `sql` reads no rollup, or "" if it has none. */
+export async function whyNoRollup(client: Client, sql: string, signal: AbortSignal) {
+  const { rows } = await client.query({ sql: `EXPLAIN ${sql}` }, signal);
+  const line = rows.map(([text]) => String(text)).find((text) => text.startsWith("rollup: The "));
+  return line?.slice("rollup: ".length) ?? "";
+}
+
 export const FORMATS = [
   { name: "CSV", extension: "csv", accept: "text/csv" },
   { name: "Parquet", extension: "parquet", accept: "application/vnd.apache.parquet" },

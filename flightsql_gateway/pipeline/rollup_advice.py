@@ -1,0 +1,35 @@
+"""Supplies EXPLAIN with what the master has decided about a dataset's rollups."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from accel_dask.errors import StoreError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.heat import read_rollup_ledger
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup.advice import RollupStatus, why_no_rollup
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.routing.cache import RoutingCache
+
+
+class RollupAdvice:
+    """Explains why statements read no rollup. Thread-safe."""
+
+    def __init__(self, routing: RoutingCache, store: StateStore) -> None:
+        self._routing, self._store = routing, store
+
+    def sentence(self, query: Query, plan: QueryPlan) -> str:
+        """Return why `plan` reads no rollup and what would change that, or '' if it reads one."""
+        # The master's decisions reveal which queries other users run.
+        status_of = (lambda _: RollupStatus()) if query.principal.is_restricted else self._status
+        return why_no_rollup(plan, status_of, use_rollups=query.options.use_rollups)
+
+    def _status(self, route: DatasetRoute) -> RollupStatus:
+        view, name, ledger = self._routing.view, route.dataset_id, None
+        if not self._routing.may_be_outdated():  # EXPLAIN must also work without the metastore.
+            with suppress(StoreError):
+                ledger = read_rollup_ledger(self._store, name)
+        record = view.rollups(name, route.epoch)
+        return RollupStatus(view.dataset(name), record.rollups if record else (), ledger)
