@@ -41,6 +41,8 @@ class RollupRequirement:
     the query must read that part from the dataset's rows instead of the rollup. A rollup with
     smaller buckets can therefore make the query faster.
     """
+    row_cost: int = 1
+    """The cost of one rollup row without its bitmaps, relative to one row of the dataset."""
 
     @property
     def formulas(self) -> frozenset[str]:

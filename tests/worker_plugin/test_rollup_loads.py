@@ -199,7 +199,6 @@ def test_a_rollup_that_does_not_add_up_is_rejected(
     [
         ("r: nope; count(*)", "'nope'"),
         ("r: Dya; count(*)", "did you mean 'Day'"),
-        ("r: x; count(*)", "column x .* DOUBLE: floating-point"),
         ("r: tags; count(*)", "column tags .* VARCHAR\\[\\]"),
         ("r: date_trunc('day', s); count(*)", "grains.*: none"),
         ("r: date_trunc('hour', day); count(*)", "grains.*: week, month, quarter, year"),

@@ -25,10 +25,12 @@ from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.measures import expressions
+from accel_dask.model.datasets.measures.bitmaps import parse_bitmap
 from accel_dask.model.datasets.measures.measure import (
     COUNT,
     SKETCH,
     Measure,
+    bitmap_measures,
     parse_aggregate,
     stored_measures,
 )
@@ -143,8 +145,8 @@ class RollupTable:
         keys = [str(number + 1) for number in range(len(self.dimensions))]
         keys += filter(None, (measure.subgroup_sql for measure, _ in self.measures))
         # GROUP BY would merge 0.0 and -0.0, which some functions distinguish.
-        computed = self.computed_sql
-        keys += [f"signbit({computed[c.name]})" for c, _ in self.computed if c.type in FLOATS]
+        dimensions = zip(self.key_sql, self.dimensions, strict=True)
+        keys += [f"signbit({sql})" for sql, (_, column) in dimensions if column.type in FLOATS]
         groups = f"GROUP BY {', '.join(keys)}" if keys else "HAVING count(*) > 0"
         return f"SELECT {items} FROM {source} {groups}"  # noqa: S608 - quoted names
 
@@ -400,7 +402,7 @@ def _computed(
 
 def is_dimension_type(kind: str) -> bool:
     """Return whether a column of the type `kind` can be a dimension."""
-    return kind not in FLOATS and expressions.is_scalar(Type.of(kind))
+    return expressions.is_scalar(Type.of(kind))
 
 
 def is_expression(dimension: str) -> bool:
@@ -423,11 +425,14 @@ def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expr
 
 def _measure(where: str, text: str) -> tuple[Function, Expression | None]:
     try:
-        return parse_aggregate(text)
+        bitmap = parse_bitmap(text)
+        return parse_aggregate(f"min({bitmap[0]})" if bitmap else text)
     except UnsupportedExpression as why:
         raise ConfigError(
             f"{where}: {text!r} is not a measure: {why}. Use count(*), or an aggregate such as "
-            "sum, avg, min, max or stddev of an expression over the dataset's columns."
+            "sum, avg, min, max or stddev of an expression over the dataset's columns. For a "
+            "percentile or a distinct count, make the column a dimension. For a distinct count of "
+            "integers, you can also use bitstring_agg(column, lowest, highest)."
         ) from why
 
 
@@ -436,10 +441,13 @@ def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple
     resolve = partial(_reference, where, by_name)
     function, argument = _measure(where, text)
     try:
-        measures = stored_measures(function, argument and expressions.typed(argument, resolve))
+        argument = argument and expressions.typed(argument, resolve)
+        measures = stored_measures(function, argument)
         # Check that the canonical spelling is also within the parser's limits.
         for measure in measures:
             parse_aggregate(str(measure))
+        if argument and (bitmap := parse_bitmap(text)):
+            measures = bitmap_measures(argument, bitmap[1])
     except UnsupportedExpression as why:
         raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
     return measures
@@ -449,10 +457,6 @@ def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
     if dimension.grain and dimension.grain not in grains_of(column.type):
         grains = ", ".join(grains_of(column.type)) or "none"
         raise _unsupported(where, str(dimension), column, f"the supported grains are: {grains}")
-    if column.type in FLOATS:
-        raise _unsupported(
-            where, str(dimension), column, "floating-point columns cannot be dimensions"
-        )
     if not expressions.is_scalar(Type.of(column.type)):
         raise _unsupported(where, str(dimension), column, "that type cannot be a dimension")
 

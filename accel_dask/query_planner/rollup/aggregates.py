@@ -22,12 +22,14 @@ from accel_dask.model.datasets.measures.expressions import cast, typed
 from accel_dask.model.datasets.measures.measure import (
     COUNT,
     Measure,
+    bitmap_measures,
     measure_of,
     stored_measures,
 )
 from accel_dask.model.datasets.measures.syntax import (
     Expression,
     UnsupportedExpression,
+    is_filtered,
     number,
     pieces_of,
 )
@@ -91,6 +93,9 @@ class Contents(Protocol):
     def stored(self, measure: Measure) -> Column | None:
         """Return the rollup column that stores `measure`, or None if there is none."""
 
+    def bitmap(self, argument: Expression) -> Measure | None:
+        """Return the stored bitmap of the values of `argument`, or None if there is none."""
+
     def is_dimension(self, column: Expression) -> bool:
         """Return whether the dataset column `column` is an untruncated dimension of the rollup."""
 
@@ -120,6 +125,31 @@ class AggregateRewrite:
         results = [self._partial(measure) for measure in stored_measures(function, argument)]
         assert function.rollup is not None
         return Sql(function.rollup.formula, *results, filter=suffix)
+
+    def distinct_count(self, node: Expression, suffix: str) -> str:
+        """Return SQL that computes `count(DISTINCT node)` from a bitmap; see `sql`."""
+        wanted, template, condition = node, "{1}", ""
+        if is_filtered(node) and self._is_fixed(node.operands[0]):
+            wanted, template = node.operands[1], "CASE WHEN {0} THEN {1} END"
+            condition = self._fixed(node.operands[0])
+        is_own = not any(column.table for column in wanted.columns)
+        if not is_own or (bitmap := self.contents.bitmap(wanted)) is None:
+            raise UnsupportedExpression("the rollup has no bitmap of its values")
+        assert bitmap.argument is not None
+        measures = bitmap_measures(bitmap.argument, bitmap.values)
+        self.measures.update(measures)
+        bits, value = (
+            Sql(template, condition, qualified(self.table, self._column(one).name))
+            for one in measures
+        )
+        single = Sql("bitstring_agg(CAST({} AS BIGINT){}){}", value, bitmap.bounds_sql, suffix)
+        template = "coalesce(bit_count({0} | coalesce(bit_or({1}){2}, {0})), 0)"
+        return Sql(template, single, bits, suffix)
+
+    def _column(self, measure: Measure) -> Column:
+        if (column := self.contents.stored(measure)) is None:
+            raise UnsupportedExpression("it is not a measure of the rollup")
+        return column
 
     def _partial(self, measure: Measure) -> str:
         """Return SQL that computes `measure` for one rollup row, cast to the measure's type."""

@@ -13,7 +13,7 @@ from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExp
 from accel_dask.model.names import quoted_text
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
-from accel_dask.sql.calls import plain_arguments
+from accel_dask.sql.calls import distinct_argument, plain_arguments, without_filter
 from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
 
 _ARITHMETIC: Final[dict[type, str]] = {
@@ -46,6 +46,20 @@ def measure_argument(call: exp.Expr, resolve: Resolve) -> Expression | None:
     if isinstance(call, exp.Filter):
         argument = syntax.filtered(argument, _converted(call.expression.this, resolve))
     return argument and typed(syntax.within_limits(argument), lambda column: column)
+
+
+def distinct_values(call: exp.Expr, resolve: Resolve) -> Expression:
+    """Return the typed `x` of `f(DISTINCT x)`, including the condition of its FILTER.
+
+    Raises:
+        UnsupportedExpression: See `measure_argument`.
+    """
+    node = distinct_argument(without_filter(call))
+    assert node is not None
+    argument = _converted(node, resolve)
+    if isinstance(call, exp.Filter):
+        argument = syntax.filtered(argument, _converted(call.expression.this, resolve))
+    return typed(syntax.within_limits(argument), lambda column: column)
 
 
 def row_expression(node: exp.Expr, resolve: Resolve) -> Expression:

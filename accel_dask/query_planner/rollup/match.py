@@ -21,14 +21,16 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.datasets.measures import expressions
+from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, field_of
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
-from accel_dask.query_planner.rollup.arguments import measure_argument
+from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
+from accel_dask.query_planner.rollup.percentiles import SORT_COST, Percentile, percentile_of
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
@@ -66,7 +68,6 @@ _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (
     exp.Unnest,
     exp.Explode,
-    exp.WithinGroup,
     exp.IgnoreNulls,
     exp.RespectNulls,
 )
@@ -114,6 +115,9 @@ class Fact:
     def stored(self, measure: Measure) -> Column | None:
         return self.measures.get(measure)
 
+    def bitmap(self, argument: Expression) -> Measure | None:
+        return next(filter(Measure(BITMAP, argument).__eq__, self.measures), None)
+
     def is_dimension(self, column: Expression) -> bool:
         dimension = self.dimensions.get(folded(column.value))
         return dimension is not None and not dimension.grain
@@ -149,6 +153,8 @@ class RollupMatch:
         self._has_subqueries = len(text.parsed.find_all(exp.Query)) > 1
         self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
+        self.row_cost: Final = SORT_COST if any(map(percentile_of, self._calls)) else 1
+        """The cost of one rollup row without its bitmaps, relative to one row of the table."""
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
@@ -311,6 +317,8 @@ class RollupMatch:
         assert row is not None
         if self._has_subqueries and call.find(exp.Query):
             raise NoMatch("an aggregate contains a subquery")
+        if percentile := percentile_of(call):
+            return self._from_counts(call, percentile, fact)
         arguments, distinct = plain_arguments(call), distinct_argument(function)
         if arguments is None and distinct is None:
             raise NoMatch(f"{row.name} has additional arguments or modifiers")
@@ -339,16 +347,24 @@ class RollupMatch:
         a FILTER clause for the rollup's rows, or is empty.
         """
         rewrite = AggregateRewrite(fact.name, fact)
+        counts_values = row.name == "count" and distinct_argument(without_filter(call))
+
+        def rewritten(argument: Expression | None) -> str:
+            if counts_values and argument:
+                return rewrite.distinct_count(argument, suffix)
+            return rewrite.sql(row, argument, suffix)
+
         try:
             if id(call) not in self._arguments:
-                self._arguments[id(call)] = measure_argument(call, self._measure_column)
+                convert = distinct_values if counts_values else measure_argument
+                self._arguments[id(call)] = convert(call, self._measure_column)
             argument = self._arguments[id(call)]
             try:
-                sql = rewrite.sql(row, argument, suffix)
+                sql = rewritten(argument)
             except UnsupportedExpression:
                 if argument is None or (stored := self.computed.within(argument)) == argument:
                     raise
-                sql = rewrite.sql(row, stored, suffix)
+                sql = rewritten(stored)
         except UnsupportedExpression:
             return None
         if not rewrite.measures and row.ignores_duplicates:
@@ -394,6 +410,27 @@ class RollupMatch:
         value = self._text.cut(*self._span(argument), self.computed.edits())
         counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, rows)
         return Sql(TOTAL_COUNT.formula, counts, filter=suffix)
+
+    def _from_counts(self, call: exp.Expr, percentile: Percentile, fact: Fact) -> Edit:
+        """Return the edit that computes a percentile of dimensions from the stored row counts."""
+        kind, function = self._bound.type_of(percentile.value), without_filter(call)
+        if not percentile.accepts(kind):
+            remedy = "cast its argument to DOUBLE"
+            raise NoMatch(f"the query has a percentile of the type {kind.abbreviated}", remedy)
+        self._check_inside(call, fact)
+        self.measures.add(COUNT)
+        edits, row = self.computed.edits(), ""
+        value = self._text.cut(*self._span(percentile.value), edits)
+        suffix = self._text.cut(self._span(function)[1], self._span(call)[1], edits)
+        if percentile.row is not None:
+            inner = [
+                edit for one in calls_in(percentile.row) if (edit := self._rewritten(one, fact))
+            ]
+            edits = [*inner, *self.computed.edits(outside=inner)]
+            row = self._text.cut(*self._span(percentile.row), edits)
+        start, end = self._span(percentile.whole)
+        sql = percentile.sql(value, kind, qualified(fact.name, COUNT.column.name), suffix, row)
+        return Edit(start=start, end=end, replacement=Sql("({})", sql))
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):

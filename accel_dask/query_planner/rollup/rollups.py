@@ -17,6 +17,7 @@ from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.counted import counted
+from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
@@ -59,6 +60,10 @@ class _Match(NamedTuple):
     columns: tuple[Column, ...]
     """The columns of the rollup that the SELECT can read after the edits."""
     times: tuple[_Bucketed, ...]
+    row_cost: float
+    """See `RollupMatch.row_cost`."""
+    bitmap_cost: float
+    """The additional cost of the bitmaps in one row of the rollup."""
 
 
 class Choice(Struct, frozen=True):
@@ -168,7 +173,10 @@ class RollupChooser:
         read.update(match.computed.columns)
         mentions = self._names.parsed.mentions
         used = tuple(c for c in files.table.columns if c.name in read or mentions(folded(c.name)))
-        return _Match(edits, used or files.table.columns, times)
+        bits = sum(len(measure.values) for measure in match.measures)
+        return _Match(
+            edits, used or files.table.columns, times, match.row_cost, bits / BITS_PER_ROW
+        )
 
 
 def _cheapest(
@@ -205,7 +213,7 @@ def _cheapest(
             for time in match.times:
                 if time.column not in periods:
                     periods[time.column] = Period(scan, time.column, time.limits, values)
-            cost = _cost(match, periods, rows, table_rows) if match.times else rows
+            cost = _cost(match, periods, rows, table_rows)
             if isinstance(cost, str):
                 remedy = "select a period of whole buckets, or declare a rollup with smaller ones"
                 reasons[number] = Miss(cost, name, _MATCHES, remedy)
@@ -247,4 +255,7 @@ def _cost(
         return f"more than {_MAX_EDGES} time buckets are only partly within the query's filters"
     if edges and edge_rows >= table_rows:
         return "all rows are in time buckets that are only partly within the query's time range"
-    return rows * share + edge_rows
+    cost = (rows * share + edge_rows) * match.row_cost + rows * share * match.bitmap_cost
+    if match.row_cost + match.bitmap_cost > 1 and cost > table_rows * share:
+        return "its percentiles or distinct counts would take longer than from the table's rows"
+    return cost

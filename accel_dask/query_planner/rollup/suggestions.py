@@ -13,8 +13,9 @@ from sqlglot import exp
 
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure
-from accel_dask.model.datasets.measures.syntax import Expression
+from accel_dask.model.datasets.measures.bitmaps import values_around
+from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure, bitmap_measures
+from accel_dask.model.datasets.measures.syntax import Expression, is_filtered
 from accel_dask.model.datasets.rollup import (
     Dimension,
     check_rollups,
@@ -26,8 +27,10 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import RollupRequirement, content_of
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.plan import PlanContext
+from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
@@ -99,7 +102,8 @@ def bound_requirements(
             outcomes[number] = _obstacle(error)
             continue
         periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
-        outcomes[number] = requirement = replace(requirement, periods=periods)
+        requirement = replace(requirement, periods=periods, row_cost=match.row_cost)
+        outcomes[number] = requirement
         found.append(TableRequirement(dataset, requirement, own_rows / sum(rows)))
     return tuple(found)
 
@@ -124,6 +128,7 @@ class _Uses:
     """
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
 class _AnyRollup(Fact):
     """A hypothetical rollup that has the best measures and dimensions for a SELECT.
 
@@ -133,7 +138,7 @@ class _AnyRollup(Fact):
     rarely be reused. The time column becomes a dimension instead.
     """
 
-    __slots__ = ()
+    route: DatasetRoute
 
     def stored(self, measure: Measure) -> Column | None:
         if measure.function == SKETCH:  # Unlike other measures, a sketch adds rows to a rollup.
@@ -143,8 +148,25 @@ class _AnyRollup(Fact):
             return None
         return measure.column
 
+    def bitmap(self, argument: Expression) -> Measure | None:
+        node = argument.operands[1] if is_filtered(argument) else argument
+        names = [column.name for column in self.route.columns]
+        if node.operator != "COLUMN" or node.value not in names or _is_spread(self.route):
+            return None
+        bitmap, _ = bitmap_measures(argument)
+        bounds = value_range(self.route, names.index(node.value), range(len(self.route.shards)))
+        values = bounds and values_around(*bounds)
+        return replace(bitmap, values=values) if values else None
+
     def is_dimension(self, column: Expression) -> bool:
         return column.type.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM, Kind.TEXT}
+
+
+def _is_spread(route: DatasetRoute) -> bool:
+    """Return whether queries are distributed, so that they read no bitmaps and no value counts."""
+    shards = {Attachment(route.dataset_id.name, route.epoch, one.shard_id) for one in route.shards}
+    executors = [one for one in route.executors if not one.is_cold]
+    return len(executors) > 1 and not any(shards <= one.attachments for one in executors)
 
 
 def _is_period(node: Expression) -> bool:
@@ -172,9 +194,11 @@ class _Requirements(RollupMatch):
         Raises:
             NoMatch: If the SELECT cannot use any rollup.
         """
+        if self.row_cost > 1 and _is_spread(self._scan.route):
+            raise NoMatch("its percentile needs all shards on one host", "use fewer hosts")
         columns = {folded(column.name): column for column in self._scan.route.columns}
         raw = {name: Dimension(column.name) for name, column in columns.items()}
-        fact = _AnyRollup(self._whole_fact.name, columns, raw)
+        fact = _AnyRollup(self._whole_fact.name, columns, raw, route=self._scan.route)
         self._check_columns(fact)
         for name in self._joined & columns.keys() | set(map(folded, filtered)):
             self._record_use(name, {""})

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bits_of
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
@@ -83,6 +84,8 @@ class _Open(NamedTuple):
     """The cost if the queries read no rollup."""
     now_ms: float
     """The cost with the best available rollup."""
+    row_cost: float
+    """The cost of one row of a rollup, relative to one row of the dataset."""
 
     def cost_ms(self, fraction: float, edge_ms: float) -> float:
         """Return the cost of these queries if they read a rollup.
@@ -90,14 +93,14 @@ class _Open(NamedTuple):
         `fraction` is the rollup's size relative to the dataset. `edge_ms` is the cost, per query,
         of reading the partial time buckets at the start and end of the query's time range.
         """
-        return min(self.full_ms, self.full_ms * fraction + self.queries * edge_ms)
+        return min(self.full_ms, self.full_ms * fraction * self.row_cost + self.queries * edge_ms)
 
     def saved_ms(self, fraction: float, edge_ms: float) -> float:
         """Return the time that a rollup would save, or 0 if the saving is too small to matter.
 
         The arguments are the same as for `cost_ms`.
         """
-        after = self.full_ms * fraction + self.queries * edge_ms
+        after = self.cost_ms(fraction, edge_ms)
         saved = self.now_ms - after
         is_enough = after * _MIN_SPEEDUP <= self.now_ms and saved >= self.queries * _MIN_SAVED_MS
         return saved if is_enough else 0.0
@@ -154,8 +157,13 @@ def propose(
         if is_slow and sizes.fraction(demand.requirement.dimensions) <= limits.fraction:
             pending.append((one, demand))
     pending.sort(key=lambda pair: -pair[0].now_ms)
-    candidates = dict.fromkeys(_dimension_sets([one for one, _ in pending], sizes, limits))
-    proposals = (_filled(dimensions, pending, demands, sizes, limits) for dimensions in candidates)
+    # Bitmaps are large, and their build fails once a key outgrows them, so they are kept apart.
+    proposals = (
+        _filled(dimensions, own, demands, sizes, limits)
+        for has_bitmap in (False, True)
+        for own in [[p for p in pending if bool(bits_of(p[1].requirement.measures)) is has_bitmap]]
+        for dimensions in dict.fromkeys(_dimension_sets([one for one, _ in own], sizes, limits))
+    )
     return max(
         (one for one in proposals if one.helped and one.bytes <= limits.bytes and is_allowed(one)),
         key=lambda one: one.saved_ms / (one.bytes + limits.slot_bytes),
@@ -175,7 +183,8 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
 
 def _unserved(demand: Demand) -> _Open:
     full_ms = demand.queries * max(0.0, demand.scan_ms - CONSTANT_MS)
-    return _Open(demand.requirement, demand.queries, full_ms, full_ms)
+    row_cost = demand.requirement.row_cost + bits_of(demand.requirement.measures) / BITS_PER_ROW
+    return _Open(demand.requirement, demand.queries, full_ms, full_ms, row_cost)
 
 
 def _usable(one: _Open, rollups: Sequence[Available], sizes: Sizes) -> list[tuple[float, int]]:
@@ -203,13 +212,15 @@ def _groups(pending: Iterable[_Open]) -> list[_Open]:
     """Group the queries that differ only in their measures, and return the costliest groups."""
     groups: dict[object, _Open] = {}
     for one in pending:
-        key = one.requirement.dimensions, one.requirement.periods, one.now_ms == one.full_ms
-        known = groups.get(key) or _Open(one.requirement, 0.0, 0.0, 0.0)
+        wanted, is_unserved = one.requirement, one.now_ms == one.full_ms
+        key = wanted.dimensions, wanted.periods, one.row_cost, is_unserved
+        known = groups.get(key) or _Open(wanted, 0.0, 0.0, 0.0, 0.0)
         groups[key] = _Open(
             one.requirement,
             known.queries + one.queries,
             known.full_ms + one.full_ms,
             known.now_ms + one.now_ms,
+            one.row_cost,
         )
     return sorted(groups.values(), key=lambda group: -group.now_ms)[:_MAX_GROUPS]
 
@@ -297,17 +308,18 @@ def _filled(
         requirement, wider = demand.requirement, measures | demand.requirement.measures
         if (
             measures < wider
+            and not bits_of(wider)
             and len(wider) <= room
             and serves_all(dimensions, requirement.dimensions)
         ):
-            size = sizes.bytes(fraction, len(dimensions), len(wider))
+            size = sizes.bytes(fraction, len(dimensions), wider)
             is_similar = sizes.fraction(requirement.dimensions) * _MIN_SPEEDUP >= fraction
             if is_similar or size <= min(limits.spare_bytes, limits.bytes):
                 measures = wider
     return Proposal(
         content=RollupRequirement(dimensions, measures),
         fraction=fraction,
-        bytes=sizes.bytes(fraction, len(dimensions), len(measures)),
+        bytes=sizes.bytes(fraction, len(dimensions), measures),
         saved_ms=saved_ms,
         helped=tuple(helped),
     )

@@ -23,6 +23,7 @@ from typing import Final
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.measures.bitmaps import parse_bitmap
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression
 from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
@@ -449,7 +450,10 @@ class _Choice:
 
     def _is_plain(self, measure: str) -> bool:
         """Return whether `measure` aggregates a column, as opposed to an expression."""
-        return measure.partition("(")[2][:-1].strip('"') in self._plain_arguments
+        argument = (
+            bitmap[0] if (bitmap := parse_bitmap(measure)) else measure.partition("(")[2][:-1]
+        )
+        return argument.strip('"') in self._plain_arguments
 
     def _suspects(self, rollup: Rollup) -> frozenset[str]:
         """Return the measures and dimensions to leave out after the build of `rollup` has failed.

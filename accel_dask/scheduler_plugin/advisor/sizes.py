@@ -14,6 +14,7 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.measures.bitmaps import bits_of, parse_bitmap
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
@@ -26,6 +27,9 @@ _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
 _DIMENSION_BYTES: Final = 2
 _MEASURE_BYTES: Final = 8
+_FEW_VALUES: Final = 16
+_SPARSE_BITS: Final = 100
+"""A bitmap that has this many bits for each value is larger than a row for each value."""
 _MIN_REDUCTION: Final = 5
 """An expression becomes a dimension only if its columns have this many times as many values."""
 
@@ -106,9 +110,16 @@ class Sizes:
     ) -> RollupRequirement:
         """Replace each expression that is not in `kept` with its columns, if they have few values.
 
-        The columns make a rollup hardly larger, and serve more queries.
+        The columns make a rollup hardly larger, and serve more queries. A bitmap is replaced with
+        its columns too, if they have few values or if it would be nearly empty.
         """
-        dimensions = requirement.dimensions
+        dimensions, measures = requirement.dimensions, requirement.measures
+        for measure in measures if bits_of(measures) else ():
+            if bitmap := parse_bitmap(measure):
+                columns = frozenset(map(Dimension, inputs_of(bitmap[0])))
+                few = max(_FEW_VALUES, len(bitmap[1]) / _SPARSE_BITS)
+                if all(math.prod(map(shard.values, columns)) <= few for shard in self.profiles):
+                    dimensions, measures = dimensions | columns, measures - {measure}
         scalars = {c.name for c in self.columns if is_dimension_type(c.type) and not is_time(c)}
         for one in requirement.dimensions - kept:
             if one.expression and (names := inputs_of(one.expression)) <= scalars:
@@ -118,7 +129,7 @@ class Sizes:
                     for shard in self.profiles
                 ):
                     dimensions = dimensions - {one} | columns
-        return replace(requirement, dimensions=dimensions)
+        return replace(requirement, dimensions=dimensions, measures=measures)
 
     def fraction(self, dimensions: frozenset[Dimension]) -> float:
         """Estimate the row count of a rollup with `dimensions`, as a fraction of the dataset's."""
@@ -133,9 +144,10 @@ class Sizes:
             return 0.0
         return self.rows * min(1.0, GRAIN_SECONDS[dimension.grain] / seconds)
 
-    def bytes(self, fraction: float, dimensions: int, measures: int) -> int:
-        """Estimate the size of one copy of a rollup from its row fraction and column counts."""
-        width = _DIMENSION_BYTES * dimensions + _MEASURE_BYTES * measures
+    def bytes(self, fraction: float, dimensions: int, measures: frozenset[str]) -> int:
+        """Estimate the size of one copy of a rollup from its row fraction and its columns."""
+        width = _DIMENSION_BYTES * dimensions + _MEASURE_BYTES * len(measures)
+        width += bits_of(measures) // 8
         return round(fraction * self.rows * width) + _FILE_BYTES * self.shards
 
     def _corrected(self, dimensions: frozenset[Dimension]) -> float:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import duckdb
 
 from accel_dask.errors import ValidationFailed
+from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.measure import SKETCH, Measure
 from accel_dask.model.datasets.rollup import RollupTable
 from accel_dask.model.datasets.snapshot import Column
@@ -35,7 +36,8 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
         raise ValidationFailed(
             f"Rollup {table.name} cannot be built, because a measure or a dimension raises "
             f"{type(error).__name__} for some rows. Both are computed for every row, including "
-            "those that queries filter out. Guard the expression with CASE, or drop the rollup."
+            "those that queries filter out. Guard the expression with CASE, widen the bounds of "
+            f"{BITMAP}, or drop the rollup."
         ) from None
 
 
@@ -96,12 +98,16 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
 
 def _value(measure: Measure) -> str:
     """Return the SQL that computes a measure's overall total from the shard's rows."""
+    if measure.function == BITMAP:
+        return f"bit_count({measure.group_sql})"
     return f"{SKETCH}({measure.argument_sql})" if measure.function == SKETCH else measure.group_sql
 
 
 def _reaggregate(measure: Measure, column: Column) -> str:
     """Return the SQL that combines a measure's per-group values into its overall total."""
     name = quoted(column.name)
+    if measure.function == BITMAP:
+        return f"bit_count(bit_or({name}))"
     if measure.function == "count":
         return f"coalesce(sum({name}), 0)"
     return f"{measure.function}({name})"

@@ -129,6 +129,8 @@ def _items(tree: exp.Expr, column_count: int) -> list[exp.Expr]:
 def _is_exact(call: exp.Expr, bound: Names) -> bool:
     """Return whether the aggregate `call` has the same value for any order of its input rows."""
     row = FUNCTIONS[called(call)]
+    if row.name == "list" and isinstance(order := call.this, exp.Order):
+        return bool(order.expressions[0].this == order.this)  # as for PostgreSQL's percentiles
     if row.name == "sum":
         return bound.type_of(call).is_exact
     return row.ignores_order and not row.rounding_error

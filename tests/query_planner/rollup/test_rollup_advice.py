@@ -46,12 +46,12 @@ def test_the_suggested_command_makes_the_query_read_a_rollup(
     [
         ("select x from events", "individual rows"),
         ("select max(x order by s) from events", "max"),
-        ("select count(*) from events where d > 0.5", "d has the type DOUBLE"),
+        ("select count(*) from events where d is null group by d", "d has the type BLOB"),
         ("select count(*) from events tablesample 5%", "sample"),
     ],
 )
 def test_no_declaration_is_suggested_if_none_would_help(sql: str, named: str) -> None:
-    sentence = advice(sql, d="DOUBLE")
+    sentence = advice(sql, d="BLOB")
     assert named in sentence
     assert "accel-dask" not in sentence
 

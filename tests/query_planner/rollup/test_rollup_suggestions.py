@@ -135,8 +135,7 @@ def test_finer_rollup_covers_coarser_queries() -> None:
 
 def test_unmatchable_and_covered_queries_are_omitted() -> None:
     assert not found_for("select * from flights", "select ts, delay from flights where delay > 5")
-    assert not found_for("select median(delay) from flights where carrier = 'x'")
-    assert not found_for("select delay, count(*) from flights group by 1")
+    assert not found_for("select mode(delay) from flights where carrier = 'x'")
     assert not found_for("select x from elsewhere", "not sql at all")
     known = ("known: carrier, origin; count(*), sum(price)",)
     query = "select carrier, sum(price) from flights group by 1"

@@ -31,6 +31,10 @@ def call_of(name: str, column: str = "n") -> str:
     first = "b" if row.name in {"bool_and", "bool_or", "count_if"} else column
     if row.name == "any_value":
         first = f"CASE WHEN {column} > 0 THEN k END"
+    if row.name.startswith("percentile_"):
+        return f"{name}(0.3) WITHIN GROUP (ORDER BY {first})"
+    if row.name.startswith("quantile_"):
+        return f"{name}({first}, 0.3)"
     return f"{name}({', '.join([first, 'other'][: row.arity])})"
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 
+from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.expressions import (
     cast,
     check_operators,
@@ -28,7 +29,17 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import FUNCTIONS
-from accel_dask.sql.types import BIGINT, BOOLEAN, DOUBLE, FLOAT, FLOATS, INTEGER, Type, sum_type
+from accel_dask.sql.types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    FLOAT,
+    FLOATS,
+    INTEGER,
+    Kind,
+    Type,
+    sum_type,
+)
 
 MEAN: Final = "mean_of_variance"
 """The internal name of the mean that a rollup stores with each variance.
@@ -66,6 +77,8 @@ class Measure:
 
     function: str
     argument: Expression | None = field(default=None, compare=False)
+    values: range = field(default=range(0), compare=False)
+    """The values for which a bitmap has a bit. The range is empty for any other measure."""
     key: str = field(init=False)
 
     def __post_init__(self) -> None:
@@ -73,7 +86,13 @@ class Measure:
 
     def __str__(self) -> str:
         """Return the measure as it is written in a canonical rollup declaration."""
-        return f"{'var_pop' if self.function == MEAN else self.function}({self._argument_text})"
+        function = "var_pop" if self.function == MEAN else self.function
+        return f"{function}({self._argument_text}{self.bounds_sql})"
+
+    @property
+    def bounds_sql(self) -> str:
+        """The further arguments of a bitmap, each after a comma, or an empty string."""
+        return f", {self.values[0]}, {self.values[-1]}" if self.values else ""
 
     @property
     def _argument_text(self) -> str:
@@ -84,6 +103,8 @@ class Measure:
         """The DuckDB type of the stored value. It is defined only for stored measures."""
         if self.argument is None or self.function == "count":
             return BIGINT
+        if self.function == BITMAP:
+            return Type.of("BIT")
         if self.function in {"min", "max", SKETCH}:
             return self.argument.type.plain
         return sum_type(self.argument.type) if self.function == "sum" else DOUBLE
@@ -121,6 +142,8 @@ class Measure:
             rest = f"CAST(hash({value}) >> {_REGISTER_BITS} AS BIGINT)"
             bits = f"({rest} | {2 ** (64 - _REGISTER_BITS)})"
             return f"arg_max({value}, xor({bits}, {bits} - 1))"
+        if self.function == BITMAP:
+            return f"{BITMAP}(CAST({value} AS BIGINT){self.bounds_sql})"
         if self.function != MEAN:
             return f"CAST({self.function}({value}) AS {self.type})"
         # Clamping to min and max makes the mean of equal values exact, so their variance is 0.
@@ -133,6 +156,8 @@ class Measure:
         value = self.argument_sql
         if self.function == "count":
             value = f"({value}) IS NOT NULL" if self.argument else "1"
+        elif self.function == BITMAP:  # See `bitmap_measures`.
+            value = "NULL"
         elif self.function == "var_pop":
             value = f"CASE WHEN ({value}) IS NOT NULL THEN 0 END"
         return f"CAST({value} AS {self.type})"
@@ -190,6 +215,21 @@ def stored_measures(function: Function, argument: Expression | None) -> tuple[Me
             return measures
     what = f"column {argument.value}" if argument.operator == "COLUMN" else "its argument"
     raise UnsupportedExpression(f"{what} has the type {argument.type}: {why}")
+
+
+def bitmap_measures(argument: Expression, values: range = range(0)) -> tuple[Measure, Measure]:
+    """Return the measures for `count(DISTINCT argument)`: a bitmap of `values`, and the minimum.
+
+    A query reads partial time buckets from the dataset's rows, and a bitmap for each of these rows
+    would be too large. Such a row contributes its value as its minimum instead.
+
+    Raises:
+        UnsupportedExpression: If the argument is not an integer that fits in a BIGINT.
+    """
+    kind = argument.type
+    if kind.kind is not Kind.INTEGER or kind.name in {"", "UBIGINT", "HUGEINT", "UHUGEINT"}:
+        raise UnsupportedExpression(f"{BITMAP} is not supported for the type {kind.abbreviated}")
+    return Measure(BITMAP, argument, values), Measure("min", argument)
 
 
 def measure_of(template: str, argument: Expression) -> Measure:

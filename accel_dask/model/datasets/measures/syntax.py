@@ -140,6 +140,11 @@ def filtered(argument: Expression | None, condition: Expression) -> Expression:
     return Expression("CASE", (condition, argument or number("1"), NULL))
 
 
+def is_filtered(node: Expression) -> bool:
+    """Return whether the typed expression `node` has the form `CASE WHEN c THEN x END`."""
+    return node.operator == "CASE" and [one.key for one in node.operands[2:]] == ["NULL"]
+
+
 def number(text: str) -> Expression:
     if not _NUMBER.fullmatch(text):
         raise UnsupportedExpression(f"the number {text} is not supported in that notation")

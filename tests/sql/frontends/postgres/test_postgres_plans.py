@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 
 import pytest
 from olap_world import compile_sql
-from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world
+from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world, world_of
 
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
@@ -53,6 +54,30 @@ def translated(world: SpreadWorld, sql: str) -> str:
 )
 def test_query_uses_rollup(world: SpreadWorld, sql: str) -> None:
     assert plan_query(translated(world, sql), world.context).datasets[0].rollup == "daily"
+
+
+def test_percentiles_and_distinct_counts_use_rollup() -> None:
+    with plain_database() as plain:
+        plain.execute(
+            "CREATE TABLE t AS SELECT (i % 3)::INT AS k, nullif(hash(i) % 23, 0)::INT * 37 AS n, "
+            "(n / 9)::DECIMAL(6, 2) AS price, (i % 777)::INT AS id FROM range(3000) r(i)"
+        )
+        cuts = {"t": [plain.table("t").to_arrow_table()]}
+        rollups = {"t": ("counts: k, n, price; bitstring_agg(id, 0, 999)",)}
+        found = world_of(random.Random(1), plain, cuts, set(), 1, set(), rollups, is_regular=True)
+        for call in [
+            "percentile_cont(0.5) WITHIN GROUP (ORDER BY n)",
+            "percentile_cont(0.95) WITHIN GROUP (ORDER BY price DESC) FILTER (WHERE k > 0)",
+            "percentile_cont(ARRAY[0.25, 0.5]) WITHIN GROUP (ORDER BY n * 1.5)",
+            "percentile_disc(0.5) WITHIN GROUP (ORDER BY price)",
+            "percentile_disc(0.07) WITHIN GROUP (ORDER BY n)",
+            "count(DISTINCT id)",
+        ]:
+            sql = translated(found, f"SELECT k, {call} FROM t GROUP BY 1 ORDER BY 1")
+            plan = found.plan(sql)
+            assert plan.datasets[0].rollup, plan.rollups
+            assert found.run(plan) == found.expected(sql)
+        found.sharded.close()
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,184 @@
+"""Computes exact percentiles from the rows of a rollup, each of which is a value with a count.
+
+The argument of a percentile must depend only on dimensions. The SQL collects the pairs of each
+group in a sorted list, and finds the value in a given row by a binary search over the counts. It
+then interpolates as DuckDB does, so that the results agree to the last bit.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.sql import compose
+from accel_dask.sql.bind.inference import declared_type
+from accel_dask.sql.bind.nodes import has_only, unparenthesized
+from accel_dask.sql.calls import without_filter
+from accel_dask.sql.compose import Sql, listed
+from accel_dask.sql.functions.aggregates import TOTAL_COUNT
+from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.tree import called, parameter_of
+from accel_dask.sql.types import BIGINT, DATE, DOUBLE, TIMESTAMP, TIMESTAMPTZ, Kind, Type
+
+SORT_COST: Final = 8
+"""The cost of one rollup row for a percentile, relative to that of one row of the dataset."""
+_IS_CONTINUOUS: Final = {
+    **dict.fromkeys(["median", "percentile_cont", "quantile_cont"], True),
+    **dict.fromkeys(["percentile_disc", "quantile_disc"], False),
+}
+_MAX_DIGITS: Final = 18
+"""DuckDB interpolates wider decimals by another formula."""
+_MAX_FRACTIONS: Final = 20
+_SEARCH: Final = (
+    "list_transform([struct_pack(l := {}, r := [{}])], lambda a: "
+    "list_transform([list_transform(a['l'], lambda e: e['n'])], lambda n: "
+    "list_transform(a['r'], lambda r: CASE WHEN r > 0 THEN a['l'][1 + list_reduce("
+    "range(CAST(floor(log2(len(n))) AS BIGINT), -1, -1), "
+    "lambda i, k: CASE WHEN list_sum(n[:i + (1 << k)]) < r THEN i + (1 << k) ELSE i END, "
+    "CAST(0 AS BIGINT))]['v'] END))[1])[1]"
+)
+"""Returns the values in the rows `r`. `i` becomes the number of pairs that end before a row."""
+
+
+class Percentile(NamedTuple):
+    """An aggregate call that selects values by their position in sorted order."""
+
+    whole: exp.Expr
+    """The call, or the `list_extract` around it."""
+    value: exp.Expr
+    is_descending: bool
+    is_continuous: bool = False
+    fractions: tuple[str, ...] = ()
+    """The literals of the fractions."""
+    is_list: bool = False
+    row: exp.Expr | None = None
+    """The position, counted from 1, if it is given instead of fractions."""
+
+    def accepts(self, kind: Type) -> bool:
+        """Return whether `sql` reproduces DuckDB's result for values of the type `kind`."""
+        if not self.is_continuous:
+            return bool(kind.is_number and kind.name) or kind in {DATE, TIMESTAMP, TIMESTAMPTZ}
+        if kind.kind is Kind.DECIMAL:
+            return bool(kind.name) and kind.precision <= _MAX_DIGITS
+        return kind == DOUBLE or (
+            kind.kind is Kind.INTEGER and 0 < kind.precision <= _MAX_DIGITS + 1
+        )
+
+    def sql(self, value: str, kind: Type, count: str, suffix: str, row: str) -> str:
+        """Return SQL with the value and type of `whole`.
+
+        `value`, `count` and `row` are the SQL of the value, of the number of its occurrences, and
+        of the field `row`. `suffix` is a FILTER clause or an empty string.
+        """
+        order = "DESC" if self.is_descending else "ASC"
+        template = "list(struct_pack(v := ({0}), n := {1}) ORDER BY ({0}) {2} NULLS LAST){3}"
+        pairs = Sql(template, value, count, order, suffix)
+        if row:  # The list includes NULLs, and a negative position counts from its end.
+            total = Sql(TOTAL_COUNT.formula, count, filter=suffix)
+            row = Sql("CASE WHEN {0} < 0 THEN {1} + {0} + 1 ELSE {0} END", row, total)
+            return Sql("{}[1]", Sql(_SEARCH, pairs, row))
+        counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, count)
+        total = Sql(TOTAL_COUNT.formula, counts, filter=suffix)
+        fractions = map(compose.number, self.fractions)
+        if self.is_continuous:
+            results = [_interpolated(pairs, total, fraction, kind) for fraction in fractions]
+        else:
+            template = "greatest(1, CAST(ceil({} * CAST({} AS DECIMAL(19, 0))) AS BIGINT))"
+            rows = (Sql(template, fraction, total) for fraction in fractions)
+            results = [Sql("{}[1]", Sql(_SEARCH, pairs, one)) for one in rows]
+        if self.is_list:
+            return Sql("CASE WHEN {} > 0 THEN [{}] END", total, listed(results))
+        return results[0]
+
+
+def _interpolated(pairs: str, total: str, fraction: str, kind: Type) -> str:
+    """Return SQL for `quantile_cont`.
+
+    DuckDB's build fuses the multiplication and the addition, which rounds only once. The operators
+    of SQL round twice, but `list_inner_product` is fused in the same way.
+    """
+    at = Sql("(({} - 1) * CAST({} AS DOUBLE))", total, fraction)
+    rows = Sql("CAST(floor({0}) AS BIGINT) + 1, CAST(ceil({0}) AS BIGINT) + 1", at)
+    ends, result = ("p['v'][1]", "p['v'][2]"), kind if kind.kind is Kind.DECIMAL else DOUBLE
+    if kind.kind is Kind.DECIMAL:
+        unscaled = "CAST(CAST(CAST({} AS DECIMAL(38, {})) * {} AS BIGINT) AS DOUBLE)"
+        low, high = (unscaled.format(end, kind.scale, 10**kind.scale) for end in ends)
+        between = f"trunc(list_inner_product([{low}, {high} - {low}], [1, p['d']]))"
+        unit = f"{Decimal(1).scaleb(-kind.scale):f}"
+        between = f"CAST(CAST({between} AS BIGINT) AS DECIMAL(19, 0)) * {unit}"
+    else:
+        low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
+        between = f"list_inner_product([{high}, {low}], [p['d'], 1 - p['d']])"
+    template = (
+        "list_transform([struct_pack(v := {0}, d := {1} - floor({1}))], lambda p: "
+        "CASE WHEN p['d'] = 0 OR {2} IS NULL THEN CAST({2} AS {4}) ELSE CAST({3} AS {4}) END)[1]"
+    )
+    return Sql(template, Sql(_SEARCH, pairs, rows), at, ends[0], between, result)
+
+
+def percentile_of(call: exp.Expr) -> Percentile | None:
+    """Return the aggregate `call` as a percentile, or None if it has no supported form."""
+    function, order = without_filter(call), None
+    if isinstance(function, exp.WithinGroup):
+        function, order = function.this, function.expression
+    name = FUNCTIONS[called(function)].name if called(function) in FUNCTIONS else ""
+    arguments = list(function.iter_expressions())
+    if name == "list" and order is None:
+        return _extracted(call, arguments)
+    if name not in _IS_CONTINUOUS or name.startswith("percentile") != (order is not None):
+        return None
+    is_descending = False
+    if order is not None:
+        if len(order.expressions) != 1:
+            return None
+        arguments.insert(0, order.expressions[0].this)
+        is_descending = bool(order.expressions[0].args.get("desc"))
+    if name == "median":
+        arguments.append(exp.Literal.number("0.5"))
+    if len(arguments) != 2 or isinstance(arguments[0], exp.Distinct | exp.Order):
+        return None
+    value, wanted = arguments
+    is_list, is_continuous = isinstance(wanted, exp.Array), _IS_CONTINUOUS[name]
+    fractions = [_fraction(x, is_continuous) for x in (wanted.expressions if is_list else [wanted])]
+    if not (0 < len(fractions) <= _MAX_FRACTIONS and all(fractions) and value.find(exp.Column)):
+        return None
+    return Percentile(call, value, is_descending, is_continuous, tuple(fractions), is_list)
+
+
+def _fraction(node: exp.Expr, is_continuous: bool) -> str:
+    """Return the digits of a constant from 0 to 1, or an empty string for any other expression."""
+    node = unparenthesized(node)
+    # DuckDB chooses the row of `quantile_disc` by another formula if the fraction is a DOUBLE.
+    if is_continuous and type(node) is exp.Cast and declared_type(node.to) == DOUBLE:
+        node = unparenthesized(node.this)
+    if not isinstance(node, exp.Literal) or node.is_string or parameter_of(node) is not None:
+        return ""
+    digits = node.name.lower()
+    plain = digits.replace("e-", "", 1).replace("e", "", 1) if is_continuous else digits
+    is_number = plain.replace(".", "", 1).isdecimal() and len(digits) < _MAX_DIGITS - 1
+    return digits if is_number and float(digits) <= 1 else ""
+
+
+def _extracted(call: exp.Expr, arguments: list[exp.Expr]) -> Percentile | None:
+    """Recognize `list_extract(array_agg(x ORDER BY x), CAST(row AS BIGINT))`.
+
+    The percentiles of PostgreSQL's dialect are translated to that form.
+    """
+    around = call.parent
+    if around is None or called(around) != "list_extract":
+        return None
+    match list(around.iter_expressions()), arguments:
+        case [first, exp.Cast() as row], [exp.Order(this=value, expressions=[key])] if (
+            first is call
+            and declared_type(row.to) == BIGINT
+            and key.this == value
+            and not key.args.get("nulls_first")
+            and value.find(exp.Column)
+            and not value.find(exp.Placeholder)
+            and not row.find(exp.Window, exp.Query)
+            and has_only(without_filter(call), "this")
+        ):
+            return Percentile(around, value, bool(key.args.get("desc")), row=row)
+    return None
