@@ -81,7 +81,7 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     notices = (notice for notice in epoch.notices if notice not in outdated)
     bare = replace(
         epoch,
-        shards=tuple(replace(shard, stats=()) for shard in shards),
+        shards=tuple(replace(s, stats=(), periods=() if shards[1:] else s.periods) for s in shards),
         contradictions=contradictions,
         notices=(*notices, *contradiction_notices(contradictions)),
     )
@@ -115,7 +115,8 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
     replica = next((one for one in replicas if one.stats), None)
     if replica is None:
         return None
-    return replace(shard, rows=replica.rows, stats=(*replica.stats, *replica.fields))
+    stats = (*replica.stats, *replica.fields)
+    return replace(shard, rows=replica.rows, stats=stats, periods=replica.periods)
 
 
 def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:

@@ -28,7 +28,7 @@ from accel_dask.model.datasets.rollup import (
     rollup_key,
     rollup_table,
 )
-from accel_dask.model.datasets.snapshot import Column, ColumnStats
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable
@@ -38,7 +38,9 @@ from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import Fragment, FragmentKind, Part, PlanContext, QueryPlan
+from accel_dask.readers.measuring import column_values, measure
 from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
+from accel_dask.worker_plugin.loader.calendars import period_bounds
 from accel_dask.worker_plugin.loader.validate import fields_in
 
 ACME = TenantId("acme")
@@ -262,6 +264,7 @@ def world_of(
                     )
                     if is_regular or rng.random() < 0.9
                     else (),
+                    periods=_periods(sharded, shard, columns) if len(parts) == 1 else (),
                 )
             )
             copies = min(hosts, rng.choice([1, 1, 1, 2]))
@@ -355,6 +358,16 @@ def _stats(part: pa.Table, known: Set[str]) -> tuple[ColumnStats, ...]:
             )
         )
     return tuple(found)
+
+
+def _periods(
+    connection: duckdb.DuckDBPyConnection, shard: ShardId, columns: Sequence[Column]
+) -> tuple[PeriodBounds, ...]:
+    """Return the bounds that the loader measures if the shard is a calendar table."""
+    with connection.cursor() as cursor:
+        cursor.execute(f"USE s_{shard}")
+        ((rows, stats, _),) = measure(cursor, "FROM main.data", column_values(columns))
+        return period_bounds(cursor, columns, stats, rows)
 
 
 def field_stats(

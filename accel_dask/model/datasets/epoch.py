@@ -9,7 +9,13 @@ from typing import ClassVar, Final
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.measurements import Contradiction, Watermark
-from accel_dask.model.datasets.snapshot import Column, ColumnStats, IdleDeletes, SnapshotId
+from accel_dask.model.datasets.snapshot import (
+    Column,
+    ColumnStats,
+    IdleDeletes,
+    PeriodBounds,
+    SnapshotId,
+)
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -77,6 +83,8 @@ class ShardSummary:
 
     To save space, statistics may be stored only for the most selective columns.
     """
+    periods: tuple[PeriodBounds, ...] = ()
+    """Finer bounds of some columns, if this is the only shard of a calendar table."""
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
 

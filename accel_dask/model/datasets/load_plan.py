@@ -7,7 +7,13 @@ from typing import Final
 
 from accel_dask.model.datasets.dataset import Rollup, SourceSpec
 from accel_dask.model.datasets.measurements import Contradiction
-from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SnapshotId
+from accel_dask.model.datasets.snapshot import (
+    Column,
+    ColumnStats,
+    DataFile,
+    PeriodBounds,
+    SnapshotId,
+)
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
 SHARD_FORMAT: Final = 3
@@ -147,6 +153,8 @@ class ShardManifest:
     """Exact statistics of every column, measured from the loaded rows."""
     fields: tuple[ColumnStats, ...] = ()
     """Exact statistics of the first few struct fields."""
+    periods: tuple[PeriodBounds, ...] = ()
+    """See `ShardSummary.periods`."""
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
     contradictions: tuple[Contradiction, ...] = ()

@@ -88,6 +88,19 @@ class ColumnStats:
         object.__setattr__(self, "name", sys.intern(str(self.name)))
 
 
+@dataclass(frozen=True, slots=True)
+class PeriodBounds:
+    """The bounds of one column in each period of a calendar table, which has a row for each day.
+
+    Every row belongs to one period. The bounds have the format of `ColumnStats`. They are None
+    if the column has only NULLs in the period.
+    """
+
+    name: str
+    lowers: tuple[str | None, ...]
+    uppers: tuple[str | None, ...]
+
+
 def field_name(column: str, way: Iterable[str]) -> str:
     """Return the name under which the statistics of a struct field are stored.
 

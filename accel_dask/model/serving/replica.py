@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.measurements import Contradiction
-from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.datasets.snapshot import ColumnStats, PeriodBounds
 from accel_dask.model.ids import Path, Revision, ShardId, WorkerId
 
 
@@ -65,6 +65,8 @@ class Replica:
     contradictions: tuple[Contradiction, ...] = ()
     fields: tuple[ColumnStats, ...] = ()
     """The exact statistics of the first few struct fields, copied from the `ShardManifest`."""
+    periods: tuple[PeriodBounds, ...] = ()
+    """See `ShardSummary.periods`."""
     distinct_values: tuple[int, ...] = ()
     """The estimated number of distinct values in each column, or 0 if the number is unknown.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -37,6 +38,22 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
         if len(steps) <= 1:  # nested functions are not stored, as their number is unbounded
             route.derived[column, steps] = bounds
     return bounds
+
+
+def by_period(route: DatasetRoute) -> DatasetRoute:
+    """Return `route` with a shard for each period, if it is a calendar table. Otherwise `route`."""
+    if len(route.shards) != 1 or not (whole := route.shards[0]).periods:
+        return route
+    shards = []
+    for number in range(len(whole.periods[0].lowers)):
+        stats = []
+        for one in whole.periods:
+            lower, upper = one.lowers[number], one.uppers[number]
+            nulls = whole.rows if lower is None else None
+            stats.append(ColumnStats(name=one.name, null_count=nulls, lower=lower, upper=upper))
+        stats += [one for one in whole.stats if all(one.name != own.name for own in whole.periods)]
+        shards.append(replace(whole, stats=tuple(stats), periods=()))
+    return replace(route, shards=tuple(shards))
 
 
 def value_range(

@@ -15,15 +15,12 @@ from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import bounds_of, in_null_row, in_shards
+from accel_dask.query_planner.prune.bounds import bounds_of, by_period, in_null_row, in_shards
 from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
 from accel_dask.query_planner.prune.predicates import (
     ALL_SHARDS,
-    HIGHEST,
-    LOWEST,
     TRUE,
     UNKNOWN,
-    Bound,
     Known,
     Predicate,
     indexes_of,
@@ -55,6 +52,8 @@ class Pruning:
         """Compile the conditions in `bindings`. `tables` lists every reference to a dataset."""
         numbers = {id(node): number for number, node in enumerate(tables)}
         self.links = bindings.links
+        self.joined = {other for own in self.links for link in own for other, _ in link.others}
+        """The instances whose values restrict the join keys of another one."""
         self.instances = [numbers[id(node)] for node in bindings.nodes]
         """The index in `tables` of each use of a dataset. Each reference to a CTE is a use."""
         self.conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
@@ -65,7 +64,7 @@ class Pruning:
         except RecursionError:
             self.conditions = []
         if not bindings.is_complete:
-            self.instances = []
+            self.instances, self.joined = [], set()
 
     def _add(self, found: Filter) -> None:
         columns: dict[int, set[int]] = {}
@@ -111,6 +110,10 @@ def _remaining(
 ) -> dict[int, RemainingShards]:
     statement = conditions[0][0]
     routes = [*map(of_tables.__getitem__, statement.instances)]
+    # A calendar table is pruned period by period, which narrows the range of its join keys.
+    for instance in statement.joined:
+        if len(routes[instance].shards) == 1 and routes[instance].shards[0].periods:
+            routes[instance] = routes[instance].derive(by_period)
     matching = [route.derive(_with_rows) for route in routes]
     columns = [_NO_COLUMNS] * len(routes)
     for pruning, values in conditions:
@@ -130,6 +133,8 @@ def _remaining(
         for link in statement.links[instance]:
             kept &= _joinable(routes[instance], link, routes, matching)
             used |= {link.column}
+        if routes[instance] is not of_tables[table]:
+            kept = int(kept != 0)
         if other := remaining.get(table):  # A CTE must read what any of its references needs.
             kept, used = kept | shard_set(other.shards), used.union(other.columns)
         remaining[table] = RemainingShards(indexes_of(kept), used)
@@ -173,16 +178,15 @@ def _joinable(
 ) -> int:
     """Return the shards of `route` that can satisfy the join condition `link`.
 
-    For example, take the condition `a.x = b.y`. The `matching` shards of `b` give a range of `y`
-    values. A shard of `a` is dropped if all of its `x` values are outside that range.
+    For example, take the condition `a.x = b.y`. Each run of adjacent `matching` shards of `b` gives
+    a range of `y` values. A shard of `a` is dropped if none of its `x` values is in a range.
     """
     if route.columns[link.column].type == "FLOAT":
         return ALL_SHARDS  # FLOAT bounds may be stored with fewer digits than the values
-    lowers: list[Bound] = []
-    uppers: list[Bound] = []
+    own, found = bounds_of(route, link.column), 0
     for instance, column in link.others:
-        bounds, shards = bounds_of(routes[instance], column), indexes_of(matching[instance])
-        lowers += map(bounds.lowers.__getitem__, shards)
-        uppers += map(bounds.uppers.__getitem__, shards)
-    lowest, highest = min(lowers, default=HIGHEST), max(uppers, default=LOWEST)
-    return bounds_of(route, link.column).overlapping(lowest, highest)
+        bounds, shards = bounds_of(routes[instance], column), matching[instance]
+        starts, ends = indexes_of(shards & ~(shards << 1)), indexes_of(~shards & (shards << 1))
+        for run in map(slice, starts, ends):
+            found |= own.overlapping(min(bounds.lowers[run]), max(bounds.uppers[run]))
+    return found

@@ -89,6 +89,7 @@ def ready(new: Replica) -> Change:
             "stats": new.stats,
             "contradictions": new.contradictions,
             "fields": new.fields,
+            "periods": new.periods,
             "distinct_values": new.distinct_values,
             "load_ms": new.load_ms,
             "error_code": "",
@@ -142,6 +143,7 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
         stats=_fitting(manifest.stats),
         contradictions=manifest.contradictions,
         fields=manifest.fields,
+        periods=manifest.periods,
         distinct_values=manifest.distinct_values,
         load_ms=manifest.load_ms,
     )

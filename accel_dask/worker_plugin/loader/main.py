@@ -73,6 +73,7 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
             columns=order.task.columns,
             stats=loaded.stats,
             fields=loaded.fields,
+            periods=loaded.periods,
             distinct_values=loaded.distinct_values,
             contradictions=loaded.contradictions,
             load_ms=round((time.monotonic() - started) * 1000),

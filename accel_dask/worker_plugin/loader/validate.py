@@ -16,10 +16,11 @@ from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, shortened
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
-from accel_dask.model.datasets.snapshot import Column, ColumnStats, field_name
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.sql.types import Type
+from accel_dask.worker_plugin.loader.calendars import period_bounds
 
 _MAX_FIELDS: Final = 32
 """Statistics are computed for at most this many struct fields. The least deeply nested fields are
@@ -36,6 +37,8 @@ class Loaded:
     stats: tuple[ColumnStats, ...]
     fields: tuple[ColumnStats, ...] = ()
     """The statistics of struct fields."""
+    periods: tuple[PeriodBounds, ...] = ()
+    """See `ShardSummary.periods`."""
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
     contradictions: tuple[Contradiction, ...] = ()
@@ -72,6 +75,7 @@ def validate(
         row_checksum=row_checksum(*hashes),
         stats=short[: len(task.columns)],
         fields=short[len(task.columns) :],
+        periods=period_bounds(connection, task.columns, stats, rows),
         distinct_values=distinct_values(connection, task.columns),
         contradictions=tuple(
             find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
