@@ -311,10 +311,12 @@ class GatewaySettings:
     """Maximum number of open subscriptions of one tenant at one gateway. Users who have few
     subscriptions can exceed it by an eighth in total.
     """
-    max_subscription_tiles: int = 64
-    """Maximum number of tiles in one subscription."""
+    max_tiles: int = 64
+    """Maximum number of statements (*tiles*) in one batch or subscription."""
     max_tile_bytes: int = 1024 * 1024
-    """Maximum size, as JSON, of the result of one tile. A tile is one query of a subscription."""
+    """Maximum size of the result of one statement in a batch or subscription. It is measured as
+    JSON over HTTP, and as Arrow data in the Python client.
+    """
     subscription_bytes_per_tenant: int = 128 * 1024 * 1024
     """Maximum memory for the SQL and the results of the queries in one tenant's subscriptions. A
     query that several subscriptions share counts once. Users who have little memory can exceed the

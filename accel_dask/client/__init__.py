@@ -37,10 +37,12 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.frame import DataFrame
     from accel_dask.client.frames.series import Series
     from accel_dask.client.options import Fallback, Options
+    from accel_dask.client.results.batches import BatchResult
     from accel_dask.client.results.provenance import Provenance
     from accel_dask.client.session import Session, connect
 
 __all__ = [
+    "BatchResult",
     "DataFrame",
     "Fallback",
     "Grouper",
@@ -55,6 +57,7 @@ __all__ = [
 # These names are imported on first use, because the command line and the drivers need only the
 # transport and not the frame compiler.
 _MODULES = {
+    "BatchResult": "results.batches",
     "DataFrame": "frames.frame",
     "Fallback": "options",
     "Grouper": "pandas",

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import os
 import threading
 import time
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import fields as dataclass_fields
 from dataclasses import replace
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final, Self
 from weakref import ref
@@ -27,6 +29,7 @@ from accel_dask.client.lowering.nodes import Field, Scan, Text
 from accel_dask.client.lowering.rows import Compiled
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.options import Fallback, Options
+from accel_dask.client.results.batches import BatchResult
 from accel_dask.client.results.materialize import expected_dtype
 from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
 from accel_dask.client.results.running import InterruptibleQuery
@@ -53,6 +56,7 @@ from accel_dask.errors import (
     TextLimit,
     UnknownTable,
     UnsupportedOperation,
+    error_class,
 )
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, is_jwt
 from accel_dask.sql.lexer.tokens import without_terminator
@@ -63,6 +67,8 @@ _URL: Final = "ACCEL_URL"
 _USER: Final = "ACCEL_USER"
 _TOKEN: Final = "ACCEL_TOKEN"  # noqa: S105 - the name of a variable
 _OPTIONS: Final = tuple(option.name for option in dataclass_fields(Options))
+
+Parameters = Sequence[Any] | Mapping[str, Any]
 
 _opened: Final[list[ref[Session]]] = []
 
@@ -298,9 +304,7 @@ class Session:
         self._datasets[name] = dataset_step(frame, self._datasets.get(name))
         return frame
 
-    def sql(
-        self, text: str, parameters: Sequence[Any] | Mapping[str, Any] | None = None
-    ) -> DataFrame:
+    def sql(self, text: str, parameters: Parameters | None = None) -> DataFrame:
         """Return a lazy frame for a query written in DuckDB's SQL dialect.
 
         The gateway checks the query immediately, and runs it when the frame is computed.
@@ -321,10 +325,67 @@ class Session:
             >>> len(session.sql("SELECT * FROM orders WHERE city = $city", {"city": "Oslo"}))
             3
         """
-        text = bind_any_style(without_terminator(text), () if parameters is None else parameters)
-        pins = self._snapshots.current()
+        text, pins = _bound(text, parameters), self._snapshots.current()
         schema = retry_on_overload(lambda _: self._transport.describe(text, pins), self.options)
         return self._frame(Text(text, _fields(schema), sort_by=_sort_by(schema)))
+
+    def batch(
+        self, statements: Mapping[str, str | tuple[str, Parameters]]
+    ) -> Generator[tuple[str, BatchResult]]:
+        """Run several statements on the same epochs, and yield each name and result when ready.
+
+        The statements are sent in one request when the iteration starts. A statement that fails
+        yields a result with an `error`, and the others continue. The session's timeout and
+        `max_rows` apply to each statement. Closing the generator cancels the remaining statements.
+
+        Args:
+            statements: The statements by name. Each is a query, or a pair of a query and its
+                parameters, as for `sql`.
+
+        Raises:
+            AccelError: If the gateway rejects the whole batch, for example because it is too large.
+
+        Examples:
+            >>> results = dict(session.batch({
+            ...     "total": "SELECT sum(amount) AS total FROM orders",
+            ...     "oslo": ("SELECT count(*) AS n FROM orders WHERE city = ?", ["Oslo"]),
+            ... }))
+            >>> results["oslo"].to_pandas()
+               n
+            0  3
+            >>> results["total"].provenance.epochs == results["oslo"].provenance.epochs
+            True
+        """
+        texts = {
+            name: _bound(one, None) if isinstance(one, str) else _bound(*one)
+            for name, one in statements.items()
+        }
+        query = self._start(partial(self._transport.batch, texts), self._snapshots.current())
+        return self._batch_results(query, texts)
+
+    def _batch_results(
+        self, query: InterruptibleQuery, texts: Mapping[str, str]
+    ) -> Generator[tuple[str, BatchResult]]:
+        started = time.perf_counter()
+        with closing(query.batches()) as batches:
+            for row in (row for batch in batches for row in batch.to_pylist()):
+                milliseconds = (time.perf_counter() - started) * 1000
+                yield row["name"], self._batch_result(row, texts[row["name"]], milliseconds)
+
+    def _batch_result(self, row: Mapping[str, Any], sql: str, milliseconds: float) -> BatchResult:
+        receipt = json.loads(row["receipt"])
+        provenance = from_receipt(receipt, sql, rows=receipt.get("rows", 0), ms=milliseconds)
+        try:
+            if row["rows"] is None:
+                raise error_class(receipt["outcome"])(receipt["reason"])
+            _check_rows(provenance.rows, self.options.max_rows)
+            outcome = pa.ipc.open_stream(row["rows"]).read_all()
+            self.last_query = provenance
+        except AccelError as error:
+            outcome = error
+        return BatchResult(
+            outcome, provenance, lambda schema: self._frame(Text(sql, _fields(schema)))._view
+        )
 
     def publish(self, name: str, frame: Any, *, replace: bool = True) -> DataFrame:
         """Upload a local frame as the dataset `name`, and return the dataset once it is served.
@@ -502,16 +563,18 @@ class Session:
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 
     def _start_query(self, compiled: Compiled, pins: Pins | None) -> InterruptibleQuery:
+        lists: dict[str, Any] = {"lists": compiled.lists} if compiled.lists else {}
+        return self._start(partial(self._transport.query, compiled.sql, **lists), pins)
+
+    def _start(self, send: Callable[..., ResultStream], pins: Pins | None) -> InterruptibleQuery:
+        """Prepare the request that `send` makes, with the session's options."""
         name, headers = uuid.uuid4().hex, pin_headers(pins) | self._reuse_headers()
         if self.options.fallback == Fallback.FORBID:
             headers["x-accel-fallback"] = "forbid"
-        lists = {"lists": compiled.lists} if compiled.lists else {}
         canceled = threading.Event()
 
         def start(timeout_ms: int) -> ResultStream:
-            return self._transport.query(
-                compiled.sql, timeout_ms=timeout_ms, headers=headers, name=name, **lists
-            )
+            return send(timeout_ms=timeout_ms, headers=headers, name=name)
 
         def cancel() -> None:
             canceled.set()
@@ -688,6 +751,10 @@ class Session:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _bound(text: str, parameters: Parameters | None) -> str:
+    return bind_any_style(without_terminator(text), () if parameters is None else parameters)
 
 
 def _fields(schema: pa.Schema) -> tuple[Field, ...]:

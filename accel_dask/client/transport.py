@@ -21,6 +21,7 @@ from accel_dask.client.single_sign_on import RENEW_SECONDS, SavedLogin, expiry_o
 from accel_dask.errors import ConfigError, ExecutorUnavailable, Unauthenticated
 from accel_dask.model.access.providers import is_jwt
 from accel_dask.system.interruptible import off_main_thread
+from accel_dask.wire.batches import TICKET_PREFIX
 from accel_dask.wire.flight_client import not_connected
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight, is_unanswered
 from accel_dask.wire.flight_trailers import TrailerReader
@@ -155,7 +156,27 @@ class FlightTransport:
             AccelError: If the gateway rejects the query or the query fails.
         """
         message = _field(1, sql.encode()) + (_field(1000, _one_row(lists)) if lists else b"")
-        ticket = flight.Ticket(_wrapped("CommandStatementQuery", message))
+        return self._start(_wrapped("CommandStatementQuery", message), timeout_ms, headers, name)
+
+    def batch(
+        self,
+        statements: Mapping[str, str],
+        *,
+        timeout_ms: int,
+        headers: Mapping[str, str],
+        name: str,
+    ) -> ResultStream:
+        """Start a batch of named statements, and return its stream; see `accel_dask.wire.batches`.
+
+        `timeout_ms` applies to each statement. `name` identifies the batch for `cancel`.
+        """
+        body = json.dumps(dict(statements), ensure_ascii=False).encode()
+        return self._start(TICKET_PREFIX + body, timeout_ms, headers, name)
+
+    def _start(
+        self, request: bytes, timeout_ms: int, headers: Mapping[str, str], name: str
+    ) -> ResultStream:
+        ticket = flight.Ticket(request)
         limits = {_TIMEOUT: str(timeout_ms), _REQUEST: name, **headers}
         # The gateway enforces the query timeout. The Flight timeout also covers reading the result,
         # which can take much longer.

@@ -131,6 +131,16 @@ class Authenticator:
             )
         return replace(principal_of(user), impersonator=caller.user)
 
+    def current(self, login: Login, known: Principal) -> Principal:
+        """Return the current form of `known`, the principal of a request. Never blocks.
+
+        This method raises the errors of `check`, and of `impersonate` if `known` came from it.
+        """
+        principal = self.check(login)
+        if not known.impersonator:
+            return principal
+        return self.impersonate(replace(login, principal=principal), known.user)
+
     def connection_limit(self, login: Login) -> int | None:
         """Return the user's connection limit, or None if only the tenant's limit applies."""
         provider = self._routing.current().providers.of_user(*login.principal.owner)

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import (
     AccelError,
@@ -28,6 +29,7 @@ from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import CacheBudget, StatementCache
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.admission.kept_slot import KeptSlot
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.admission.user_rates import UserRates
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
@@ -40,7 +42,7 @@ from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
-from flightsql_gateway.pipeline.local import evaluate_locally
+from flightsql_gateway.pipeline.local import evaluate_locally, explained
 from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
@@ -53,7 +55,7 @@ from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.result_cache.versions import result_version
 from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
-from flightsql_gateway.pipeline.running import RunningQuery
+from flightsql_gateway.pipeline.running import Planned, RunningQuery
 from flightsql_gateway.pipeline.sharing.stage import SharedScans
 from flightsql_gateway.pipeline.translation.clock import with_clock
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
@@ -138,6 +140,7 @@ class Pipeline:
         self.advice: Final = parts.advice
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
+        self.monitor: Final = parts.monitor
         self.transactions: Final = Transactions(routing)
         self.user_rates: Final = UserRates(tenants)
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
@@ -145,28 +148,63 @@ class Pipeline:
         self._descriptions = Descriptions(self.planner, self.results, self.advice, self.run)
         self._parts = parts
 
-    def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:
+    def run(
+        self,
+        request: Request[Any] | Query,
+        is_cancelled: Callable[[], bool],
+        kept_slot: KeptSlot | None = None,
+        planned: Planned | None = None,
+    ) -> QueryResult:
         """Run a statement until its first batch is available, and return the result.
 
         The caller must close the result. `request` can also be a query from `translate`. Some
         protocols call `translate` first, because they must describe the result columns before the
         statement runs.
 
+        A batch passes `kept_slot`, which its statements share, and the result of `plan_ahead`.
+
         Raises:
             AccelError: If the statement is rejected or fails. The class says whether to retry.
         """
         query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
         with self._start(query, is_cancelled) as running:
+            running.kept_slot = kept_slot
             if (flavor := flavor_of(query)) is not None:
                 return running.result(self._query_catalog(running, flavor))
-            query = running.continue_with(self.authorize(query, running.raise_if_ended))
+            if planned is not None and planned.table is running.table:
+                query, running.plan = running.continue_with(planned.query), planned.plan
+                running.record.plan_ms = query.translate_ms
+            else:
+                query = running.continue_with(self.authorize(query, running.raise_if_ended))
             try:
                 return self._run_authorized(running)
             except QueryError as error:
                 if query.is_protected and not isinstance(error, DeadlineExceeded):
                     running.release_slot()
+                    if kept_slot is not None:
+                        kept_slot.release()
                     self._check_without_data(query, running.has_ended)
                 raise
+
+    def plan_ahead(self, query: Query, is_cancelled: Callable[[], bool]) -> Planned | None:
+        """Authorize and plan a query that will run later, and find out whether it needs a slot.
+
+        Return None if the query fails or reads no dataset. `run` then reports the error.
+        """
+        started = time.monotonic()
+        try:
+            table = self.routing.current()
+            if flavor_of(query) is not None or explained(query.sql) is not None:
+                return None
+            query = self.authorize(query, is_cancelled)
+            plan = self.planner.plan(query, None, table, is_cancelled=is_cancelled)
+        except AccelError:
+            return None
+        if not plan.datasets or len(plan.parameters) != query.parameter_count:
+            return None
+        milliseconds = query.translate_ms + (time.monotonic() - started) * 1000
+        query = structs.replace(query, translate_ms=milliseconds)
+        return Planned(query, plan, table, needs_slot=not self.results.has(query, plan))
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
         """Translate a request without running it.
@@ -312,7 +350,7 @@ class Pipeline:
             record.finish(error)
             raise
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
-        return RunningQuery(query, table, record, self._parts.monitor, watched, self.compile_locks)
+        return RunningQuery(query, table, record, self.monitor, watched, self.compile_locks)
 
     def _run_authorized(self, running: RunningQuery) -> QueryResult:
         """Return the result from the gateway itself, the cache, an executor or a fallback."""
@@ -328,7 +366,8 @@ class Pipeline:
                 plan = self.planner.plan_before_admission(running)
                 if plan is not None and self._client_has_result(query, plan):
                     return running.unchanged(plan)
-                with self.results.lookup(query, plan, running.scope) as cached:
+                on_wait = running.suspend_kept_slot
+                with self.results.lookup(query, plan, running.scope, on_wait=on_wait) as cached:
                     if (stream := running.cached_result(cached)) is None:
                         stream = running.store(cached, self._compute(running, plan, cached))
             except AccelError as error:
@@ -375,7 +414,8 @@ class Pipeline:
     def _admit(self, running: RunningQuery, on_backlog: Callable[[], None] = lambda: None) -> None:
         """Wait for one of the tenant's slots; see `AdmissionController.admit`."""
         tenant, user = running.query.principal.owner
-        running.slot = self.admission.admit(tenant, running.quota, running.scope, user, on_backlog)
+        admission = running.kept_slot or self.admission
+        running.slot = admission.admit(tenant, running.quota, running.scope, user, on_backlog)
         running.record.queue_ms = running.slot.queue_ms
 
     def _compute(

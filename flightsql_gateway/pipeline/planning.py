@@ -67,6 +67,9 @@ class Planner:
             QueryError, NotResident: If waiting cannot make the query succeed.
         """
         query, record, is_cancelled = running.query, running.record, running.raise_if_ended
+        if running.plan is not None:
+            record.plan = running.plan
+            return running.plan
         try:
             return self.plan(query, record, running.table, is_cancelled=is_cancelled)
         except (QueryCancelled, QueryError):

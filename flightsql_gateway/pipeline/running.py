@@ -5,13 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.system.logs import logged_query
+from flightsql_gateway.pipeline.admission.kept_slot import KeptSlot
 from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.local_stream import UnchangedStream
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
@@ -24,6 +25,16 @@ from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.streams import ReadAheadStream
 
 
+class Planned(NamedTuple):
+    """An authorized query and its plan. Both are valid while `table` is the current table."""
+
+    query: Query
+    plan: QueryPlan
+    table: RoutingTable
+    needs_slot: bool
+    """Whether the result was absent from the result cache."""
+
+
 class RunningQuery:
     """The state that the pipeline's stages share while they run one query.
 
@@ -31,6 +42,11 @@ class RunningQuery:
     when the query ends. A failed query ends when the `with` block exits. A successful query ends
     when its `QueryResult` is closed.
     """
+
+    kept_slot: KeptSlot | None = None
+    """The slot that the query shares with the other statements of its batch."""
+    plan: QueryPlan | None = None
+    """The plan for `table`, if the query was planned before it started."""
 
     def __init__(
         self,
@@ -87,6 +103,11 @@ class RunningQuery:
         slot, self.slot = self.slot, None
         if slot is not None:
             slot.release()
+
+    def suspend_kept_slot(self) -> None:
+        """Release the slot that an earlier statement of the batch has left, if there is one."""
+        if self.kept_slot is not None:
+            self.kept_slot.suspend()
 
     def cached_result(self, lookup: Lookup | Bypass) -> BatchStream | None:
         """Return the cached result from `lookup`, or None on a cache miss.

@@ -15,7 +15,7 @@ from collections.abc import Container, Mapping
 from typing import Final
 
 from accel_dask.errors import EpochRetired
-from accel_dask.model.ids import DatasetId, EpochNumber
+from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.routing.cache import RoutingCache
@@ -113,6 +113,18 @@ class Transactions:
     def begin(self) -> Transaction:
         transaction = Transaction(self._routing, self._lock)
         with self._lock:
+            self._open.add(transaction)
+        return transaction
+
+    def begin_snapshot(self, tenant: TenantId, table: RoutingTable | None = None) -> Transaction:
+        """Begin a transaction that pins all of the tenant's epochs in `table` at once.
+
+        The default is the current routing table.
+        """
+        transaction = Transaction(self._routing, self._lock)
+        with self._lock:
+            routes = (table or self._routing.current()).datasets.of(tenant)
+            transaction.epochs = {key: route.epoch for key, route in routes.items()}
             self._open.add(transaction)
         return transaction
 

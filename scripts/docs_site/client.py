@@ -16,6 +16,7 @@ from docs_site.text import entries, named, paragraph, value
 
 _CLASSES: Final = {
     "Session": code.Session,
+    "BatchResult": code.BatchResult,
     "DataFrame": code.DataFrame,
     "Series": code.Series,
     "Series.str": code.Strings,

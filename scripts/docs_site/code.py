@@ -8,7 +8,7 @@ from accel_dask import errors
 from accel_dask.cli.apply.schema import json_schema
 from accel_dask.cli.dataset.settings import dataset_settings
 from accel_dask.cli.main import app
-from accel_dask.client import DataFrame, Options, Series, Session, connect, pandas
+from accel_dask.client import BatchResult, DataFrame, Options, Series, Session, connect, pandas
 from accel_dask.client.columns.datetimes import DateTimes
 from accel_dask.client.columns.nested import Lists, Structs
 from accel_dask.client.columns.strings import Strings

@@ -26,7 +26,7 @@ from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 pytestmark = [pytest.mark.tools, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).parents[2]
-SUBSCRIPTIONS = "**/v1/subscriptions"
+BATCH = "**/v1/batch"
 READY = "main.current[aria-busy=false]"
 
 
@@ -145,7 +145,7 @@ def test_charts_match_duckdb_under_brushes(site: Site, page: Any) -> None:
     drag(page, "day", 365, 151, 242)
     filters = {"day": "day BETWEEN '2013-06-01' AND '2013-08-31'"}
     check(page, flights, **filters)
-    assert not [url for url in requests if url.endswith("subscriptions")]
+    assert not [url for url in requests if url.endswith("batch")]
     screenshots(page, "brush")
 
     for name, bins, first, last, condition in (
@@ -171,7 +171,7 @@ def test_charts_match_duckdb_under_brushes(site: Site, page: Any) -> None:
 
 
 def test_token_cannot_read_another_airline(site: Site, page: Any) -> None:
-    with page.expect_request(SUBSCRIPTIONS) as sent:
+    with page.expect_request(BATCH) as sent:
         page.goto(site.url)
     token = sent.value.headers["authorization"].removeprefix("Bearer ")
     with client_of(site.backend.gateway_url, token) as client:
@@ -192,8 +192,8 @@ def test_superseded_request_is_canceled(site: Site, page: Any) -> None:
     flights, waiting = site.flights(), []
     page.goto(site.url)
     page.wait_for_selector(READY)
-    page.route(SUBSCRIPTIONS, lambda route: waiting.append(route), times=1)  # noqa: PLW0108
-    with page.expect_request(SUBSCRIPTIONS):
+    page.route(BATCH, lambda route: waiting.append(route), times=1)  # noqa: PLW0108
+    with page.expect_request(BATCH):
         page.locator(".origin").get_by_role("button", name="JFK").click()
     page.wait_for_selector("main.outdated")
     with page.expect_event("requestfailed", lambda request: "JFK" in (request.post_data or "")):
@@ -203,8 +203,8 @@ def test_superseded_request_is_canceled(site: Site, page: Any) -> None:
 
 def test_loading_error_and_empty_states(site: Site, page: Any) -> None:
     waiting: list[Any] = []
-    page.route(SUBSCRIPTIONS, lambda route: waiting.append(route), times=1)  # noqa: PLW0108
-    with page.expect_request(SUBSCRIPTIONS):
+    page.route(BATCH, lambda route: waiting.append(route), times=1)  # noqa: PLW0108
+    with page.expect_request(BATCH):
         page.goto(site.url)
     page.wait_for_selector("main.loading")
     screenshots(page, "loading")
@@ -263,12 +263,12 @@ def test_publish_updates_the_page_after_a_reconnect_and_a_token_expiry(
     site: Site, page: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(backend_module, "TOKEN_SECONDS", 2)
-    page.route(SUBSCRIPTIONS, lambda route: route.abort())
+    page.route(BATCH, lambda route: route.abort())
     page.goto(site.url)
     page.get_by_text("Reconnecting").wait_for()
-    # Only a stream that has delivered results is resumed with their versions.
+    # The subscription sends the versions that the batch has delivered.
     with page.expect_request(lambda r: '"version"' in (r.post_data or ""), timeout=120_000):
-        page.unroute(SUBSCRIPTIONS)
+        page.unroute(BATCH)
     monkeypatch.undo()
 
     before = site.flights()

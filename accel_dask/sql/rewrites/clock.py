@@ -136,20 +136,20 @@ def may_be_column(words: Set[str], columns: Iterable[Column]) -> bool:
 def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
     """Compile the uses of the clock in `parsed`, a result of `parse_fingerprint`.
 
-    `values` has the statement's literals. The statement stays unchanged if it reads no dataset, or
-    if a replacement would rename a result column.
+    `values` has the statement's literals. The statement stays unchanged if a replacement would
+    rename a result column.
     """
     length, parsed = len(parsed.text), parameterized(unshared(parsed))
     calls = [node for node in parsed.nodes if reads_clock(node)]
     names = set(map(called, calls))
-    if not calls or not parsed.tables or names - CLOCK_KINDS.keys() or _has_clock_name(parsed):
+    if not calls or names - CLOCK_KINDS.keys() or _has_clock_name(parsed):
         return ClockTemplate()
     text = SplicedText(parsed, ())
     now, later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
     is_short = length + _CONSTANT_LENGTH * len(calls) <= MAX_LENGTH
     found: dict[tuple[int, int], Evaluator] = {}
     nodes, evaluators = {}, dict[int, Evaluator | None]()
-    is_reusable = True
+    is_reusable = bool(parsed.tables)  # Otherwise there is nothing to prune or cache.
     for index, call in enumerate(calls):
         node, evaluate = _largest_time(call, now, evaluators)
         is_key = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"

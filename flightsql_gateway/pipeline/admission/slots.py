@@ -50,6 +50,8 @@ STALLED_SECONDS: Final = 1.0
 The time is at most half of `queue_wait_ms`, so that the other user's query is not rejected first.
 """
 MAX_REJECTION_DELAY_SECONDS: Final = 2.0
+_KEEP_PARTS: Final = 4
+"""Consecutive queries can keep one slot for `queue_wait_ms / _KEEP_PARTS`."""
 _SHARED_SECONDS: Final = 10.0
 """A tenant counts as shared for this long after queries of different users have arrived."""
 
@@ -62,6 +64,8 @@ class Slot:
     """The query's predicted duration. It is set when the query gets the slot."""
     error: AccelError | None = None
     """The error that aborted the wait, if any."""
+    is_kept = False
+    """Whether a `KeptSlot` owns the slot. `release` then has no effect."""
     wakeups: SimpleQueue[None]
     """Receives an item when a waiting query gets the slot, or when the wait is aborted."""
 
@@ -70,7 +74,7 @@ class Slot:
     ) -> None:
         self.line: Final = line
         self.user: Final = user
-        self.scope: Final = scope
+        self.scope = scope
         """The query's scope, or None for a background query."""
         self.taken_at = time.monotonic()
         self.is_typical = scope is not None
@@ -92,7 +96,8 @@ class Slot:
         return True
 
     def release(self) -> None:
-        self._admission.end(self)
+        if not self.is_kept:
+            self._admission.end(self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +208,28 @@ class AdmissionController:
             free = min(queue.limit_of(line) - line.running, queue.slots - queue.running)
             slot = Slot(self, line, NO_USER, None)
             return slot if free > 1 and self._enter(slot) else None
+
+    def try_admit(
+        self, tenant: TenantId, quota: Quota, scope: CancelScope, user: str
+    ) -> Slot | None:
+        """Return a slot if `admit` would return one without waiting, and otherwise None."""
+        with self._lock:
+            line = self._queue.lines.get(tenant) or self._queue.line(tenant, quota)
+            slot = Slot(self, line, user, scope)
+            return slot if self._enter(slot) else None
+
+    def may_keep(self, slot: Slot) -> bool:
+        """Return whether another query can run in `slot` without a new admission.
+
+        The time is limited, so that waiting queries get their turn before they are rejected. The
+        slot must also be returned if this gateway's share of the tenant's slots has shrunk.
+        """
+        line = slot.line
+        if time.monotonic() - slot.taken_at >= line.quota.queue_wait_ms / 1000 / _KEEP_PARTS:
+            return False
+        with self._lock:
+            needed = line.slots.regular_slots_needed(line.quota.reserve_concurrency)
+            return max(needed, 1) <= self._queue.limit_of(line)
 
     def _enter(self, slot: Slot) -> bool:
         predicted = self._queue.enter(slot.line, slot, slot.user)

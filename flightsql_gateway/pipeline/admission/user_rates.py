@@ -62,26 +62,28 @@ class UserRates:
         provider = table.providers.of_user(principal.tenant, user)
         return provider is None or self._count(provider, user) <= 0
 
-    def admit(self, principal: Principal, table: RoutingTable) -> None:
-        """Count one statement, or raise `ResourceExhausted` if it would exceed the limit."""
+    def admit(self, principal: Principal, table: RoutingTable, count: int = 1) -> None:
+        """Count `count` statements, or raise `ResourceExhausted` if they would exceed the limit."""
         user = principal.impersonator or principal.user
         provider = table.providers.of_user(principal.tenant, user)
-        if provider is not None and (wait := self._count(provider, user)) > 0:
+        if provider is not None and (wait := self._count(provider, user, count)) > 0:
+            rate = provider.statements_per_second * self._factor
+            burst = f", and at most {rate * BURST_SECONDS:.0f} at once" if count > 1 else ""
             raise ResourceExhausted(
-                f"User {user} exceeds the limit of {provider.statements_per_second * self._factor} "
-                f"{self._unit} per second (statements_per_second). Send fewer statements, and "
+                f"User {user} exceeds the limit of {rate} {self._unit} per second"
+                f"{burst} (statements_per_second). Send fewer statements, and "
                 f"retry after {math.ceil(wait * 1000)} ms."
             )
 
-    def _count(self, provider: IdentityProvider, user: str) -> float:
-        """Count a statement if the limit allows it. Otherwise, return how many seconds to wait."""
+    def _count(self, provider: IdentityProvider, user: str, count: int = 1) -> float:
+        """Count statements if the limit allows it. Otherwise, return how many seconds to wait."""
         if not provider.statements_per_second:
             return 0
         users, now = self._used_until[provider.tenant], self._clock()
         with self._lock:
             before = max(users.pop(user, now), now)
-            after = before + 1 / (provider.statements_per_second * self._factor)
-            wait = after - now - BURST_SECONDS
+            after = before + count / (provider.statements_per_second * self._factor)
+            wait = round(after - now - BURST_SECONDS, 6)
             users[user] = before if wait > 0 else after
             if len(users) > MAX_USERS:
                 users.popitem(last=False)

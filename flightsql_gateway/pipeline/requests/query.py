@@ -88,7 +88,10 @@ class Query(Struct, frozen=True, kw_only=True):
     parameters, the session's settings and the routing table.
     """
     now: dt.datetime | None = None
-    """The time that the translator used, if it might have replaced a call such as `NOW()`."""
+    """The time that calls such as `now()` must return, or None if any current time will do.
+
+    It is set in a batch, and if the translator might have replaced such a call.
+    """
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"

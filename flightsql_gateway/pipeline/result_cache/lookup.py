@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -151,10 +151,12 @@ class Lookup:
         engine: str,
         *,
         stored_since: float,
+        on_wait: Callable[[], None],
     ) -> None:
         """Create the lookup. It ignores results that are older than `stored_since`.
 
-        `stored_since` is a monotonic time.
+        `stored_since` is a monotonic time. `on_wait` is called before the query waits for an
+        identical query.
         """
         self._results = results
         self._computations = computations
@@ -163,6 +165,7 @@ class Lookup:
         self._scope = scope
         self._engine = engine
         self._stored_since = stored_since
+        self._on_wait = on_wait
         self._statement: Final[Statement] = statement_of(query)
         self._version: Final = version_of(plan, engine)
         self._computes: list[int] = []
@@ -180,7 +183,10 @@ class Lookup:
                 if len(claimed) == len(keys):
                     return self
                 busy = self._computations.claim(keys[len(claimed) :], claimed)
-                if busy is not None and not self._computations.wait(busy, self._scope):
+                if busy is None:
+                    continue
+                self._on_wait()
+                if not self._computations.wait(busy, self._scope):
                     self._computations.release(claimed, has_failed=True)
                     break
         except BaseException:

@@ -79,11 +79,12 @@ class ResultCache:
         plan: QueryPlan | None,
         scope: CancelScope,
         fallback: FallbackNote | None = None,
+        on_wait: Callable[[], None] = lambda: None,
     ) -> Lookup | Bypass:
         """Return a context manager that looks up the result of `query`; see `Lookup`.
 
-        Entering the context blocks while an identical query is running. `fallback` describes the
-        fallback engine, if `plan` runs on one.
+        Entering the context blocks while an identical query is running, and calls `on_wait` first.
+        `fallback` describes the fallback engine, if `plan` runs on one.
         """
         if plan is None:
             return Bypass("no executor was available when the query arrived")
@@ -96,8 +97,9 @@ class ResultCache:
         is_unconfirmed = self._routing.may_be_outdated()
         since = time.monotonic() - _UNCONFIRMED_SECONDS if is_unconfirmed else -math.inf
         return Lookup(
-            cache.results, cache.computations, query, plan, scope, engine, stored_since=since
-        )
+            cache.results, cache.computations, query, plan, scope, engine,
+            stored_since=since, on_wait=on_wait,
+        )  # fmt: skip
 
     def find(self, query: Query, plan: QueryPlan) -> CachedResult | None:
         """Return the cache entry for `query` and its `plan`, if any. No hit is counted."""

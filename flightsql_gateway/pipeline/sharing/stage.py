@@ -109,6 +109,7 @@ class SharedScans:
             running.mark_untypical()
             running.release_slot()
         if not run.has_ended:
+            running.suspend_kept_slot()
             ended = pages.waiter(run)
             scope.on_end(ended.set)
             try:

@@ -52,7 +52,7 @@ def with_clock(
         raise
     except QueryError:
         return query  # A later stage reports the error.
-    # If the translator has read the clock, the other calls must agree with it at any cost.
+    # If the translator or a batch has read the clock, the calls must agree with it at any cost.
     if not (template.is_reusable or query.now) or (
         template.words and _may_read_column(template, tenant, planner.routing.current())
     ):

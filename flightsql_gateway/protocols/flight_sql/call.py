@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 
 from msgspec import Struct
 
+from accel_dask.config import GatewaySettings
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
@@ -28,6 +29,7 @@ class FlightCall(Struct, frozen=True, kw_only=True):
     table: RoutingTable
     """The routing table at the start of the call. It includes datasets hidden from the caller."""
     pipeline: Pipeline
+    settings: GatewaySettings
     sessions: OpenSessions
     session_id: str
     receipts: Receipts

@@ -15,11 +15,13 @@ from pyarrow import flight
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.model.serving.ticket import purpose_key
+from accel_dask.wire.batches import TICKET_PREFIX
 from flightsql_gateway.observability.query_log.logins import grpc_address
 from flightsql_gateway.pipeline.requests.options import read_options
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.flight_sql import (
     accel_actions,
+    batch,
     handshake,
     ingestion,
     messages,
@@ -168,6 +170,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         # Set the attributes first, because the base class accepts calls once it is constructed.
         self._pipeline = pipeline = parts.pipeline
         self._routing = parts.routing
+        self._settings = parts.settings
         self._authenticator = authenticator = parts.authenticator
         self._receipts = parts.receipts
         self._logins = parts.logins
@@ -285,6 +288,8 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     ) -> flight.FlightDataStream:
         if ticket == _DONE:
             return _no_rows()
+        if ticket.startswith(TICKET_PREFIX):
+            return batch.run(ticket, call, context)
         name, command = messages.unwrap(ticket)
         if name in _METADATA:
             return flight.RecordBatchStream(_METADATA[name].result(command, call))
@@ -375,6 +380,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             principal=session.principal,
             table=table,
             pipeline=self._pipeline,
+            settings=self._settings,
             sessions=self.sessions,
             session_id=session_id,
             receipts=self._receipts,
@@ -391,11 +397,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             keeps_zone=session.keeps_zone(zone),
             uploads=self._uploads,
             caller=Caller(
-                principal=lambda: (
-                    session.principal
-                    if session.principal.impersonator
-                    else self._authenticator.check(session.login)
-                ),
+                principal=lambda: self._authenticator.current(session.login, session.principal),
                 is_cancelled=context.is_cancelled,
                 protocol="flight_sql",
                 peer=grpc_address(peer),

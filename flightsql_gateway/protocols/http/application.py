@@ -18,6 +18,7 @@ from starlette.types import ASGIApp
 from accel_dask import __version__
 from accel_dask.errors import InvalidRequest
 from flightsql_gateway.protocols.base import GatewayParts
+from flightsql_gateway.protocols.http.batch import batch
 from flightsql_gateway.protocols.http.calls import (
     Authenticated,
     Callers,
@@ -64,6 +65,7 @@ class Application:
         share_receipts(parts)
         self.routes: Final[list[BaseRoute]] = [
             self._route("/v1/query", query, "POST", "GET"),
+            self._route("/v1/batch", batch, "POST"),
             self._route("/v1/me", me, "GET"),
             self._route("/v1/datasets", datasets, "GET"),
             self._route("/v1/datasets/{name}", dataset, "GET"),

@@ -78,6 +78,14 @@ class HttpCall:
         """Call a blocking function on another thread, and return its result."""
         return await to_thread.run_sync(function, *arguments, limiter=self.threads)
 
+    def current_principal(self) -> Principal:
+        """Return the principal with its current roles. Any thread may call this method.
+
+        Raises:
+            AuthError: If the token is no longer valid, or no longer allows the header `x-accel-as`.
+        """
+        return self.parts.authenticator.current(self.caller.login, self.principal)
+
     async def body(self) -> bytes:
         """Return the body of the request.
 

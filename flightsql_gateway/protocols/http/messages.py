@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import datetime as dt
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
+
+TileId = Annotated[str, Meta(min_length=1, max_length=100)]
 
 
 class Statement(Struct, frozen=True, forbid_unknown_fields=True):

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final, get_args, get_type_hints
 
 import msgspec
 from anyio import to_thread
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
@@ -25,7 +25,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.system.docstrings import attribute_docstrings
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.requests import limits, options
-from flightsql_gateway.protocols.http import problems
+from flightsql_gateway.protocols.http import batch, problems
 from flightsql_gateway.protocols.http.calls import Authenticated
 from flightsql_gateway.protocols.http.datasets import (
     DatasetColumn,
@@ -136,14 +136,21 @@ def _header(name: str, description: str, **schema: object) -> Json:
 
 
 def _query_headers() -> list[Json]:
-    described, switch = attribute_docstrings(Quota), ["on", "off"]
     return [
         _header("if-none-match", "The ETags of the results that the client already has."),
-        _header(options.EPOCHS, "The epochs to read, as in `flights@12,airlines@3`."),
         _header(options.FALLBACK, "Whether a fallback engine may run.", enum=["allow", "forbid"]),
+        _header(options.REQUEST, "A name for the receipt.", pattern="^[0-9A-Za-z-]{8,64}$"),
+        *_statement_headers(),
+    ]
+
+
+def _statement_headers() -> list[Json]:
+    """Describe the headers that apply to a query, and to each statement of a batch."""
+    described, switch = attribute_docstrings(Quota), ["on", "off"]
+    return [
+        _header(options.EPOCHS, "The epochs to read, as in `flights@12,airlines@3`."),
         _header(options.RESULT_CACHE, "Whether to use the result cache.", enum=switch),
         _header(options.ROLLUPS, "Whether to use rollups and the result cache.", enum=switch),
-        _header(options.REQUEST, "A name for the receipt.", pattern="^[0-9A-Za-z-]{8,64}$"),
         _header("traceparent", "The W3C trace context of the client's span."),
         *(
             _header(
@@ -203,6 +210,9 @@ _DATASET: Final = DatasetInfo("flights", "dataset", (_COLUMN,), "ready", 12, _AS
 _RECEIPT: Final = Receipt(
     query_id="5f0c2a9e7b314d68", tenant="acme", user="ann", sql="SELECT 1", outcome="OK", reason=""
 )
+_LINE: Final = batch.BatchResult(
+    "total", _RECEIPT.query_id, _RESULT.datasets, _RESULT.source, *structs.astuple(_TILE)
+)
 _PUBLISHED: Final = PublishOutcome(
     "flights", None, 13, "4811", is_new=True, data_as_of=_AS_OF, notices=()
 )
@@ -222,6 +232,9 @@ _OPERATIONS: Final = {
         fields=StatementFields,
         examples={"sql": _STATEMENT.sql, "parameters": '["AA"]'},
         statuses=_QUERY_STATUSES,
+    ),
+    "POST /v1/batch": _Operation(
+        "batch", {200: _LINE}, batch.Statements({"total": _STATEMENT}), statuses=(413,)
     ),
     "GET /v1/me": _Operation("getMe", {200: Identity("ann", "acme", ("reader",), is_admin=False)}),
     "GET /v1/datasets": _Operation(
@@ -335,6 +348,9 @@ def _operation(route: Route, operation: _Operation, schemas: Json) -> Json:
             responses[200]["content"].setdefault(form.media_type, {})
         responses[200]["headers"] = headers
         responses[304] = {"description": "The client already has the result.", "headers": headers}
+    elif isinstance(operation.responses[200], batch.BatchResult):
+        parameters += _statement_headers()
+        responses[200]["content"] = _lines(operation.responses[200], schemas)
     if not needs_token:
         return described | {"security": []}
     parameters.append(_header(options.AS_USER, "The user that an administrator acts as."))
@@ -372,6 +388,13 @@ def _events(example: object, schemas: Json) -> Json:
     events = {"update": _schema(type(example), schemas), "error": _schema(Problem, schemas)}
     text = f"event: update\ndata: {msgspec.json.encode(example).decode()}\n\n"
     return {"text/event-stream": {"x-events": events, "example": text}}
+
+
+def _lines(example: object, schemas: Json) -> Json:
+    """Describe the lines of a batch. OpenAPI 3.1 has no keyword for the schema of a line."""
+    line = {"oneOf": [_schema(kind, schemas) for kind in (type(example), batch.BatchFailure)]}
+    text = f"{msgspec.json.encode(example).decode()}\n"
+    return {batch.MEDIA_TYPE: {"x-line": line, "example": text}}
 
 
 def _schema(kind: type, schemas: Json) -> Json:

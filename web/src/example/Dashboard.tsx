@@ -30,8 +30,8 @@ export function Dashboard({ config, carrier }: { config: Config; carrier: string
   const [attempt, setAttempt] = useState(0);
   const airports = useAirports(client, config, loaded !== undefined);
 
-  // One subscription provides all numbers. A new request aborts the previous one, which cancels its
-  // queries and ensures that results never appear out of order.
+  // One batch provides all numbers, and a subscription keeps them current. A new request aborts the
+  // previous one, which cancels its queries and ensures that results never appear out of order.
   const requestFor = (name: Brushable) => JSON.stringify(tilesFor(config.statements, selection, name));
   const request = requestFor(brushed);
   useEffect(() => {

@@ -2,7 +2,7 @@
 //
 // One histogram at a time is *brushed*. Every tile is grouped by that histogram's bins, and is not
 // filtered by its brush. Moving the brush therefore only adds up other rows of the same results.
-import type { Tile, Value } from "../shared/types";
+import type { Statement, Value } from "../shared/types";
 import type { Config } from "./backend";
 import { BRUSHABLE, type Brushable, DIMENSIONS, type Range } from "./dimensions";
 import type { Results } from "./live";
@@ -32,14 +32,14 @@ function filters(selection: Selection): Record<string, Value> {
   return parameters;
 }
 
-/** Return the tiles to subscribe to. They do not depend on the position of the brush in `brushed`. */
+/** Return the tiles to load. They do not depend on the position of the brush in `brushed`. */
 export function tilesFor(statements: Config["statements"], selection: Selection, brushed: Brushable) {
   const others = { ...selection, [brushed]: undefined };
-  const tile = (sql: string, chart: Brushable | Ranked): Tile => ({
+  const tile = (sql: string, chart: Brushable | Ranked): Statement => ({
     sql,
     parameters: { ...filters({ ...others, [chart]: undefined }), brushed, chart },
   });
-  const tiles: Record<string, Tile> = {
+  const tiles: Record<string, Statement> = {
     totals: { sql: statements.totals, parameters: { ...filters(others), brushed } },
   };
   for (const chart of BRUSHABLE) if (chart !== brushed) tiles[chart] = tile(statements.histogram, chart);

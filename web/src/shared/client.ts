@@ -1,6 +1,6 @@
 // A client for the gateway's HTTP API.
 import { createParser, type EventSourceMessage } from "eventsource-parser";
-import type { Dataset, Me, Problem, QueryResult, Statement, Tile, Update } from "./types";
+import type { BatchLine, Dataset, Me, Problem, QueryResult, Statement, Tile, Update } from "./types";
 
 /** A failed request. If there was no complete response, the problem's status is 0. */
 export class ApiError extends Error {
@@ -72,6 +72,17 @@ export class Client {
 
   async query(statement: Statement, signal?: AbortSignal): Promise<QueryResult> {
     return (await this.request("v1/query", { body: statement, signal })).json();
+  }
+
+  /** Run `statements` on the same epochs, and yield each result or error when it is ready. */
+  async *batch(statements: Record<string, Statement>, signal?: AbortSignal): AsyncGenerator<BatchLine> {
+    const options = { body: { statements }, accept: "application/x-ndjson", signal };
+    let rest = "";
+    for await (const text of textOf(await this.request("v1/batch", options))) {
+      const lines = (rest + text).split("\n");
+      rest = lines.pop()!;
+      for (const line of lines) yield JSON.parse(line);
+    }
   }
 
   async me(signal?: AbortSignal): Promise<Me> {

@@ -73,6 +73,9 @@ export interface Dataset {
   rows: number | null;
 }
 
+/** The result or the error of one statement of a batch. */
+export type BatchLine = { id: string } & ((QueryResult & { query_id: string; version: string }) | { error: Problem });
+
 export interface Tile extends Statement {
   /** The version of the tile's result that the client already has. */
   version?: string;

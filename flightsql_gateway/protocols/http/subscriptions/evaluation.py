@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
-import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
-from msgspec import structs
 
 from accel_dask.errors import (
-    ByteLimit,
     EpochRetired,
     LimitExceeded,
     PermissionDenied,
@@ -24,34 +20,23 @@ from accel_dask.errors import (
 )
 from accel_dask.model.principal import Principal
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.batch import tile_query
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.base import GatewayParts
-from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows
 from flightsql_gateway.protocols.http.formats.parameters import request_of
 from flightsql_gateway.protocols.http.messages import DatasetVersion, Statement
 from flightsql_gateway.protocols.http.problems import problem_of
 from flightsql_gateway.protocols.http.provenance import provenance_of
 from flightsql_gateway.protocols.http.subscriptions.messages import TileFailure
 from flightsql_gateway.protocols.http.subscriptions.snapshots import Snapshot, Versions
+from flightsql_gateway.protocols.http.tiles import Content, content_of, digest
 from flightsql_gateway.routing.transactions import Transaction
 
-_ORDER: Final = re.compile(r"\border\b", re.IGNORECASE)
-_SLICE_ROWS: Final = 2048
-"""The size limit is checked each time this many rows have been encoded."""
 _FIRST_RETRY_SECONDS: Final = 0.05
 _LAST_RETRY_SECONDS: Final = 10.0
-
-
-@dataclass(frozen=True, eq=False)
-class Content:
-    """A `TileResult` or a `TileFailure`, as one line of JSON."""
-
-    json: bytes
-    version: str
-    rows: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,7 +113,7 @@ class Evaluation:
         # The message of a transient error can differ in each attempt.
         identity = problem.code if failures else f"{problem.code} {problem.detail}"
         return Outcome(
-            content=Content(msgspec.json.encode(TileFailure(problem)), _digest(identity.encode())),
+            content=Content(msgspec.json.encode(TileFailure(problem)), digest(identity.encode())),
             definitions=self.snapshot.definitions,
             reads=self.snapshot.versions,
             expires_at=time.monotonic() + seconds,
@@ -149,13 +134,7 @@ class Evaluation:
         options = replace(self.options, known_versions=frozenset([known] if known else []))
         with pipeline.recording_errors(self.principal, "duckdb", statement.sql):
             request = request_of(statement, self.principal, options)
-            request = structs.replace(request, transaction=self.transaction)
-            query, _ = pipeline.translate(request, self.is_cancelled)
-            if query.options.pins:
-                raise UnsupportedQuery(
-                    "A tile cannot use AS OF, because all tiles of a subscription read the current "
-                    "epochs. Send this query to /v1/query instead."
-                )
+            query = tile_query(pipeline, request, self.transaction, self.is_cancelled)
             # System tables depend on the user's name, so their rows must never be shared.
             if flavor_of(query) is not None:
                 raise UnsupportedQuery(
@@ -177,7 +156,7 @@ class Evaluation:
             result.read()
             content = previous.content
         else:
-            content = _content(result, parts.settings.max_tile_bytes)
+            content = content_of(result, parts.settings.max_tile_bytes)
         if previous is not None and previous.content.version == content.version:
             content = previous.content
         query = result.record.query
@@ -193,32 +172,3 @@ class Evaluation:
             receipt=result.record.receipt(),
             text=query.text,
         )
-
-
-def _content(result: QueryResult, limit: int) -> Content:
-    """Read and encode `result`, or raise `ByteLimit` if its rows exceed `limit` bytes."""
-    pieces, size, count = [], 0, 0
-    for batch in result.batches():
-        count += batch.num_rows
-        for start in range(0, batch.num_rows, _SLICE_ROWS):
-            pieces.append(encode_rows(batch.slice(start, _SLICE_ROWS)))
-            if (size := size + len(pieces[-1])) > limit:
-                raise ByteLimit(
-                    f"The rows of the tile exceed the limit of {limit:,} bytes. Select fewer rows, "
-                    "or raise gateway.max_tile_bytes."
-                )
-    columns, rows = msgspec.json.encode(columns_of(result.schema)), b"[%s]" % b",".join(pieces)
-    compared = rows
-    if not _ORDER.search(result.record.query.sql):
-        # Without ORDER BY, two runs can return the same rows in a different order.
-        compared = b",".join(sorted(map(bytes, msgspec.json.decode(rows, type=list[msgspec.Raw]))))
-    version = _digest(columns + compared)
-    encoded = b'{"columns":%s,"rows":%s,"row_count":%d,"version":"%s"}' % (
-        columns, rows, count, version.encode(),
-    )  # fmt: skip
-    # A line break would end the event. JSON can have one only as white space.
-    return Content(encoded.translate(None, b"\r\n"), version, count)
-
-
-def _digest(data: bytes) -> str:
-    return hashlib.blake2b(data, digest_size=16).hexdigest()

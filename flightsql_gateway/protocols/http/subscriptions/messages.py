@@ -6,9 +6,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
-from flightsql_gateway.protocols.http.messages import DatasetVersion, Problem, ResultColumn
-
-TileId = Annotated[str, Meta(min_length=1, max_length=100)]
+from flightsql_gateway.protocols.http.messages import DatasetVersion, Problem, ResultColumn, TileId
 
 
 class TileRequest(Struct, frozen=True, forbid_unknown_fields=True):

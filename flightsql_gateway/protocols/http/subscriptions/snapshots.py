@@ -22,6 +22,7 @@ class Snapshot:
 
     def __init__(self, tenant: TenantId, table: RoutingTable, previous: Snapshot | None) -> None:
         routes = table.datasets.of(tenant)
+        self._tenant = tenant
         self.table: Final = table
         self.epochs: Final = {key: route.epoch for key, route in routes.items()}
         self.versions: Final[Versions] = {key: _version(route) for key, route in routes.items()}
@@ -49,8 +50,7 @@ class Snapshot:
         The transaction is open only while tiles run, so an idle subscription retains no epoch.
         """
         if self._transaction is None:
-            self._transaction = transactions.begin()
-            self._transaction.epochs = self.epochs
+            self._transaction = transactions.begin_snapshot(self._tenant, self.table)
         transaction = self._transaction
         self._readers += 1
         try:

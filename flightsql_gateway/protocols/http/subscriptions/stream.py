@@ -16,7 +16,8 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from accel_dask.errors import AccelError, InvalidRequest
 from accel_dask.model.principal import Principal
-from flightsql_gateway.pipeline.requests.options import EPOCHS, SHARD
+from flightsql_gateway.pipeline.batch import admit_tiles
+from flightsql_gateway.pipeline.requests.options import EPOCHS, SHARD, Options
 from flightsql_gateway.protocols.http.calls import HttpCall, decoded
 from flightsql_gateway.protocols.http.messages import DatasetVersion, Statement
 from flightsql_gateway.protocols.http.problems import problem_of
@@ -48,27 +49,21 @@ async def subscribe(hub: Hub, call: HttpCall) -> ASGIApp:
             f"A subscription always reads the current epochs. Remove the headers {EPOCHS} and "
             f"{SHARD}."
         )
-    statements, versions = await call.in_thread(_parse, call, await call.body())
-    return Subscriber(hub, call, statements, versions)
+    options, statements, versions = await call.in_thread(_parse, call, await call.body())
+    return Subscriber(hub, call, options, statements, versions)
 
 
-def _parse(call: HttpCall, body: bytes) -> tuple[dict[str, bytes], dict[str, str | None]]:
-    """Return each tile's statement in JSON, and the version of each tile that the client has."""
+def _parse(call: HttpCall, body: bytes) -> tuple[Options, dict[str, bytes], dict[str, str | None]]:
+    """Return the tiles' options, their statements in JSON, and the versions that the client has."""
     tiles, parts = decoded(body, SubscriptionRequest).tiles, call.parts
-    if len(tiles) > (limit := parts.settings.max_subscription_tiles):
-        raise InvalidRequest(
-            f"The subscription has {len(tiles)} tiles, which exceeds the limit of {limit}. Use "
-            "fewer tiles, or raise gateway.max_subscription_tiles."
-        )
     # Only the request counts against the rate limit. Otherwise one subscriber's limit could make
     # a shared tile fail for all subscribers.
-    for _ in tiles:
-        parts.pipeline.user_rates.admit(call.principal, parts.routing.current())
+    options = admit_tiles(parts.pipeline, parts.settings, call.principal, call.options, len(tiles))
     statements = {
         name: msgspec.json.encode(Statement(tile.sql, tile.parameters))
         for name, tile in tiles.items()
     }
-    return statements, {name: tile.version for name, tile in tiles.items()}
+    return options, statements, {name: tile.version for name, tile in tiles.items()}
 
 
 class Subscriber:
@@ -78,6 +73,7 @@ class Subscriber:
         self,
         hub: Hub,
         call: HttpCall,
+        options: Options,
         statements: dict[str, bytes],
         versions: dict[str, str | None],
     ) -> None:
@@ -88,10 +84,7 @@ class Subscriber:
         """The version of each tile that the client has."""
         self._datasets: list[DatasetVersion] | None = None
         """The epochs in the last update, or None before the first update."""
-        # A fallback engine can read other data than the snapshot, so a tile never falls back.
-        self._options = replace(
-            call.options, may_fall_back=False, name="", traceparent="", is_rate_limited=False
-        )
+        self._options = replace(options, traceparent="")
         self._principal = call.principal
         self._rights: Principal | None = None
         self._definitions: dict[str, Definition] = {}
@@ -168,12 +161,7 @@ class Subscriber:
 
     def _authenticate(self) -> Principal:
         """Return the current principal, or raise an error if the client has lost its access."""
-        call, known = self._call, self._principal
-        call.caller.session.refresh()
-        principal = call.caller.session.principal
-        if known.impersonator:
-            login = replace(call.caller.login, principal=principal)
-            principal = call.parts.authenticator.impersonate(login, known.user)
+        principal, known = self._call.current_principal(), self._principal
         if principal is not known and principal != known:
             self._principal = principal
             self.wake()

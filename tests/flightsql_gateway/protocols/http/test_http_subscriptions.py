@@ -420,7 +420,7 @@ def test_untrusted_routing_table_ends_the_stream(
 
 
 def test_limits() -> None:
-    limits = {"max_tenant_subscriptions": 1, "max_subscription_tiles": 2, "max_tile_bytes": 100}
+    limits = {"max_tenant_subscriptions": 1, "max_tiles": 2, "max_tile_bytes": 100}
     with http_world(None, **limits) as world, client_of(world.url) as client:
         for body in (body_of(), body_of(a=COUNT, b=COUNT, c=COUNT)):
             assert client.post(PATH, json=body).status_code == 400
