@@ -281,14 +281,17 @@ def test_order_does_not_show_a_restricted_user_what_is_cached() -> None:
                 assert list(outcomes(lines)) == list(statements)
 
 
-def test_statements_of_a_known_page_share_a_scan(world: World, client: httpx.Client) -> None:
-    world.app.pipeline.sharing.pages[ACME]._clock = lambda: 0.0  # No page ends.
-    for end in (10, 20):
-        page = {f: f"SELECT {f}(id) FROM flights WHERE id < {end}" for f in ("count", "min", "max")}
-        with over_http(world, **page) as stream:
-            lines = list(stream)
-        assert outcomes(iter(lines)) == {"count": [[end]], "min": [[0]], "max": [[end - 1]]}
-    assert client.get(f"/v1/queries/{lines[-1].query_id}").json()["shared_by"] > 1
+def test_statements_of_a_known_page_share_a_scan() -> None:
+    sql = "SELECT {}(id) FROM flights WHERE id < {}"
+    with http_world(ONE_SLOT) as world, client_of(world.url) as http:
+        world.app.pipeline.sharing.pages[ACME]._clock = lambda: 0.0  # No page ends.
+        for end in (10, 20):
+            expected = {"count": [[end]], "min": [[0]], "max": [[end - 1]]}
+            with over_http(world, **{name: sql.format(name, end) for name in expected}) as stream:
+                lines = list(stream)
+            assert outcomes(iter(lines)) == expected
+        receipts = [http.get(f"/v1/queries/{line.query_id}").json() for line in lines]
+        assert [receipt["shared_by"] for receipt in receipts] == [0, 2, 2]
 
 
 def test_batch_is_admitted_once(monkeypatch: pytest.MonkeyPatch) -> None:
