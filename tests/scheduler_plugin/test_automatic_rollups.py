@@ -6,6 +6,7 @@ import math
 import random
 from collections.abc import Iterable
 from dataclasses import replace
+from itertools import combinations
 
 import duckdb
 import pytest
@@ -145,6 +146,63 @@ def test_dashboard_gets_few_rollups_and_then_nothing_changes() -> None:
     site.run([*TILES, too_fine], steps=50, seconds=HOUR // 2)
     assert site.ledger.decisions == settled
     assert all(site.serving(tile) for tile in TILES)
+
+
+def page(*filters: str) -> list[RollupRequirement]:
+    """Return the requirements of tiles that share a period and `filters`."""
+    tiles = [("", "avg(quantity)"), ("channel", "count(*)"), ("country", "sum(price)")]
+    tiles += [("store", "sum(price)"), ("", "bitstring_agg(customer, 0, 599999)")]
+    return [requirement(", ".join({DAY, key, *filters}), measure) for key, measure in tiles]
+
+
+@pytest.mark.parametrize("rows", [6_000_000, 60_000_000])
+def test_page_with_changing_filters_gets_a_few_general_rollups(rows: int) -> None:
+    site, names = Site(rows), ("channel", "status", "country")
+    site.facts = replace(site.facts, budget_bytes=200 * MIB + 12 * rows)
+    filters = [(), *combinations(names, 1), *combinations(names, 2)]
+    for own in 2 * filters:
+        site.run([*page(), *page(*own)], cpu_ms=rows / 1e6)
+    assert all(site.serving(tile) for own in filters for tile in page(*own)[:-1])
+    site.run([tile for own in filters for tile in page(*own)], 5, seconds=30, cpu_ms=rows / 1e6)
+    # Tiles can share a scan only if they read the same rollup.
+    plain = [one for one in site.rollups if "bitstring_agg" not in str(one.measures)]
+    assert len([one for one in plain if "store" not in one.dimensions]) == 1
+    assert len(plain) <= 5
+    # With 16,000 rows a day, a daily bitmap takes as long to read as those rows.
+    assert bool(site.serving(page()[-1])) is (rows > 6_000_000)
+
+
+def test_rollup_gets_the_filters_of_other_tiles_if_they_cost_little() -> None:
+    site = Site()
+    seen = [requirement(f"{DAY}, channel"), requirement(f"{DAY}, product", "sum(price)")]
+    rare = RequirementCount(requirement("status"), 1, 1, 1)
+    decided(site, rare, *(RequirementCount(one, 100, 100, 1000) for one in seen))
+    found = {one.dimensions[1:] for one in decided(site, after_seconds=10)}
+    assert found == {("channel", "status"), ("product",)}
+
+
+@pytest.mark.parametrize(
+    ("measure", "dimensions"),
+    [
+        ("bitstring_agg(product, 0, 1279)", ("store",)),
+        ("bitstring_agg(channel, 0, 255)", ("channel", "store")),
+        ("bitstring_agg(product, 0, 9999999)", ("product", "store")),
+    ],
+)
+def test_column_with_few_or_sparse_values_is_counted_as_a_dimension(
+    measure: str, dimensions: tuple[str, ...]
+) -> None:
+    site = Site()
+    site.run([requirement("store", measure)], steps=3)
+    (rollup,) = site.rollups
+    assert (rollup.dimensions, measure in rollup.measures) == (dimensions, len(dimensions) == 1)
+
+
+def test_percentile_needs_a_smaller_rollup_than_a_sum() -> None:
+    wanted, sums, medians = requirement(f"{DAY}, product, status"), Site(), Site()
+    sums.run([wanted], steps=5)
+    medians.run([replace(wanted, row_cost=8)], steps=5)
+    assert (len(sums.builds), medians.builds) == (1, [])
 
 
 def test_rollups_survive_a_pause_and_are_dropped_when_no_longer_used() -> None:

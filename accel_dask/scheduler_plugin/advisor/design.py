@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bits_of
@@ -30,6 +32,9 @@ _EDGE_MS_PER_ROW: Final = 1e-5
 """The assumed cost of reading one row of an edge (a partly covered time bucket)."""
 _MIN_SPEEDUP: Final = 2
 """A new rollup must make a query at least this many times cheaper, ignoring `CONSTANT_MS`."""
+_MIN_REFINEMENT: Final = 0.05
+"""A rollup for queries that already read rollups must save this share of all remaining costs."""
+_MAX_WIDENED_FRACTION: Final = 0.05
 _SEEDS: Final = 6
 _MAX_GROUPS: Final = 128
 
@@ -50,10 +55,9 @@ class Limits:
     """The maximum number of rows, as a fraction of the dataset's rows."""
     bytes: float
     slot_bytes: float
-    """A penalty in bytes that is added to the size of each candidate rollup.
+    """The size that a smaller candidate is assumed to have.
 
-    A dataset can have only a few rollups, so the penalty favors one wide rollup over many tiny
-    ones.
+    A dataset can have only a few rollups, so a tiny one is as costly as one of this size.
     """
     spare_bytes: float = 0.0
     """The size up to which a rollup may include extra measures that future queries might need."""
@@ -119,12 +123,18 @@ def covers(content: RollupRequirement, requirement: RollupRequirement) -> bool:
 def contributions(
     demands: Iterable[Demand], rollups: Sequence[Available], sizes: Sizes
 ) -> list[float]:
-    """Return the CPU time that each rollup saves for `demands`, beyond what the others save."""
+    """Return the CPU time that each rollup saves for `demands`, beyond what the others save.
+
+    A tiny advantage over another rollup does not count, because the tiles of a page can share a
+    scan only if they read the same rollup.
+    """
     saved = [0.0] * len(rollups)
     for one in map(_unserved, demands):
         if usable := _usable(one, rollups, sizes):
             otherwise = usable[1][0] if len(usable) > 1 else one.full_ms
-            saved[usable[0][1]] += otherwise - usable[0][0]
+            gain = otherwise - usable[0][0]
+            if len(usable) == 1 or 2 * gain >= one.queries * _MIN_SAVED_MS:
+                saved[usable[0][1]] += gain
     return saved
 
 
@@ -144,31 +154,70 @@ def propose(
     limits: Limits,
     is_allowed: Callable[[Proposal], bool] = lambda _: True,
 ) -> Proposal | None:
-    """Return the rollup that saves the most CPU time per byte, given the existing `rollups`.
+    """Return the rollup that saves the most CPU time for its size, given the existing `rollups`.
 
     Return None if no rollup within `limits` would help any query.
     """
-    pending = []
+    pending, served, remaining_ms = [], set(), 0.0
     for demand in demands:
         one = _unserved(demand)
         if usable := _usable(one, rollups, sizes):
             one = one._replace(now_ms=usable[0][0])
+            served.add(demand.requirement)
+        remaining_ms += one.now_ms + one.queries * CONSTANT_MS
         is_slow = demand.scan_ms >= 2 * CONSTANT_MS and one.saved_ms(0.0, 0.0)
         if is_slow and sizes.fraction(demand.requirement.dimensions) <= limits.fraction:
             pending.append((one, demand))
     pending.sort(key=lambda pair: -pair[0].now_ms)
+
+    def is_acceptable(one: Proposal) -> bool:
+        is_new = any(demand.requirement not in served for demand in one.helped)
+        is_useful = is_new or one.saved_ms > _MIN_REFINEMENT * remaining_ms
+        return is_useful and one.bytes <= limits.bytes and is_allowed(one)
+
+    def value(one: Proposal) -> tuple[float, int]:
+        return one.saved_ms / max(1, one.bytes, limits.slot_bytes), -one.bytes
+
+    best = []
     # Bitmaps are large, and their build fails once a key outgrows them, so they are kept apart.
-    proposals = (
-        _filled(dimensions, own, demands, sizes, limits)
-        for has_bitmap in (False, True)
-        for own in [[p for p in pending if bool(bits_of(p[1].requirement.measures)) is has_bitmap]]
-        for dimensions in dict.fromkeys(_dimension_sets([one for one, _ in own], sizes, limits))
-    )
-    return max(
-        (one for one in proposals if one.helped and one.bytes <= limits.bytes and is_allowed(one)),
-        key=lambda one: one.saved_ms / (one.bytes + limits.slot_bytes),
-        default=None,
-    )
+    for has_bitmap in (False, True):
+        own = [
+            pair for pair in pending if bool(bits_of(pair[1].requirement.measures)) is has_bitmap
+        ]
+        fill = partial(_filled, pending=own, demands=demands, sizes=sizes, limits=limits)
+        candidates = dict.fromkeys(_dimension_sets([one for one, _ in own], sizes, limits))
+        found = max(filter(is_acceptable, map(fill, candidates)), key=value, default=None)
+        if found is None:
+            continue
+        for dimension in _likely_filters(demands, sizes):
+            wider = found.content.dimensions | {dimension}
+            if _is_as_fast(found, wider, sizes, limits) and is_acceptable(widened := fill(wider)):
+                is_small = widened.bytes <= max(found.bytes, limits.slot_bytes)
+                found = widened if is_small and covers(widened.content, found.content) else found
+        best.append(found)
+    return max(best, key=value, default=None)
+
+
+def _likely_filters(demands: Sequence[Demand], sizes: Sizes) -> list[Dimension]:
+    """Return the columns that any query groups or filters by, those with fewest values first.
+
+    On a dashboard, such a column can soon become a filter of every tile.
+    """
+    plain = {Dimension(column.name) for column in sizes.columns if not is_time(column)}
+    used = plain.intersection(one for demand in demands for one in demand.requirement.dimensions)
+    return sorted(used, key=lambda one: (sizes.fraction(frozenset([one])), one.column))
+
+
+def _is_as_fast(
+    proposal: Proposal, wider: frozenset[Dimension], sizes: Sizes, limits: Limits
+) -> bool:
+    """Return whether the queries of `proposal` would hardly notice the further dimensions."""
+    if wider == proposal.content.dimensions or len(wider) > MAX_PARTS // 2:
+        return False
+    fraction = sizes.fraction(wider)
+    full_ms = sum(one.full_ms * one.row_cost for one in map(_unserved, proposal.helped))
+    is_fast = full_ms * (fraction - proposal.fraction) < proposal.queries * _MIN_SAVED_MS
+    return is_fast and fraction <= min(limits.fraction, _MAX_WIDENED_FRACTION)
 
 
 def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
@@ -243,7 +292,9 @@ def _dimension_sets(
     finer = [
         frozenset({Dimension(column, grain)})
         for column in sorted(frozenset[str]().union(*periods))
-        for grain in reversed(UNIFORM_GRAINS[:-1])
+        for coarser, grain in pairwise(reversed(UNIFORM_GRAINS))
+        if 2 * _edge_ms(frozenset({Dimension(column, coarser)}), frozenset([column]), sizes)
+        >= _MIN_SAVED_MS
     ]
     # Sets of dimensions are compared as bit masks, because this is the innermost loop.
     bits = {dimension: 1 << n for n, dimension in enumerate(frozenset().union(*wanted))}

@@ -83,6 +83,11 @@ _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
 _MAX_STEPS: Final = 8
 """The maximum number of rollups that are designed in one decision."""
+_MAX_BATCH_MS: Final = 20_000
+"""No further rollup is added to a decision whose builds take this long.
+
+The rollups of a decision become usable together, so the less valuable ones would delay the others.
+"""
 _MAX_DECISIONS: Final = 20
 WATCHING: Final = "the first queries are still being observed"
 """The note that a ledger shows while its decision is postponed for a few seconds."""
@@ -278,6 +283,8 @@ class _Choice:
             self._expected = [expected(d, self._now_ns, 0) for d in self._demands]
         if all(one.is_built for one in self.ledger.chosen):
             for _ in range(_MAX_STEPS):
+                if len(self._new) * self._facts.build_ms >= _MAX_BATCH_MS:
+                    break
                 if why_not := self._create_one():
                     return why_not
                 self._withdraw_redundant()
