@@ -3,8 +3,6 @@
     python benchmarks/compiler.py [PART ...] [--baseline OTHER_TREE] [--schema trips] [--rows N]
 
     viewers    the gateway's CPU time for a tile of `dashboards.py viewers`, relative to --baseline
-    page       the gateway's CPU time for a page of twelve tiles with a new period, relative to the
-               CPU time of DuckDB in this process
     spellings  the slowest of ten spellings of one period relative to the fastest, in each dialect
     unseen     a statement that was never seen, with a row policy and a rollup, relative to
                --baseline
@@ -29,11 +27,11 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -48,21 +46,21 @@ import pymysql
 from adbc_driver_flightsql import dbapi
 from dashboard_load import checkouts, workload
 from dashboard_load.checkouts import RESTRICTED_USER, Checkout
-from dashboard_load.client import Pools, Request, connect, error_of, fetch, message
-from dashboard_load.data import CHANNELS, COUNTRIES, DAYS, STATUSES
+from dashboard_load.client import Pools, connect, error_of, fetch
+from dashboard_load.data import DAYS
+from dashboard_load.pages import TODAY, new_periods, random_filters, tile
+from dashboard_load.report import Measurement, check_sample, is_right, note, report
 from dashboard_load.schemas import SCHEMAS, Tables, open_tables
-from dashboard_load.workload import POSTGRES, TENANTS, TILES, Page
-from dashboards import TENANT, Measurement, is_right, note, pgbench, report
+from dashboard_load.servers import TENANT
+from dashboard_load.workload import FILTERS, POSTGRES, TENANTS, Statement
+from dashboards import pgbench
 from gateway_actions import GatewayActions
 from pyarrow import flight
 
 from flightsql_gateway.protocols.flight_sql import messages
 
 THIS, BASELINE = "this checkout", "baseline"
-TODAY: Final = datetime.now(UTC).date()
-CHECKED_RESULTS: Final = 36
 POLICY: Final = "channel <> 'phone'"
-FILTERS: Final = {"channel": CHANNELS, "status": STATUSES, "country": COUNTRIES}
 REVENUE: Final = "sum(price * (1 - discount))"
 MEASURES: Final = f"count(*), {REVENUE}, avg(quantity), max(price)"
 DAILY_ROLLUPS: Final = (
@@ -75,12 +73,6 @@ HOURLY_ROLLUPS: Final = (
     f"by_store: date_trunc('hour', ts), store_id; {MEASURES}",
     f"by_product: date_trunc('day', ts), product_id; {MEASURES}",
 )
-PAGE: Final = (
-    "revenue", "orders", "average quantity", "returned items",
-    "revenue by day", "orders by interval, channel", "revenue by month and region",
-    "top countries", "top stores", "top regions", "top channels", "distinct customers",
-)  # fmt: skip
-PAGE_TILES: Final = {**TILES, "top channels": TILES["top countries"].replace("country", "channel")}
 
 _COMMON_SPELLINGS: Final = (
     "sold_on >= DATE '{start}' AND sold_on < DATE '{end}'",
@@ -231,13 +223,6 @@ def against_baseline(
         yield Measurement(f"{label} (the target needs --baseline)", ms[THIS])
 
 
-def new_periods(rng: random.Random) -> Iterator[tuple[date, date]]:
-    """Yield the first day and the exclusive end of each period of 1 to 90 days, in random order."""
-    periods = list(itertools.product(range(90, DAYS), range(1, 91)))
-    for ago, days in itertools.cycle(rng.sample(periods, len(periods))):
-        yield TODAY - timedelta(ago), TODAY - timedelta(ago - days)
-
-
 def condition(spelling: str, start: date, end: date) -> str:
     origin = TODAY - timedelta(DAYS)
     return spelling.format(
@@ -245,43 +230,6 @@ def condition(spelling: str, start: date, end: date) -> str:
         to_start=(start - origin).days, to_end=(end - origin).days,
         start_ago=(TODAY - start).days, end_ago=(TODAY - end).days,
     )  # fmt: skip
-
-
-def random_filters(rng: random.Random, count: int) -> list[str]:
-    return [
-        f"{column} IN ({', '.join(map(repr, rng.sample(FILTERS[column], rng.randint(1, 2))))})"
-        for column in rng.sample(list(FILTERS), count)
-    ]
-
-
-def tile(name: str, conditions: Iterable[str]) -> str:
-    return PAGE_TILES[name].format(
-        where=" AND ".join(conditions),
-        alias="total",
-        day="sold_on",
-        interval="sold_on",
-        month="CAST(date_trunc('month', sold_on) AS DATE)",
-    )
-
-
-def run_pages(
-    setup: Setup, pools: Pools, cluster: Checkout, statements: Sequence[tuple[Page, str]]
-) -> tuple[float, list[Request]]:
-    """Send each statement when its page is due. Return the gateway's CPU time and the requests."""
-    requests = [Request(page, None, message(b"Q", f"{sql}\0".encode())) for page, sql in statements]
-    before = cluster.gateway_cpu_seconds()
-    pools.run(requests, patience=10 * setup.options.seconds)
-    return cluster.gateway_cpu_seconds() - before, requests
-
-
-def count_wrong(setup: Setup, requests: Sequence[Request]) -> int:
-    """Return the number of failed requests, plus the number of wrong results in a sample."""
-    responses = {request.data[5:-1].decode(): request.response for request in requests}
-    failed = [sql for sql, response in responses.items() if error_of(response)]
-    repeatable = [sql for sql in responses if "now()" not in sql and sql not in failed]
-    sample = random.sample(repeatable, min(CHECKED_RESULTS, len(repeatable))) + failed[:2]
-    wrong = sum(not is_right(sql, responses[sql], setup.expected(sql)) for sql in sample)
-    return wrong + len(failed[2:])
 
 
 def viewers(setup: Setup) -> Iterator[Measurement]:
@@ -299,49 +247,20 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
             with ThreadPoolExecutor() as publishers:
                 list(publishers.map(Checkout.publish, setup.clusters.values()))
         pages = workload.realistic_load(setup.options.rate, seconds, step, time.time())
-        statements = [
-            (page, setup.spell(query.sql(POSTGRES, page.spelling)))
-            for page in sorted(pages, key=lambda page: page.due)
-            for query in page.queries
-        ]
-        tiles += len(statements) * bool(step)
+        for at, page in enumerate(pages):
+            texts = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
+            pages[at] = replace(page, queries=tuple(map(Statement, texts)))
+        tiles += sum(len(page.queries) for page in pages) * bool(step)
         for name, cluster in setup.clusters.items():
-            taken, requests = run_pages(setup, pools[name], cluster, statements)
-            cpu[name] += taken * bool(step)
+            requests, before = pools[name].prepare(pages), cluster.gateway_cpu_seconds()
+            pools[name].run(requests, patience=10 * length)
+            cpu[name] += (cluster.gateway_cpu_seconds() - before) * bool(step)
             if failed := sum(bool(error_of(request.response)) for request in requests):
                 note(f"{name}: {failed} of {len(requests)} tiles failed in step {step}")
-            wrong += count_wrong(setup, requests) if name == THIS and step else 0
+            wrong += check_sample(requests, setup.tables.plain) if name == THIS and step else 0
     setup.note_rollup_use(1000)
     ms = {name: 1000 * seconds / tiles for name, seconds in cpu.items()}
     yield from against_baseline(f"CPU ms for each of {tiles} tiles", ms, 0.25)
-    yield Measurement("wrong or failed results", wrong, at_most=0)
-
-
-def page(setup: Setup) -> Iterator[Measurement]:
-    """Send each page over six connections. Every second page has one or two filters."""
-    rng, cpu, sent = random.Random("page"), defaultdict(float), []
-    pools = {
-        name: setup.enter(closing(Pools({TENANT: one.postgres_uri(TENANT)}, POSTGRES, 6)))
-        for name, one in setup.clusters.items()
-    }
-    for number, (is_measured, period) in enumerate(zip(setup.rounds(), new_periods(rng))):  # noqa: B905
-        filters = random_filters(rng, number % 2 * rng.randint(1, 2))
-        conditions = [condition(_COMMON_SPELLINGS[0], *period), *filters]
-        statements = [(Page(0, TENANT, ()), setup.spell(tile(one, conditions))) for one in PAGE]
-        for name, cluster in setup.clusters.items():
-            taken, requests = run_pages(setup, pools[name], cluster, statements)
-            cpu[name] += taken * is_measured
-            sent += requests if name == THIS and is_measured else []
-        if is_measured:
-            started = time.process_time()
-            for _, sql in statements:
-                setup.expected(sql)
-            cpu["DuckDB"] += time.process_time() - started
-    setup.note_rollup_use(len(sent))
-    wrong = count_wrong(setup, sent)
-    ms = {name: 1000 * seconds / len(sent) for name, seconds in cpu.items()}
-    for name in setup.clusters:
-        yield ratio(name, "CPU ms for a tile / DuckDB's", ms[name], ms["DuckDB"], at_most=0.15)
     yield Measurement("wrong or failed results", wrong, at_most=0)
 
 
@@ -538,7 +457,7 @@ def prepared(setup: Setup) -> Iterator[Measurement]:
     yield Measurement("failed clients", failed, at_most=0)
 
 
-PARTS: Final = {one.__name__: one for one in (viewers, page, spellings, unseen, lookup, prepared)}
+PARTS: Final = {one.__name__: one for one in (viewers, spellings, unseen, lookup, prepared)}
 
 
 def parse_options() -> argparse.Namespace:

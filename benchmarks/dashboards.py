@@ -1,21 +1,20 @@
-"""Measure what the result cache and automatic rollups do for dashboards.
+"""Measure what dashboards cost, relative to plain DuckDB and ClickHouse.
 
     python benchmarks/dashboards.py [PART ...] [--rows 6000000] [--data DIRECTORY] [--plot FILE]
 
+    page     the cluster's CPU time and the latency of pages of twelve tiles that never repeat,
+             relative to DuckDB in this process
+    rollup   one tile from a daily rollup, relative to DuckDB's scan of TPC-H's sorted `lineitem`
+    viewers  the viewers per second of a mixed load, relative to ClickHouse (chdb) and plain DuckDB
+    unique   lone queries that nothing can help, relative to a cluster with reuse off
     tile     64 pgbench clients on one tile, relative to an asyncio server that returns fixed bytes
     periods  periods that were never queried before, relative to DuckDB in this process, and the
              same with ten times the rows
-    viewers  the highest rate of viewers at which a whole dashboard's p99 is below 1 s, relative to
-             a cluster with reuse off, and compared with RoAPI and ClickHouse (chdb)
-    ceiling  the most CPU time that any cache and any rollups could save on the load of `viewers`,
-             measured with DuckDB in this process
     publish  a whole dashboard's p99 in the 5 s after a publish of 1% more rows, relative to at rest
-    unique   queries that never repeat, relative to a cluster with reuse off
 
 No rollup is declared. All servers receive queries over PostgreSQL's protocol. Results are compared
-with plain DuckDB's outside the measured time. `dashboard_load/workload.py` defines the load. Each
-part runs briefly by default, so raise --seconds for more precise results. The exit status is 1 if
-a target is missed or a result is wrong.
+with plain DuckDB's outside the measured time. `dashboard_load/workload.py` defines the load. Raise
+--seconds for more precise results. The exit status is 1 if a target is missed or a result is wrong.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import math
-import os
+import queue
 import random
 import re
 import socket
@@ -35,64 +34,59 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
-from dataclasses import dataclass, replace
-from functools import partial
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any, Final
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
-from dashboard_load import servers, workload
-from dashboard_load.client import Pools, Run, connect, error_of, fetch, is_equal, wrong_results
-from dashboard_load.data import END, START, Source, open_source
-from dashboard_load.plot import plot_viewers
-from dashboard_load.servers import Accel, Server
-from dashboard_load.workload import TENANTS, TILES, ZONES, Page, Period, Query
+import duckdb
+from dashboard_load import servers, throughput, workload
+from dashboard_load.client import Pools, Request, Run, connect, fetch, wrong_results
+from dashboard_load.data import DAY, END, SORT_KEYS, START, Change, Source, generate, open_source
+from dashboard_load.database import Database, preload
+from dashboard_load.pages import PAGE, new_pages
+from dashboard_load.report import Measurement, check_sample, is_right, note, p99, report
+from dashboard_load.schemas import SCHEMAS, converted
+from dashboard_load.servers import TENANT, Accel
+from dashboard_load.workload import TILES, ZONES, Page, Period, Query, Statement
+from tpch_data import tpch_directory
 
-TENANT: Final = TENANTS[0]
+from accel_dask.demo.without_reuse import WITHOUT_REUSE
+
 CLIENTS: Final = 64
-MAX_P99_SECONDS: Final = 1.0
-SERVERS: Final = {
-    "on": ("accel-dask", partial(servers.accel, tenants=TENANTS)),
-    "off": ("accel-dask, reuse off", partial(servers.accel, tenants=TENANTS, reuse=False)),
-    "roapi": ("RoAPI", servers.roapi),
-    "clickhouse": ("ClickHouse (chdb), 60 s cache", servers.clickhouse),
+PAGE_CONNECTIONS: Final = 6
+PAGES_PER_TURN: Final = 20
+MAX_LATENCY_SECONDS: Final = 1.0
+LINEITEM_TILES: Final = (
+    "SELECT sum(l_extendedprice * (1 - l_discount)) AS revenue FROM lineitem WHERE {}",
+    (
+        "SELECT l_shipmode, count(*) AS lines, sum(l_quantity) AS quantity FROM lineitem "
+        "WHERE {} GROUP BY 1 ORDER BY 1"
+    ),
+    (
+        "SELECT CAST(date_trunc('month', l_shipdate) AS DATE) AS month, sum(l_extendedprice) AS "
+        "revenue FROM lineitem WHERE {} GROUP BY 1 ORDER BY 1"
+    ),
+)
+LINEITEM_PERIODS: Final = {
+    "two dates": "l_shipdate >= DATE '{start}' AND l_shipdate < DATE '{end}'",
+    "date arithmetic": (
+        "l_shipdate >= DATE '{start}' AND l_shipdate < DATE '{start}' + INTERVAL '{months} months'"
+    ),
 }
-
-
-@dataclass(frozen=True)
-class Measurement:
-    label: str
-    value: float
-    at_least: float | None = None
-    at_most: float | None = None
-
-    @property
-    def is_missed(self) -> bool:
-        is_too_low = self.at_least is not None and not self.value >= self.at_least
-        return is_too_low or (self.at_most is not None and not self.value <= self.at_most)
-
-    def __str__(self) -> str:
-        line = f"{self.label:72}{self.value:9.4g}"
-        if self.at_least is None and self.at_most is None:
-            return line
-        target = f">= {self.at_least}" if self.at_most is None else f"<= {self.at_most}"
-        return f"{line}  target {target}: {'MISSED' if self.is_missed else 'ok'}"
-
-
-def note(text: str) -> None:
-    print(f"{'':10}{text}", flush=True)
-
-
-def p99(values: Sequence[float]) -> float:
-    return sorted(values)[math.ceil(0.99 * len(values)) - 1] if values else math.nan
 
 
 def timed(connection: socket.socket, sql: str) -> tuple[bytes, float]:
     """Return the response to a statement and its latency in milliseconds."""
     started = time.perf_counter()
     return fetch(connection, sql), 1000 * (time.perf_counter() - started)
+
+
+def ratio(label: str, value: float, base: float, at_most: float | None = None) -> Measurement:
+    return Measurement(f"{label}: {value:.2f} / {base:.2f}", value / base, at_most=at_most)
 
 
 def count_wrong(run: Run, source: Source) -> int:
@@ -105,14 +99,6 @@ def count_wrong(run: Run, source: Source) -> int:
     return len(wrong)
 
 
-def is_right(sql: str, response: bytes, expected: list[Any]) -> bool:
-    """Return whether the response has the expected rows, and print the statement if it has not."""
-    if (error := error_of(response)) or not is_equal(response, expected):
-        note(f"{error or 'WRONG RESULT'}: {sql}")
-        return False
-    return True
-
-
 def pgbench(
     uri: str, script: Path, seconds: float, mode: str = "simple", clients: int = CLIENTS
 ) -> tuple[float, int]:
@@ -122,8 +108,131 @@ def pgbench(
         [*argv, f"{uri}?sslmode=disable"], capture_output=True, text=True, check=False
     )
     rate = re.search(r"tps = ([\d.]+)", done.stdout)
-    assert rate is not None, done.stderr
+    assert rate is not None, done.stderr or "The logins took longer than the run. Raise --seconds."
     return float(rate[1]), len(re.findall(r"client \d+ .*aborted", done.stderr))
+
+
+class PlainPages:
+    """Runs the tiles of a page in this process, on as many threads as a client has connections."""
+
+    def __init__(self, plain: duckdb.DuckDBPyConnection, threads: ThreadPoolExecutor) -> None:
+        self._threads = threads
+        self._cursors: queue.SimpleQueue[duckdb.DuckDBPyConnection] = queue.SimpleQueue()
+        for _ in range(PAGE_CONNECTIONS):
+            self._cursors.put(plain.cursor())
+
+    def latency(self, one: Page) -> float:
+        started = time.perf_counter()
+        list(self._threads.map(self._run, one.queries))
+        return time.perf_counter() - started
+
+    def _run(self, statement: Statement) -> None:
+        cursor = self._cursors.get()
+        cursor.execute(statement.text).fetchall()
+        self._cursors.put(cursor)
+
+
+def page(options: argparse.Namespace) -> Iterator[Measurement]:
+    """Send one page after another. The cluster and DuckDB take turns with the same pages."""
+    database = converted(options.data, options.rows, options.schema)
+    pages = new_pages(SCHEMAS[options.schema], options.seed)
+    cpu, plain_cpu, latencies, plain_latencies, sent = Counter[str](), 0.0, [], [], []
+    with (
+        database.open() as plain,
+        ThreadPoolExecutor(PAGE_CONNECTIONS) as threads,
+        servers.accel(database) as server,
+        closing(Pools(server.uri, server.dialect, PAGE_CONNECTIONS)) as pools,
+    ):
+        preload(plain)
+        (plain_pages := PlainPages(plain, threads)).latency(next(pages))
+
+        def send(some: Sequence[Page]) -> Run:
+            return pools.run(pools.prepare(some), concurrency=1)
+
+        server.warm_up(lambda _: send([next(pages)]), options.learn_seconds)
+        started_at, at_start = time.time(), server.cpu_seconds()
+        while time.time() - started_at < (options.seconds or 30):
+            turn = list(itertools.islice(pages, PAGES_PER_TURN))
+            cpu.subtract(server.cpu_by_role())
+            run = send(turn)
+            cpu.update(server.cpu_by_role())
+            server.settle()
+            latencies += run.latencies()
+            sent += run.requests
+            plain_cpu -= time.process_time()
+            plain_latencies += map(plain_pages.latency, turn)
+            plain_cpu += time.process_time()
+        with_idle = server.cpu_seconds() - at_start
+        note(server.reuse_summary(started_at))
+        wrong = check_sample(sent, plain)
+    note(f"{len(latencies)} pages of {len(PAGE)} tiles, {options.rows:,} rows, {options.schema}")
+    ms, is_large = 1000 / len(sent), options.rows >= 60_000_000
+    label = "CPU ms for a tile / DuckDB's"
+    yield ratio(label, cpu.total() * ms, plain_cpu * ms, 0.12 if is_large else 0.5)
+    for role, seconds in cpu.items():
+        yield ratio(f"  {role}", seconds * ms, plain_cpu * ms)
+    yield ratio("  with the cluster's CPU time in DuckDB's turns", with_idle * ms, plain_cpu * ms)
+    medians = (1000 * statistics.median(one) for one in (latencies, plain_latencies))
+    yield ratio("median ms for a page / DuckDB's", *medians, 0.25 if is_large else 0.7)
+    yield Measurement("wrong or failed results", wrong, at_most=0)
+
+
+def lineitem_tiles(seed: object) -> Iterator[list[tuple[str, str]]]:
+    """Yield each tile with each spelling of a new period of 3 to 23 months, and that spelling."""
+    starts = [date(1992, 2, 1) + timedelta(days) for days in range(1700)]
+    unused = [(start, months) for start in starts if start.day <= 28 for months in range(3, 24)]
+    random.Random(str(seed)).shuffle(unused)
+
+    def condition(spelling: str) -> str:
+        start, months = unused.pop()
+        years, month = divmod(start.month - 1 + months, 12)
+        end = date(start.year + years, month + 1, start.day)
+        return LINEITEM_PERIODS[spelling].format(start=start, end=end, months=months)
+
+    cases = list(itertools.product(LINEITEM_TILES, LINEITEM_PERIODS))
+    while len(unused) >= len(cases):
+        yield [(sql.format(condition(spelling)), spelling) for sql, spelling in cases]
+
+
+def rollup(options: argparse.Namespace) -> Iterator[Measurement]:
+    """Run one statement at a time. The cluster and DuckDB take turns with the same statements."""
+    database = Database(tpch_directory(options.rows / 6_000_000), {"lineitem": "l_shipdate"})
+    rounds, ours, theirs = lineitem_tiles(options.seed), defaultdict(list), defaultdict(list)
+    wrong = 0
+    with (
+        database.open() as plain,
+        servers.accel(database) as server,
+        connect(server.uri) as connection,
+    ):
+        preload(plain)
+        server.warm_up(
+            lambda _: [fetch(connection, sql) for sql, _ in next(rounds)], options.learn_seconds
+        )
+        started_at = time.time()
+        while time.time() - started_at < (options.seconds or 10):
+            turn = list(itertools.chain(*itertools.islice(rounds, 5)))
+            responses = [timed(connection, sql) for sql, _ in turn]
+            for (sql, spelling), (response, ms) in zip(turn, responses, strict=True):
+                started = time.perf_counter()
+                expected = plain.execute(sql).fetchall()
+                theirs[spelling].append(1000 * (time.perf_counter() - started))
+                ours[spelling].append(ms)
+                wrong += not is_right(sql, response, expected)
+        note(server.reuse_summary(started_at))
+    for spelling in LINEITEM_PERIODS:
+        medians = (statistics.median(one[spelling]) for one in (ours, theirs))
+        yield ratio(f"{spelling}, median ms of {len(ours[spelling])} / DuckDB's", *medians, 0.5)
+    yield Measurement("wrong or failed results", wrong, at_most=0)
+
+
+@contextmanager
+def changing_cluster(options: argparse.Namespace) -> Iterator[tuple[Accel, Source]]:
+    """Start a cluster on a private copy of the sales."""
+    with (
+        open_source(options.data, options.rows) as source,
+        servers.accel(Database(source.directory, SORT_KEYS)) as server,
+    ):
+        yield server, source
 
 
 def tile(options: argparse.Namespace) -> Iterator[Measurement]:
@@ -133,18 +242,17 @@ def tile(options: argparse.Namespace) -> Iterator[Measurement]:
     """
     query, seconds = Query("top countries", Period(START, END)), options.seconds or 3
     with ExitStack() as stack:
-        source = stack.enter_context(open_source(options.data, options.rows))
-        server = stack.enter_context(servers.accel(source, [TENANT]))
+        server, source = stack.enter_context(changing_cluster(options))
         (script := source.directory / "tile.sql").write_text(query.sql())
-        ours = [pgbench(server.uris[TENANT], script, seconds)]
-        with connect(server.uris[TENANT]) as connection:
+        ours = [pgbench(server.uri, script, seconds)]
+        with connect(server.uri) as connection:
             response = fetch(connection, query.sql())
-        fixed = stack.enter_context(servers.fixed_bytes(response, source.directory))
+        fixed = stack.enter_context(servers.fixed_bytes(response, source.directory)).uri
         floor = [pgbench(fixed, script, seconds)]
         for _ in range(2):
-            ours.append(pgbench(server.uris[TENANT], script, seconds))
+            ours.append(pgbench(server.uri, script, seconds))
             floor.append(pgbench(fixed, script, seconds))
-        pools = stack.enter_context(closing(Pools(server.uris, server.dialect, CLIENTS)))
+        pools = stack.enter_context(closing(Pools(server.uri, server.dialect, CLIENTS)))
         run = pools.run(pools.prepare([Page(0, TENANT, (query,) * 100 * CLIENTS)]))
         wrong = count_wrong(run, source)
     rate, best = (statistics.median(rate for rate, _ in rounds) for rounds in (ours, floor))
@@ -168,10 +276,12 @@ class Sample:
         return any(dataset["rollup"] for dataset in self.receipt["datasets"])
 
 
-def new_periods(server: Accel, seed: str) -> Iterator[dict[str, Sample]]:
+def new_periods(
+    server: Accel, plain: duckdb.DuckDBPyConnection, seed: str
+) -> Iterator[dict[str, Sample]]:
     """Run all tiles again and again, each time for a new period of a week to a year."""
     rng = random.Random(seed)
-    with connect(server.uris[TENANT]) as connection, server.actions(TENANT) as actions:
+    with connect(server.uri) as connection, server.actions() as actions:
         while True:
             period, zone, samples = workload.arbitrary_period(rng, 7, 365), rng.choice(ZONES), {}
             for name in TILES:
@@ -179,7 +289,7 @@ def new_periods(server: Accel, seed: str) -> Iterator[dict[str, Sample]]:
                 response, ms = timed(connection, sql)
                 receipt = actions.receipt()
                 started = time.perf_counter()
-                expected = server.source.plain.execute(sql).fetchall()
+                expected = plain.execute(sql).fetchall()
                 plain_ms = 1000 * (time.perf_counter() - started)
                 samples[name] = Sample(ms, plain_ms, is_right(sql, response, expected), receipt)
             yield samples
@@ -187,16 +297,13 @@ def new_periods(server: Accel, seed: str) -> Iterator[dict[str, Sample]]:
 
 def time_periods(options: argparse.Namespace, rows: int) -> tuple[list[float], list[float], int]:
     """Return each tile's mean milliseconds on the gateway and in DuckDB, and the wrong results."""
-    wrong = 0
-    with open_source(options.data, rows) as source, servers.accel(source, [TENANT]) as server:
-        started = time.monotonic()
-        with closing(new_periods(server, "learn")) as rounds:
-            while time.monotonic() - started < options.learn_seconds:
-                samples = next(rounds)
-                wrong += sum(not sample.is_right for sample in samples.values())
-        note(f"{rows:,} rows, after {time.monotonic() - started:.0f} s of load:")
-        with closing(new_periods(server, "measure")) as rounds:
+    database, wrong = generate(options.data, rows), 0
+    with database.open() as engine, servers.accel(database) as server:
+        with closing(new_periods(server, engine, "learn")) as rounds:
+            server.warm_up(lambda _: next(rounds), options.learn_seconds)
+        with closing(new_periods(server, engine, "measure")) as rounds:
             measured = list(itertools.islice(rounds, options.periods))
+    note(f"{rows:,} rows:")
     ours, plain = [], []
     for name in TILES:
         samples = [one[name] for one in measured]
@@ -235,136 +342,54 @@ def periods(options: argparse.Namespace) -> Iterator[Measurement]:
     yield Measurement("wrong or failed results", wrong, at_most=0)
 
 
-def warm_up(server: Server, pools: Pools, rate: float, seconds: float) -> int:
-    """Run the realistic load without measuring it, and return the number of wrong results."""
-    pages = workload.realistic_load(rate, seconds, "warm", time.time(), list(server.uris))
-    return count_wrong(pools.run(pools.prepare(pages), patience=seconds), server.source)
+def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
+    """Measure each server's capacity, and then its latency for random arrivals at half that rate.
 
-
-def search_rate(
-    server: Server, pools: Pools, options: argparse.Namespace
-) -> tuple[dict[float, float], int]:
-    """Return the p99 at each rate of viewers that was tried, and the number of wrong results.
-
-    The rate doubles or halves until it crosses the limit, and is then bisected. Each step has new
-    viewers. accel-dask publishes before each step and after each minute of a step. The data of the
-    other servers never changes, which favors them.
+    Every batch has the same viewers, but other days. All batches therefore cost the same, and none
+    is served from the cached results of another. The warm-up has different viewers.
     """
-    seconds, rate = options.seconds or 8, options.rate
-    tried, wrong, low, high = {}, 0, 0.0, math.inf
-    for step in range(options.steps):
-        with ThreadPoolExecutor(1) as publisher:
-            if isinstance(server, Accel):
-                server.publish()
-            requests = pools.prepare(workload.realistic_load(rate, seconds, step, time.time()))
-            publishes = [
-                publisher.submit(publish_at, server, time.time() + at)
-                for at in range(60, int(seconds), 60)
-                if isinstance(server, Accel)
-            ]
-            run = pools.run(requests)
-            for published in publishes:
-                published.result()
-        tried[rate] = p99(latencies := run.latencies())
-        if run.errors().total() > 0.01 * len(requests):
-            tried[rate] = math.inf
-        note(
-            f"  {rate:6.2f} viewers/s: p99 {1000 * tried[rate]:5.0f} ms of {len(latencies)} "
-            f"dashboards, {len(requests) / seconds:.0f} queries/s"
-        )
-        if isinstance(server, Accel):
-            note(f"{'':20}{reuse_summary(server, run.started_at)}")
-        wrong += count_wrong(run, server.source)
-        if latencies:
-            low, high = (rate, high) if tried[rate] < MAX_P99_SECONDS else (low, rate)
-            rate = 2 * low if high == math.inf else math.sqrt(low * high) or high / 2
-    return tried, wrong
-
-
-def reuse_summary(server: Accel, since: float) -> str:
-    """Summarize the retained receipts since a Unix time, by how the result was produced."""
-    queries, cpu_ms = Counter[str](), Counter[str]()
-    for tenant in server.uris:
-        with server.actions(tenant) as actions:
-            for receipt in actions.receipts(1000):
-                if receipt["reuse"] and receipt["started_at_ms"] >= 1000 * since:
-                    queries[receipt["reuse"]] += receipt["repeats"]
-                    cpu_ms[receipt["reuse"]] += receipt["cpu_ms"]
-    return ", ".join(
-        f"{kind}: {count} queries, {cpu_ms[kind] / 1000:.1f} s of executor CPU"
-        for kind, count in sorted(queries.items())
+    database = generate(options.data, options.rows)
+    visits = workload.whole_visits(options.viewers, options.seed)
+    pages = sum(one.is_dashboard for one in visits)
+    queries = [query for one in visits for query in one.queries]
+    note(
+        f"A batch has {options.viewers} viewers, {pages} dashboards and {len(queries)} queries, "
+        f"of which {1 - len(set(queries)) / len(queries):.0%} repeat an earlier one."
     )
 
+    def arrivals(rate: float, seconds: float, seed: str, days: int) -> list[Page]:
+        return workload.days_earlier(workload.realistic_load(rate, seconds, seed, END), days)
 
-def publish_at(server: Accel, at: float) -> None:
-    time.sleep(max(at - time.time(), 0))
-    server.publish()
-
-
-def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
-    best = {}
-    for key in options.servers:
-        name, start = SERVERS[key]
-        note(f"{name}:")
-        try:
-            with (
-                open_source(options.data, options.rows) as source,
-                start(source) as server,
-                closing(Pools(server.uris, server.dialect)) as pools,
-            ):
-                # A gateway compiles the statements during the warm-up, even with reuse off.
-                seconds = options.learn_seconds if isinstance(server, Accel) else 3
-                wrong = warm_up(server, pools, options.rate, seconds)
-                tried, also_wrong = search_rate(server, pools, options)
-        except servers.NotInstalled as error:
-            note(f"  Skipped: {error}")
-            continue
-        passed = [rate for rate, seconds in tried.items() if seconds < MAX_P99_SECONDS]
-        best[key] = max(passed, default=0)
-        is_bounded = best[key] < max(tried)
-        yield Measurement(f"{name}: viewers/s{'' if is_bounded else ', at least'}", best[key])
-        limit = 0 if isinstance(server, Accel) else None
-        yield Measurement(f"{name}: wrong results", wrong + also_wrong, at_most=limit)
-    for key, rate in best.items():
-        if key != "on" and "on" in best:
-            ratio = best["on"] / rate if rate else math.nan
-            target = 20 if key == "off" else None
-            yield Measurement(f"viewers/s of accel-dask / {SERVERS[key][0]}", ratio, target)
-    if options.plot:
-        caption = f"{options.rows:,} rows, {os.cpu_count()} cores shared with the clients"
-        plot_viewers({SERVERS[key][0]: rate for key, rate in best.items()}, caption, options.plot)
+    caches = not options.no_cache
+    load = throughput.Load(
+        name=f"dashboards-{options.rows:012}{'' if caches else '-no-cache'}",
+        title=f"Dashboards, {options.rows / 1e6:g} million rows{'' if caches else ', no caches'}",
+        unit="viewers",
+        units_per_batch=options.viewers,
+        concurrency=4,
+        batch=lambda number: workload.days_earlier(visits, 2 + number % 240),
+        warm_up_batch=lambda number: arrivals(2, 10, f"warm-up {number}", 250 + number % 25),
+        target=2,
+    )
+    with throughput.open_clients(database, load, options, caches_results=caches) as clients:
+        yield from throughput.compare(clients, database, load, options)
+        for client in clients if options.arrival_seconds else ():
+            rate = client.rate / 2
+            due = arrivals(rate, options.arrival_seconds, f"arrivals {options.seed}", 245)
+            if taken := client.pools.run(client.pools.prepare(due), patience=5).latencies():
+                label = (
+                    f"{client.server.name}: share of {len(taken)} dashboards within 1 s at "
+                    f"{rate:.2f} viewers/s (p99 {p99(taken):.2f} s)"
+                )
+                yield Measurement(label, statistics.mean(s < MAX_LATENCY_SECONDS for s in taken))
 
 
-def ceiling(options: argparse.Namespace) -> Iterator[Measurement]:
-    """Compare DuckDB's CPU time for scanning with its CPU time under ideal reuse.
-
-    Under ideal reuse, a repeated query costs nothing, however it is spelled. A query that a rollup
-    could serve costs as much as the same statement on one minute of rows. No server overhead and no
-    publish is counted, so no server can save more while DuckDB runs its queries.
-    """
-    pages = workload.realistic_load(options.rate, options.seconds or 60, "ceiling", time.time())
-    uses = Counter((page.tenant, query) for page in pages for query in page.queries)
-    scanned = on_rows = on_rollups = 0.0
-    with open_source(options.data, options.rows) as source:
-        source.plain.execute("SET threads = 1")
-
-        def cpu_seconds(query: Query) -> float:
-            started = time.process_time()
-            source.plain.execute(query.sql()).fetchall()
-            return time.process_time() - started
-
-        for (_, query), count in uses.items():
-            seconds, minute = cpu_seconds(query), Period(END - 60, END)
-            scanned += count * seconds
-            if query.needs_rows:
-                on_rows += seconds
-            else:
-                on_rollups += cpu_seconds(replace(query, period=minute))
-    total, ideal = uses.total(), on_rows + on_rollups
-    yield Measurement(f"share of {total} queries that repeat an earlier one", 1 - len(uses) / total)
-    label = f"CPU time of a query: {1000 * scanned / total:.1f} ms scanning"
-    yield Measurement(f"{label} / {1000 * ideal / total:.1f} ms with ideal reuse", scanned / ideal)
-    yield Measurement("the same, if reading a rollup cost nothing", scanned / on_rows)
+def change_and_publish(server: Accel, source: Source) -> Change:
+    """Change the sales, and wait until the new rows are served."""
+    change = source.change()
+    server.cluster.publish(TENANT, "sales")
+    change.served_at = time.time()
+    return change
 
 
 def publish(options: argparse.Namespace) -> Iterator[Measurement]:
@@ -375,12 +400,18 @@ def publish(options: argparse.Namespace) -> Iterator[Measurement]:
     """
     seconds, latencies = options.seconds or 5, defaultdict(list)
     with (
-        open_source(options.data, options.rows) as source,
-        servers.accel(source, [TENANT]) as server,
-        closing(Pools(server.uris, server.dialect)) as pools,
+        changing_cluster(options) as (server, source),
+        closing(Pools(server.uri, server.dialect)) as pools,
         ThreadPoolExecutor(1) as publisher,
     ):
-        wrong = warm_up(server, pools, options.rate, options.learn_seconds / 3)
+
+        def warm_up(number: int) -> None:
+            pages = workload.realistic_load(
+                options.rate, 5, f"warm {number}", time.time(), [TENANT]
+            )
+            pools.run(pools.prepare(pages), concurrency=2)
+
+        server.warm_up(warm_up, options.learn_seconds)
 
         def window(seed: str) -> list[Any]:
             pages = workload.realistic_load(options.rate, seconds, seed, time.time(), [TENANT])
@@ -393,14 +424,14 @@ def publish(options: argparse.Namespace) -> Iterator[Measurement]:
             requests = window(f"after {number}")
             pages = workload.realistic_load(options.rate, 120, number, time.time(), [TENANT])
             meanwhile = pools.prepare(pages)
-            published = publisher.submit(server.publish)
+            published = publisher.submit(change_and_publish, server, source)
             runs.append(pools.run(meanwhile, patience=10, until=published.done))
             change = published.result()
             note(f"The publish took {change.served_at - change.requested_at:.1f} s.")
             runs.append(pools.run(requests, patience=10))
             latencies["after"] += runs[-1].latencies()
         requests = [request for run in runs for request in run.requests]
-        wrong += count_wrong(Run(0, requests, server.dialect), source)
+        wrong = count_wrong(Run(0, requests), source)
     after, rest = p99(latencies["after"]), p99(latencies["rest"])
     note(f"{len(latencies['after'])} dashboards after publishes, {len(latencies['rest'])} at rest")
     label = f"p99 after a publish: {1000 * after:.0f} ms / {1000 * rest:.0f} ms at rest"
@@ -411,37 +442,42 @@ def publish(options: argparse.Namespace) -> Iterator[Measurement]:
 def unique(options: argparse.Namespace) -> Iterator[Measurement]:
     """Send each query to both clusters, in alternating order.
 
-    Background work of one cluster delays both, so their CPU time is compared as well.
+    Background work of one cluster delays both, so their CPU time is compared as well. A fixed
+    overhead shows most in the queries with short periods.
     """
-    rng, responses, ms = random.Random("unique"), [], [0.0, 0.0]
+    database, rng = generate(options.data, options.rows), random.Random(options.seed)
+    sent, ms, short_ms = [], [0.0, 0.0], [0.0, 0.0]
     with ExitStack() as stack:
-        source = stack.enter_context(open_source(options.data, options.rows))
-        both = [
-            stack.enter_context(servers.accel(source, [TENANT], reuse=reuse))
-            for reuse in (True, False)
-        ]
-        connections = [stack.enter_context(connect(one.uris[TENANT])) for one in both]
-        for name, connection in itertools.product(TILES, connections):
-            fetch(connection, Query(name, Period(START, END)).sql())
-        before = [one.cpu_seconds() for one in both]
-        deadline = time.monotonic() + (options.seconds or 20)
-        while time.monotonic() < deadline:
-            sql = workload.unique_query(rng).sql()
+        both = [stack.enter_context(servers.accel(database, one)) for one in ({}, WITHOUT_REUSE)]
+        pools = [stack.enter_context(closing(Pools(one.uri, one.dialect, 1))) for one in both]
+
+        def send(index: int, query: Query) -> Request:
+            requests = pools[index].prepare([Page(0, TENANT, (query,))])
+            return pools[index].run(requests).requests[0]
+
+        for _ in range(10 * len(TILES)):
+            query = workload.unique_query(rng, max_days=2)
+            send(0, query), send(1, query)
+        started_at, before = time.time(), [one.cpu_seconds() for one in both]
+        while time.time() - started_at < (options.seconds or 30):
+            query = workload.unique_query(rng)
             for index in rng.sample((0, 1), 2):
-                response, taken = timed(connections[index], sql)
-                responses.append((sql, response))
+                sent.append(request := send(index, query))
+                taken = 1000 * (request.received_at - request.sent_at)
                 ms[index] += taken
+                short_ms[index] += taken * (query.period.end - query.period.start < 7 * DAY)
         cpu = [one.cpu_seconds() - start for one, start in zip(both, before, strict=True)]
-        expected = {sql: source.plain.execute(sql).fetchall() for sql in dict(responses)}
-    on, off = (total / len(expected) for total in ms)
-    label = f"mean of {len(expected)} queries: {on:.2f} ms / {off:.2f} ms with reuse off"
-    yield Measurement(label, on / off, at_most=1.05)
-    yield Measurement(f"CPU time: {cpu[0]:.1f} s / {cpu[1]:.1f} s with reuse off", cpu[0] / cpu[1])
-    wrong = sum(not is_right(sql, response, expected[sql]) for sql, response in responses)
-    yield Measurement("wrong or failed results", wrong, at_most=0)
+        note(both[0].reuse_summary(started_at))
+    yield ratio(f"total ms of {len(sent) // 2} queries / with reuse off", *ms, 1.05)
+    yield ratio("  only periods of less than a week", *short_ms, 1.05)
+    yield ratio("CPU seconds / with reuse off", *cpu)
+    with database.open() as plain:
+        yield Measurement("wrong or failed results", check_sample(sent, plain), at_most=0)
 
 
-PARTS: Final = {part.__name__: part for part in (tile, periods, viewers, ceiling, publish, unique)}
+PARTS: Final = {
+    one.__name__: one for one in (page, rollup, viewers, unique, tile, periods, publish)
+}
 
 
 def parse_options() -> argparse.Namespace:
@@ -451,36 +487,21 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("parts", nargs="*", default=list(PARTS), metavar="PART")
     add("--rows", type=int, default=6_000_000)
-    add("--data", type=Path, metavar="DIRECTORY", help="keep the generated data here for reuse")
-    add("--seconds", type=float, help="length of each measured round, step or window")
-    add(
-        "--learn-seconds",
-        type=float,
-        default=90,
-        help="load before `periods` and `viewers` measure; `publish` runs a third",
-    )
+    add("--seconds", type=float, help="length of each measurement, round or window")
+    throughput.add_options(parser)
+    add("--schema", choices=SCHEMAS, default="sales", help="page: names, types and spellings")
+    add("--viewers", type=int, default=60, help="viewers: size of a batch, a multiple of 12")
+    add("--no-cache", action="store_true", help="viewers: turn off all result caches")
+    add("--arrival-seconds", type=float, default=15, help="viewers: length of the random arrivals")
     add("--periods", type=int, default=8, help="periods: number of measured periods")
     add("--growth", type=int, default=10, help="periods: factor of the larger table; 1 skips it")
-    add("--servers", nargs="+", choices=SERVERS, default=list(SERVERS), help="viewers: servers")
-    add("--steps", type=int, default=5, help="viewers: number of rates to try on each server")
-    add("--plot", type=Path, metavar="FILE", help="viewers: write a chart")
-    add("--rate", type=float, default=2, help="viewers/s; `viewers` starts at this rate")
+    add("--rate", type=float, default=2, help="publish: viewers per second")
     add("--publishes", type=int, default=10, help="publish: number of publishes")
     add("--burst", type=int, default=200, help="publish: number of viewers in a burst")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"Unknown PART: {', '.join(unknown)}.")
     return options
-
-
-def report(part: str, measurements: Iterator[Measurement]) -> int:
-    """Print the measurements of a part, and return the number of missed targets."""
-    started, missed = time.monotonic(), 0
-    for measurement in measurements:
-        missed += measurement.is_missed
-        print(f"{part:10}{measurement}", flush=True)
-    note(f"({part} took {time.monotonic() - started:.0f} s)")
-    return missed
 
 
 def main() -> int:

@@ -1,1 +1,1 @@
-"""The data, queries, clients and servers of `benchmarks/dashboards.py`."""
+"""The data, queries, clients and servers of the dashboard benchmarks."""

@@ -17,15 +17,15 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from datetime import date
 from decimal import Decimal
 from functools import cache, partial
+from itertools import chain
 from typing import Any, Final
 
 from psycopg import pq
 
 from dashboard_load.data import Source
-from dashboard_load.workload import Dialect, Page, Period, Query
+from dashboard_load.workload import Dialect, Page, Period, Query, Statement
 
 READY: Final = b"Z\0\0\0\5I"
 """The ReadyForQuery message, which ends every response."""
@@ -116,8 +116,9 @@ class Request:
     """One query of a page, and its outcome. Times are Unix times."""
 
     page: Page
-    query: Query
+    query: Query | Statement
     data: bytes
+    due_at: float = 0
     sent_at: float = math.inf
     received_at: float = math.inf
     response: bytes = b""
@@ -129,7 +130,6 @@ class Run:
 
     started_at: float
     requests: list[Request]
-    dialect: Dialect
 
     def errors(self) -> Counter[str]:
         responses = Counter(request.response for request in self.requests)
@@ -146,17 +146,21 @@ class Run:
         """
         failed, pages = cache(error_of), {}
         for request in self.requests:
-            due = self.started_at + request.page.due
             if request.page.is_dashboard:
-                seconds = math.inf if failed(request.response) else request.received_at - due
+                end = math.inf if failed(request.response) else request.received_at
+                seconds = end - request.due_at
                 pages[id(request.page)] = max(seconds, pages.get(id(request.page), 0))
         return list(pages.values())
 
 
 class Pools:
-    """A pool of connections for each tenant, like that of a dashboard server."""
+    """A pool of connections for each tenant, like that of a dashboard server.
 
-    def __init__(self, uris: Mapping[str, str], dialect: Dialect, size: int = 32) -> None:
+    If `uris` is a single URI, the pages of all tenants share one pool.
+    """
+
+    def __init__(self, uris: Mapping[str, str] | str, dialect: Dialect, size: int = 32) -> None:
+        uris = {"": uris} if isinstance(uris, str) else uris
         self._dialect = dialect
         self._idle = {tenant: [connect(uri) for _ in range(size)] for tenant, uri in uris.items()}
 
@@ -177,11 +181,13 @@ class Pools:
         requests: list[Request],
         patience: float = 2.0,
         until: Callable[[], bool] = lambda: False,
+        concurrency: int = 0,
     ) -> Run:
         """Send each request when it is due, or as soon afterwards as a connection is free.
 
         The run ends early if a request has waited for a connection for `patience` seconds, or if
-        `until` returns True.
+        `until` returns True. With a `concurrency`, the schedule determines only the order of the
+        pages: a page is due as soon as fewer than `concurrency` pages are in progress.
         """
         gc.disable()
         try:
@@ -189,26 +195,44 @@ class Pools:
                 for connections in self._idle.values():
                     for connection in connections:
                         selector.register(connection, selectors.EVENT_READ)
-                run = Run(time.time(), requests, self._dialect)
-                self._send_all(run, selector, patience, until)
+                run = Run(time.time(), requests)
+                patience = math.inf if concurrency else patience
+                self._send_all(run, selector, patience, until, concurrency)
                 return run
         finally:
             gc.enable()
 
+    def _pool(self, request: Request) -> str:
+        return "" if "" in self._idle else request.page.tenant
+
     def _send_all(
-        self, run: Run, selector: selectors.BaseSelector, patience: float, until: Callable[[], bool]
+        self,
+        run: Run,
+        selector: selectors.BaseSelector,
+        patience: float,
+        until: Callable[[], bool],
+        concurrency: int,
     ) -> None:
         future = deque(run.requests)
         waiting: dict[str, deque[Request]] = {tenant: deque() for tenant in self._idle}
         running: dict[Any, Request] = {}
+
+        def is_due(page: Page) -> bool:
+            has_room = id(page) in in_progress or len(in_progress) < concurrency
+            return has_room if concurrency else run.started_at + page.due <= now
+
         while True:
-            elapsed = time.time() - run.started_at
-            while future and future[0].page.due <= elapsed:
-                waiting[future[0].page.tenant].append(future.popleft())
-            oldest = min((one[0].page.due for one in waiting.values() if one), default=elapsed)
+            now = time.time()
+            unfinished = chain(running.values(), *waiting.values()) if concurrency else ()
+            in_progress = {id(request.page) for request in unfinished}
+            while future and is_due(future[0].page):
+                request = future.popleft()
+                request.due_at = now if concurrency else run.started_at + request.page.due
+                in_progress.add(id(request.page))
+                waiting[self._pool(request)].append(request)
             if until():
                 future.clear()
-            if elapsed - oldest > patience:
+            if any(queue and now - queue[0].due_at > patience for queue in waiting.values()):
                 future, waiting = deque(), {}
             for tenant, queue in waiting.items():
                 while queue and self._idle[tenant]:
@@ -218,16 +242,17 @@ class Pools:
                     connection.sendall(request.data)
             if not future and not running:
                 return
-            timeout = min(future[0].page.due - elapsed, 0.02) if future else _TIMEOUT_SECONDS
-            events = selector.select(timeout)
-            if not events and not future:
+            is_scheduled = bool(future) and not concurrency
+            due_in = run.started_at + future[0].page.due - now if is_scheduled else 0
+            events = selector.select(min(due_in, 0.02) if is_scheduled else _TIMEOUT_SECONDS)
+            if not events and not is_scheduled:
                 raise TimeoutError(f"The server sent nothing for {_TIMEOUT_SECONDS} s.")
             for key, _ in events:
-                received, request = _receive(key.fileobj), running[key.fileobj]
-                request.response += received
+                request = running[key.fileobj]
+                request.response += _receive(key.fileobj)
                 if request.response.endswith(READY):
                     request.received_at = time.time()
-                    self._idle[request.page.tenant].append(key.fileobj)
+                    self._idle[self._pool(request)].append(key.fileobj)
                     del running[key.fileobj]
 
 
@@ -245,12 +270,6 @@ def _readings(request: Request) -> Iterator[Query]:
         yield replace(query, period=Period(start, now))
 
 
-def _raw(value: Any) -> Any:
-    if isinstance(value, Decimal):
-        return value.scaleb(-int(value.as_tuple().exponent))
-    return (value - date(1970, 1, 1)).days if isinstance(value, date) else value
-
-
 def wrong_results(run: Run, source: Source) -> list[Request]:
     """Return the requests whose result differs from DuckDB's. Errors are not results.
 
@@ -259,8 +278,7 @@ def wrong_results(run: Run, source: Source) -> list[Request]:
     """
 
     def expected(sql: str) -> list[Any]:
-        rows = source.plain.execute(sql).fetchall()
-        return [list(map(_raw, row)) for row in rows] if run.dialect.sends_raw_values else rows
+        return source.plain.execute(sql).fetchall()
 
     def matches(rows: Any, query: Query, response: bytes) -> bool:
         return is_equal(response, rows(query.sql()))

@@ -15,12 +15,15 @@ from zlib import crc32
 
 import duckdb
 
+from dashboard_load.database import Database, create_once, open_duckdb
+
 DAY: Final = 86_400
 DAYS: Final = 366
 END: Final = int(time.time()) // DAY * DAY
 """The end of the generated rows, which is the last midnight in UTC. Appended rows are newer."""
 START: Final = END - DAYS * DAY
-TABLES: Final = ("sales", "stores", "products")
+SORT_KEYS: Final = {"sales": "ts", "stores": "store_id", "products": "product_id"}
+TABLES: Final = tuple(SORT_KEYS)
 CHANNELS: Final = ("web", "app", "shop", "phone")
 STATUSES: Final = ("paid", "shipped", "returned")
 COUNTRIES: Final = ("us", "de", "gb", "fr", "jp", "in", "br", "ca", "es", "it", "nl", "se")
@@ -59,29 +62,25 @@ def _between(start: int, end: int) -> str:
     return f"ts >= to_timestamp({start}) AND ts < to_timestamp({end})"
 
 
-def generate(cache: Path, rows: int) -> Path:
-    """Return a directory with the tables as Parquet files and as a DuckDB database.
+def generate(cache: Path, rows: int) -> Database:
+    """Return the tables, which are generated under `cache` on first use.
 
-    The directory is reused on the same day. Periods such as "the last 7 days" need current rows.
+    The files are reused on the same day. Periods such as "the last 7 days" need current rows.
     """
-    directory = cache / f"{rows}-{datetime.fromtimestamp(END, UTC):%Y-%m-%d}"
-    if directory.exists():
-        return directory
-    cache.mkdir(parents=True, exist_ok=True)
-    with TemporaryDirectory(dir=cache) as temporary:
-        draft = Path(temporary, "draft")
+
+    def write(draft: Path) -> None:
         for table in TABLES:
             (draft / table).mkdir(parents=True)
-        with duckdb.connect(draft / "plain.duckdb") as plain:
-            plain.execute("SET enable_progress_bar = false")
+        with open_duckdb(draft / "plain.duckdb") as plain:
             plain.execute(f"{_DIMENSIONS}; CREATE TABLE sales AS {_sales(0, rows, START, END)}")
             for table in TABLES[1:]:
                 plain.table(table).write_parquet(f"{draft}/{table}/0.parquet")
             for start in range(START, END, _FILE_SECONDS):
                 days = plain.table("sales").filter(_between(start, start + _FILE_SECONDS))
                 days.write_parquet(f"{draft}/sales/{start}.parquet")
-        draft.rename(directory)
-    return directory
+
+    name = f"{rows}-{datetime.fromtimestamp(END, UTC):%Y-%m-%d}"
+    return Database(create_once(cache / name, write), SORT_KEYS)
 
 
 @dataclass
@@ -142,9 +141,9 @@ def open_source(cache: Path, rows: int) -> Iterator[Source]:
     """Yield a copy of the generated tables, with rows for today, that the caller can change."""
     generated = generate(cache, rows)
     with TemporaryDirectory(dir=cache) as temporary:
-        directory = shutil.copytree(generated, Path(temporary, "source").absolute())
-        with duckdb.connect(directory / "plain.duckdb") as plain:
-            plain.execute("SET GLOBAL TimeZone = 'UTC'; SET enable_progress_bar = false")
+        directory = Path(temporary, "source").absolute()
+        shutil.copytree(generated.directory, directory, ignore=shutil.ignore_patterns("clickhouse"))
+        with open_duckdb(directory / "plain.duckdb") as plain:
             source = Source(directory, rows, plain)
             source.change().served_at = 0
             source.advance()

@@ -11,7 +11,8 @@ from typing import Final
 
 import duckdb
 
-from dashboard_load.data import TABLES, Source, open_source
+from dashboard_load.data import SORT_KEYS, TABLES, Source, generate, open_source
+from dashboard_load.database import Database, create_once, open_duckdb
 
 _CUSTOMERS: Final = """
     SELECT i AS customer_id, 'customer ' || md5(i::VARCHAR)[:8 + i % 9] AS customer,
@@ -73,8 +74,29 @@ SCHEMAS: Final = {
 }  # fmt: skip
 
 
+def _read(plain: duckdb.DuckDBPyConnection, file: Path) -> duckdb.DuckDBPyRelation:
+    """Return the rows of a generated file. The sales get a further column with their date."""
+    columns = "*, ts::DATE AS sold_on" if file.parent.name == "sales" else "*"
+    return plain.sql(f"SELECT {columns} FROM '{file}'")
+
+
+def converted(cache: Path, rows: int, name: str) -> Database:
+    """Return the tables in one of `SCHEMAS`, which are written under `cache` on first use."""
+    schema, generated = SCHEMAS[name], generate(cache, rows).directory
+
+    def write(draft: Path) -> None:
+        with open_duckdb(":memory:") as plain:
+            for table in TABLES:
+                (directory := draft / schema.rename(table)).mkdir(parents=True)
+                for file in (generated / table).iterdir():
+                    schema.convert(_read(plain, file)).write_parquet(str(directory / file.name))
+
+    keys = {schema.rename(table): schema.rename(key) for table, key in SORT_KEYS.items()}
+    return Database(create_once(cache / f"{generated.name}-{name}", write), keys)
+
+
 class Tables:
-    """The tables of one schema, as Parquet files and in a DuckDB file."""
+    """A private copy of the tables of one schema, as Parquet files and in a DuckDB file."""
 
     def __init__(self, source: Source, schema: Schema, plain: duckdb.DuckDBPyConnection) -> None:
         self.schema = schema
@@ -92,9 +114,8 @@ class Tables:
 
     def _convert_new_files(self) -> None:
         for table in TABLES:
-            columns = "*, ts::DATE AS sold_on" if table == "sales" else "*"
             for file in sorted((self._source.directory / table).iterdir()):
-                self._write(table, file.name, self.plain.sql(f"SELECT {columns} FROM '{file}'"))
+                self._write(table, file.name, _read(self.plain, file))
                 file.unlink()
         self.plain.execute("CHECKPOINT")
 
@@ -110,7 +131,6 @@ class Tables:
 def open_tables(cache: Path, rows: int, schema: Schema) -> Iterator[Tables]:
     with (
         open_source(cache, rows) as source,
-        duckdb.connect(source.directory / "converted.duckdb") as plain,
+        open_duckdb(source.directory / "converted.duckdb") as plain,
     ):
-        plain.execute("SET GLOBAL TimeZone = 'UTC'; SET enable_progress_bar = false")
         yield Tables(source, schema, plain)

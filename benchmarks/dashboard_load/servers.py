@@ -1,16 +1,18 @@
-"""Start the servers that the benchmark compares."""
+"""Start the servers that the benchmarks compare."""
 
 from __future__ import annotations
 
+import itertools
 import os
-import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from importlib.util import find_spec
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from unittest import mock
@@ -18,100 +20,183 @@ from unittest import mock
 import psutil
 from free_ports import free_port
 from gateway_actions import GatewayActions
-from query_results import publish_all
 from waiting import wait_until
 
-from accel_dask.demo.without_reuse import WITHOUT_REUSE
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
-from accel_dask.model.tenant import Quota
-from dashboard_load.client import connect, error_of, fetch
-from dashboard_load.data import TABLES, Change, Source
-from dashboard_load.workload import CLICKHOUSE, DATAFUSION, POSTGRES, TENANTS, Dialect
+from accel_dask.model.serving.rollups import EpochRollups, StoredRollup
+from accel_dask.model.tenant import MIB, Quota
+from dashboard_load.database import Database
+from dashboard_load.report import note
+from dashboard_load.workload import CLICKHOUSE, POSTGRES, TENANTS, Dialect
 
+TENANT: Final = TENANTS[0]
+KEYS: Final = ("accel", "clickhouse", "duckdb")
+WITHOUT_CACHE: Final = {"ACCEL_GATEWAY_RESULT_CACHE": "false"}
 _SMALL_SERVERS: Final = (sys.executable, "-m", "dashboard_load.small_servers")
-_CLICKHOUSE_TABLES: Final = {
-    "sales": "(ts DateTime('UTC'), order_id Int64, customer_id Int32, store_id Int32, "
-    "product_id Int32, channel LowCardinality(String), status LowCardinality(String), "
-    "country LowCardinality(String), quantity Int32, price Decimal(10, 2), "
-    "discount Decimal(4, 2)) ORDER BY ts",
-    "stores": "(store_id Int32, store String, region String) ORDER BY store_id",
-    "products": "(product_id Int32, product String, category String) ORDER BY product_id",
-}
-
-
-class NotInstalled(Exception):
-    """A server to compare with is not installed."""
+_LOAD_SECONDS: Final = 900
+_STABLE_SECONDS: Final = 20
+"""How long the automatic rollups must stay unchanged under load before a warm-up ends."""
 
 
 @dataclass(frozen=True)
 class Server:
-    """A server of PostgreSQL's protocol that has the tables of `source`."""
+    """A server of PostgreSQL's protocol."""
 
-    source: Source
-    uris: dict[str, str]
-    """The connection URI of each tenant."""
+    name: str
+    uri: str
     dialect: Dialect
+    pids: Sequence[int]
+    """The server's processes, without their descendants."""
+
+    def processes(self) -> Iterator[tuple[psutil.Process, float]]:
+        """Yield each process with its CPU seconds, which include those of its exited children."""
+        for parent in map(psutil.Process, self.pids):
+            for process in (parent, *parent.children(recursive=True)):
+                with suppress(psutil.NoSuchProcess):
+                    yield process, sum(process.cpu_times()[:4])
+
+    def cpu_seconds(self) -> float:
+        return sum(seconds for _, seconds in self.processes())
+
+    def cpu_by_role(self) -> Counter[str]:
+        return Counter(server=self.cpu_seconds())
+
+    def settle(self) -> None:
+        """Wait for background work, which would slow down the next server's turn."""
+
+    def warm_up(self, step: Callable[[int], object], limit_seconds: float) -> None:
+        """Call `step` with increasing numbers for a few seconds."""
+        deadline = time.monotonic() + min(limit_seconds, 3)
+        for number in itertools.takewhile(lambda _: time.monotonic() < deadline, itertools.count()):
+            step(number)
 
 
 @dataclass(frozen=True)
 class Accel(Server):
+    """A cluster with one tenant."""
+
     cluster: LocalAccelCluster
-    tokens: dict[str, str]
+    token: str
+    _reported: set[tuple[str, str]] = field(default_factory=set)
 
-    def publish(self) -> Change:
-        """Change the sales, and wait until every tenant is served the new rows."""
-        change = self.source.change()
-        for tenant in self.tokens:
-            self.cluster.publish(tenant, "sales")
-        change.served_at = time.time()
-        return change
+    def actions(self) -> GatewayActions:
+        return GatewayActions(self.cluster.gateway_urls[0], TENANT, self.token)
 
-    def actions(self, tenant: str) -> GatewayActions:
-        return GatewayActions(self.cluster.gateway_urls[0], tenant, self.tokens[tenant])
+    def cpu_by_role(self) -> Counter[str]:
+        """Return the CPU seconds of the gateway, the executors and all other processes."""
+        cpu, gateway = Counter(gateway=0, executors=0, others=0), self.cluster.pids()["gateway-0"]
+        for process, seconds in self.processes():
+            with suppress(psutil.NoSuchProcess):
+                if gateway in (process.pid, process.ppid()):
+                    cpu["gateway"] += seconds
+                else:
+                    # Executors are forked from the zygote, which inherits their times at exit.
+                    is_executor = "accel_dask.executor.zygote" in process.cmdline()
+                    cpu["executors" if is_executor else "others"] += seconds
+        return cpu
 
-    def cpu_seconds(self) -> float:
-        """Return the CPU time of the master, the host, the gateway and all their children."""
-        seconds = 0.0
-        for parent in map(psutil.Process, self.cluster.pids().values()):
-            for process in (parent, *parent.children(recursive=True)):
-                with suppress(psutil.NoSuchProcess):
-                    seconds += sum(process.cpu_times()[:4])
-        return seconds
+    def reuse_summary(self, since: float) -> str:
+        """Describe how the results since a Unix time were produced, from at most 1,000 receipts."""
+        queries, reasons, shared = Counter[str](), Counter[str](), 0
+        with self.actions() as actions:
+            for receipt in actions.receipts(1000):
+                if receipt["reuse"] and receipt["started_at_ms"] >= 1000 * since:
+                    queries[receipt["reuse"]] += receipt["repeats"]
+                    shared += receipt["shared_by"] > 0
+                    why = receipt["not_reused"].rpartition("rollup: none")[2].lstrip()
+                    reasons[why] += receipt["reuse"] == "scan"
+        shares = [f"{kind} {count / queries.total():.0%}" for kind, count in queries.most_common()]
+        shares.append(f"in shared scans {shared / max(queries.total(), 1):.0%}")
+        lines = [f"Of the last {queries.total()} queries: {', '.join(shares)}"]
+        lines += [f"{count} scans: {why[:200]}" for why, count in (+reasons).most_common(3)]
+        return f"\n{'':12}".join(lines)
+
+    def rollups(self) -> dict[tuple[str, str], StoredRollup]:
+        """Return the rollups by the names of their dataset and their definition's hash."""
+        records = self.cluster.view.records(EpochRollups, TENANT)
+        return {(record.dataset, one.declared): one for record in records for one in record.rollups}
+
+    def settle(self) -> None:
+        """Wait until the new rollups are built, and print each rollup that has appeared."""
+        if (found := self.rollups()).keys() != self._reported:
+            for dataset in {dataset for dataset, _ in found}:
+                self.cluster.wait_for_rollups(TENANT, dataset, _LOAD_SECONDS)
+            found = self.rollups()
+            for key in found.keys() - self._reported:
+                one = found[key]
+                size = f"{one.rows:,} rows, {one.file_bytes / MIB:.0f} MiB"
+                state = one.missing_because or size
+                note(f"  New rollup of {key[0]} by {', '.join(one.rollup.dimensions)}: {state}")
+            if dropped := self._reported - found.keys():
+                note(f"  Dropped rollups: {len(dropped)}")
+            self._reported.clear()
+            self._reported.update(found)
+
+    def warm_up(self, step: Callable[[int], object], limit_seconds: float) -> None:
+        """Call `step` with increasing numbers until the automatic rollups stop changing.
+
+        The load pauses while rollups are built, which gives the builds all cores. After
+        `limit_seconds`, the warm-up only waits for the builds in progress.
+        """
+        started = changed_at = time.monotonic()
+        for number in itertools.count():
+            step(number)
+            if self.rollups().keys() != self._reported:
+                self.settle()
+                changed_at = time.monotonic()
+                note(f"{len(self._reported)} rollups after {changed_at - started:.0f} s of warm-up")
+            is_stable = bool(self._reported) and time.monotonic() - changed_at > _STABLE_SECONDS
+            if is_stable or time.monotonic() - started > limit_seconds:
+                break
+        outcome = "the rollups were stable" if is_stable else "it reached --learn-seconds"
+        note(f"The warm-up ended after {time.monotonic() - started:.0f} s, when {outcome}.")
 
 
 @contextmanager
-def accel(source: Source, tenants: Sequence[str], *, reuse: bool = True) -> Iterator[Accel]:
-    """Start a cluster without declared rollups. Only the memory and login quotas are raised."""
+def accel(database: Database, environment: Mapping[str, str] | None = None) -> Iterator[Accel]:
+    """Start a cluster without declared rollups.
+
+    The other servers have no limits on memory, logins or waiting, so these quotas are raised.
+    """
+    started = time.monotonic()
+    files = [(database.directory / table).rglob("*.parquet") for table in database.sort_keys]
+    size = sum(file.stat().st_size for file in itertools.chain(*files))
     quota = Quota(
-        memory_bytes_per_host=Quota().memory_bytes_per_host + 60 * source.rows,
+        executor_memory_bytes=2048 * MIB,
+        memory_bytes_per_host=3072 * MIB + 2 * size,
         logins_per_second=1000,
+        queue_length=256,
+        queue_wait_ms=30_000,
+        deadline_ms=60_000,
     )
     with (
-        mock.patch.dict(os.environ, dict.fromkeys(WITHOUT_REUSE, str(reuse).lower())),
+        mock.patch.dict(os.environ, environment or {}),
         LocalAccelCluster(LocalOptions(postgres=True)) as cluster,
     ):
-        tokens = {tenant: cluster.create_tenant(tenant, quota) for tenant in tenants}
-        publish_all(cluster, [_dataset(source, one, table) for one in tenants for table in TABLES])
+        token = cluster.create_tenant(TENANT, quota)
+        for table, key in database.sort_keys.items():
+            path = str(database.directory.absolute() / table)
+            source = SourceSpec(connector="parquet", options=(("path", path),))
+            cluster.create_dataset(
+                Dataset(tenant=TenantId(TENANT), name=table, source=source, sort_by=(key,))
+            )
+        with ThreadPoolExecutor(len(database.sort_keys)) as threads:
+            publish = partial(cluster.publish, TENANT, timeout_seconds=_LOAD_SECONDS)
+            list(threads.map(publish, database.sort_keys))
+        note(f"accel-dask started and loaded the tables in {time.monotonic() - started:.0f} s.")
         address = cluster.protocol_urls["postgres"].partition("//")[2]
-        uris = {one: f"postgresql://{one}:{tokens[one]}@{address}/accel" for one in tenants}
-        yield Accel(source, uris, POSTGRES, cluster, tokens)
-
-
-def _dataset(source: Source, tenant: str, table: str) -> Dataset:
-    return Dataset(
-        tenant=TenantId(tenant),
-        name=table,
-        source=SourceSpec(connector="parquet", options=(("path", f"{source.directory}/{table}"),)),
-        sort_by=("ts",) if table == "sales" else (),
-    )
+        uri = f"postgresql://{TENANT}:{token}@{address}/accel"
+        pids = [*cluster.pids().values(), *cluster.etcd.pids()]
+        yield Accel("accel-dask", uri, POSTGRES, pids, cluster, token)
 
 
 @contextmanager
-def _listening(argv: Sequence[Any], port: int, **options: Any) -> Iterator[str]:
-    """Run a server process, and yield its URI as soon as it listens on `port`."""
-    with subprocess.Popen(list(map(str, argv)), cwd=Path(__file__).parents[1], **options) as server:
+def _small_server(name: str, dialect: Dialect, kind: str, *arguments: Any) -> Iterator[Server]:
+    """Run one of `small_servers`, and yield it as soon as it listens."""
+    argv = map(str, (*_SMALL_SERVERS, kind, port := free_port(), *arguments))
+    with subprocess.Popen(list(argv), cwd=Path(__file__).parents[1]) as server:
 
         def is_listening() -> bool:
             assert server.poll() is None, f"The server exited with status {server.returncode}."
@@ -120,48 +205,28 @@ def _listening(argv: Sequence[Any], port: int, **options: Any) -> Iterator[str]:
 
         try:
             wait_until(is_listening, 120)
-            yield f"postgresql://viewer@127.0.0.1:{port}/default"
+            yield Server(name, f"postgresql://viewer@127.0.0.1:{port}/main", dialect, [server.pid])
         finally:
             server.kill()
 
 
 @contextmanager
-def fixed_bytes(response: bytes, directory: Path) -> Iterator[str]:
-    """Start an asyncio server that sends `response` for every query, and yield its URI."""
-    (file := directory / "response").write_bytes(response)
-    with _listening([*_SMALL_SERVERS, "fixed", port := free_port(), file], port) as uri:
-        yield uri
+def fixed_bytes(response: bytes, directory: Path) -> Iterator[Server]:
+    """Start an asyncio server that sends `response` for every query."""
+    (file := directory.absolute() / "response").write_bytes(response)
+    with _small_server("fixed bytes", POSTGRES, "fixed", file) as server:
+        yield server
 
 
 @contextmanager
-def roapi(source: Source) -> Iterator[Server]:
-    """Start RoAPI with the sorted rows in memory. All tenants share its tables."""
-    program = shutil.which("roapi") or shutil.which("roapi", path=Path(sys.executable).parent)
-    if program is None:
-        raise NotInstalled("RoAPI is not installed. Install the `bench` extra.")
-    port = free_port()
-    argv = [program, f"-p127.0.0.1:{port}", "-a127.0.0.1:0", "--addr-flight-sql=127.0.0.1:0"]
-    for table in TABLES:
-        source.plain.table(table).write_parquet(file := f"{source.directory}/{table}.parquet")
-        argv.append(f"--table={table}={file}")
-    with _listening(argv, port, stderr=subprocess.DEVNULL) as uri:
-        yield Server(source, dict.fromkeys(TENANTS, uri), DATAFUSION)
-
-
-@contextmanager
-def clickhouse(source: Source) -> Iterator[Server]:
-    """Start chdb with MergeTree tables and a result cache. All tenants share both."""
-    if find_spec("chdb") is None:
-        raise NotInstalled("chdb is not installed. Install the `bench` extra.")
-    argv = [*_SMALL_SERVERS, "clickhouse", port := free_port(), source.directory]
-    with _listening(argv, port) as uri:
-        with connect(uri) as connection:
-            for table, definition in _CLICKHOUSE_TABLES.items():
-                for sql in (
-                    f"CREATE TABLE {table} {definition}",
-                    f"INSERT INTO {table} SELECT * FROM file('{source.directory}/{table}/*')",
-                    f"OPTIMIZE TABLE {table} FINAL",
-                ):
-                    error = error_of(fetch(connection, sql))
-                    assert not error, error
-        yield Server(source, dict.fromkeys(TENANTS, uri), CLICKHOUSE)
+def start(key: str, database: Database, *, caches_results: bool) -> Iterator[Server]:
+    """Start one of `KEYS`. Plain DuckDB never caches results."""
+    if key == "accel":
+        server = accel(database, {} if caches_results else WITHOUT_CACHE)
+    elif key == "duckdb":
+        server = _small_server("DuckDB", POSTGRES, key, database.duckdb_file().absolute())
+    else:
+        directory = database.clickhouse_directory().absolute()
+        server = _small_server("ClickHouse", CLICKHOUSE, key, directory, 60 * caches_results)
+    with server as started:
+        yield started

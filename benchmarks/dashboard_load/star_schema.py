@@ -11,11 +11,10 @@ import math
 import random
 from datetime import date, timedelta
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 from zlib import crc32
 
-import duckdb
+from dashboard_load.database import create_once, open_duckdb
 
 SORT_KEYS: Final = {
     "lineorder": "lo_orderdate",
@@ -130,9 +129,6 @@ def generate(cache: Path, scale: float) -> Path:
 
     `lineorder` has about 6 million rows for each unit of `scale`, in one file for each 30 days.
     """
-    directory = cache / f"ssb-{scale:g}"
-    if directory.exists():
-        return directory
     orders, customers, suppliers = (math.ceil(scale * one) for one in (1_500_000, 30_000, 2_000))
     parts = math.ceil(200_000 * (math.floor(1 + math.log2(scale)) if scale >= 1 else scale))
     segment = _choice("segment", "AUTOMOBILE,BUILDING,FURNITURE,HOUSEHOLD,MACHINERY")
@@ -147,15 +143,14 @@ def generate(cache: Path, scale: float) -> Path:
     for day in range(0, _ORDER_DAYS, 30):
         days = range(day, min(day + 30, _ORDER_DAYS))
         files[f"lineorder/{day:04}"] = _lines(days, orders, customers, suppliers, parts)
-    cache.mkdir(parents=True, exist_ok=True)
-    with TemporaryDirectory(dir=cache) as temporary, duckdb.connect() as engine:
-        engine.execute("SET enable_progress_bar = false")
-        for name, sql in files.items():
-            file = Path(temporary, "draft", f"{name}.parquet")
-            file.parent.mkdir(parents=True, exist_ok=True)
-            engine.sql(sql).write_parquet(str(file))
-        Path(temporary, "draft").rename(directory)
-    return directory
+
+    def write(draft: Path) -> None:
+        with open_duckdb(":memory:") as engine:
+            for name, sql in files.items():
+                (draft / name).parent.mkdir(parents=True, exist_ok=True)
+                engine.sql(sql).write_parquet(f"{draft / name}.parquet")
+
+    return create_once(cache / f"ssb-{scale:g}", write)
 
 
 def _discounts(condition: str) -> str:

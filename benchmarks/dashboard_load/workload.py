@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 from collections.abc import Iterator, Sequence
@@ -18,7 +19,7 @@ ZONES: Final = ("UTC", "America/New_York", "Europe/Berlin")
 _DASHBOARDS_PER_TENANT: Final = 4
 _SPANS_IN_DAYS: Final = (1, 7, 7, 30, 30, 90)
 """Without reuse, a single dashboard over a year exceeds the latency limit, at any rate."""
-_FILTERS: Final = {"channel": CHANNELS, "status": STATUSES, "country": COUNTRIES}
+FILTERS: Final = {"channel": CHANNELS, "status": STATUSES, "country": COUNTRIES}
 _LONGEST_VISIT_SECONDS: Final = 40
 
 _REVENUE: Final = "sum(price * (1 - discount))"
@@ -84,17 +85,10 @@ class Dialect:
     interval: str = "floor(extract(epoch FROM ts) / {seconds}) * {seconds}"
     instant: str = "'{utc}Z'"
     ago: str = "now() - INTERVAL '{days} days'"
-    sends_raw_values: bool = False
-    """Whether decimals arrive without their point and dates as numbers of days, as from RoAPI."""
 
 
 POSTGRES: Final = Dialect()
 """The dialect of the gateway's PostgreSQL protocol. DuckDB accepts the same statements."""
-DATAFUSION: Final = Dialect(
-    day="CAST(to_local_time(ts AT TIME ZONE '{zone}') AS DATE)",
-    month="CAST(date_trunc('month', to_local_time(ts AT TIME ZONE '{zone}')) AS DATE)",
-    sends_raw_values=True,
-)
 CLICKHOUSE: Final = Dialect(
     day="toDate(ts, '{zone}')",
     month="toStartOfMonth(ts, '{zone}')",
@@ -136,11 +130,6 @@ class Query:
     min_cents: int = 0
     """A lower limit on the price, which only agents use."""
 
-    @property
-    def needs_rows(self) -> bool:
-        """Whether the query depends on a column with too many distinct values for a rollup."""
-        return bool(self.min_cents) or self.tile in {"distinct customers", "latest orders"}
-
     def sql(self, dialect: Dialect = POSTGRES, spelling: int = 0) -> str:
         """Return the statement. `spelling` selects an alias, a comment and an order of IN lists."""
         conditions = [self.period.condition(dialect)]
@@ -161,13 +150,24 @@ class Query:
 
 
 @dataclass(frozen=True, slots=True)
+class Statement:
+    """A query that has the same SQL for every server."""
+
+    text: str
+    name: str = ""
+
+    def sql(self, *_: object) -> str:
+        return self.text
+
+
+@dataclass(frozen=True, slots=True)
 class Page:
     """Queries that a viewer sends together."""
 
     due: float
     """Seconds from the start of the run."""
     tenant: str
-    queries: tuple[Query, ...]
+    queries: tuple[Query | Statement, ...]
     spelling: int = 0
     is_dashboard: bool = True
     """False for a step of a brush and for a query of an agent."""
@@ -207,16 +207,16 @@ def arbitrary_period(rng: random.Random, min_days: float, max_days: float) -> Pe
 
 def _random_filters(rng: random.Random, count: int) -> tuple[tuple[str, tuple[str, ...]], ...]:
     return tuple(
-        (column, tuple(sorted(rng.sample(_FILTERS[column], rng.randint(1, 2)))))
-        for column in sorted(rng.sample(list(_FILTERS), count))
+        (column, tuple(sorted(rng.sample(FILTERS[column], rng.randint(1, 2)))))
+        for column in sorted(rng.sample(list(FILTERS), count))
     )
 
 
-def unique_query(rng: random.Random) -> Query:
+def unique_query(rng: random.Random, max_days: float = 365) -> Query:
     """Return a query that repeats no other. Its condition on the price also defeats rollups."""
     return Query(
         rng.choice(list(TILES)),
-        arbitrary_period(rng, 1, 365),
+        arbitrary_period(rng, 1, max_days),
         rng.choice(ZONES),
         _random_filters(rng, rng.randint(0, 2)),
         rng.randint(100, 20_000),
@@ -298,12 +298,44 @@ def realistic_load(
     kinds of visits are drawn without replacement, so that it also has the right mix. `clock` is
     the Unix time at which the run starts.
     """
-    rng = random.Random(str(seed))
-    pages, visits, at = [], [], seconds
-    while (at := at - rng.expovariate(rate)) > -_LONGEST_VISIT_SECONDS:
-        visits = visits or rng.sample(_VISITS, len(_VISITS))
-        pages += visits.pop()(_Viewer(rng, tenants, clock), at)
-    return [page for page in pages if 0 <= page.due < seconds]
+    visits = _visits(rate, seconds, seed, clock, tenants)
+    begun = itertools.takewhile(lambda pages: pages[0].due > -_LONGEST_VISIT_SECONDS, visits)
+    return [page for pages in begun for page in pages if 0 <= page.due < seconds]
+
+
+def _visits(
+    rate: float, at: float, seed: object, clock: float, tenants: Sequence[str]
+) -> Iterator[list[Page]]:
+    """Yield the pages of each visit that begins before `at`, starting with the latest visit."""
+    rng, kinds = random.Random(str(seed)), []
+    while True:
+        at -= rng.expovariate(rate)
+        kinds = kinds or rng.sample(_VISITS, len(_VISITS))
+        yield list(kinds.pop()(_Viewer(rng, tenants, clock), at))
+
+
+def whole_visits(viewers: int, seed: object) -> list[Page]:
+    """Return all pages of some viewers, who arrived at a rate of two per second at noon today.
+
+    Each twelve viewers have the exact mix of the kinds of visits.
+    """
+    visits = itertools.islice(_visits(2, 0, seed, END + DAY / 2, TENANTS), viewers)
+    return list(itertools.chain(*visits))
+
+
+def days_earlier(pages: Sequence[Page], days: int) -> list[Page]:
+    """Return pages that cost as much as `pages`, but whose periods are `days` days earlier.
+
+    A period that would begin before the data moves by as many seconds instead.
+    """
+
+    def move(query: Query) -> Query:
+        period = query.period
+        shift = days * DAY if period.start - days * DAY >= START else days
+        moved = replace(period, start=period.start - shift, end=period.end - shift)
+        return replace(query, period=moved)
+
+    return [replace(page, queries=tuple(map(move, page.queries))) for page in pages]
 
 
 def burst(at: float, viewers: int, tenant: str, clock: float) -> list[Page]:

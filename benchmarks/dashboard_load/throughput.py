@@ -1,0 +1,162 @@
+"""Compare the throughput of several servers under the same load.
+
+The load is a numbered sequence of batches that cost about the same, and every server receives the
+same sequence. A fixed number of pages is in progress at all times, so the servers are never idle.
+The servers take turns in several rounds, so changes in the machine's speed affect them alike.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import statistics
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from dashboard_load import servers
+from dashboard_load.client import Pools, Request
+from dashboard_load.database import Database
+from dashboard_load.plot import plot_throughput
+from dashboard_load.report import Measurement, check_sample, note, p99
+from dashboard_load.servers import Accel, Server
+from dashboard_load.workload import Page
+
+MAX_SPREAD: Final = 0.15
+_WARM_UP_STEP_SECONDS: Final = 2
+
+
+@dataclass(frozen=True)
+class Load:
+    name: str
+    """The name of the file in which the rates are kept for the chart."""
+    title: str
+    unit: str
+    """What the rates count, such as `viewers`."""
+    units_per_batch: int
+    concurrency: int
+    """The number of pages that are in progress at all times."""
+    batch: Callable[[int], list[Page]]
+    warm_up_batch: Callable[[int], list[Page]]
+    target: float | None
+    """The lowest acceptable ratio of accel-dask's rate to ClickHouse's."""
+
+
+@dataclass
+class Client:
+    """The connections to one server, and what has been measured through them."""
+
+    server: Server
+    pools: Pools
+    batches: int = 0
+    rates: list[float] = field(default_factory=list)
+    """The units per second in each round."""
+    latencies: list[float] = field(default_factory=list)
+    requests: list[Request] = field(default_factory=list)
+
+    @property
+    def rate(self) -> float:
+        return statistics.median(self.rates)
+
+    def warm_up(self, load: Load, limit_seconds: float) -> None:
+        def step(number: int) -> None:
+            requests = self.pools.prepare(load.warm_up_batch(number))
+            deadline = time.monotonic() + _WARM_UP_STEP_SECONDS
+            self.pools.run(
+                requests, until=lambda: time.monotonic() > deadline, concurrency=load.concurrency
+            )
+
+        self.server.warm_up(step, limit_seconds)
+
+    def run_round(self, load: Load, min_seconds: float) -> None:
+        """Run whole batches for at least `min_seconds`."""
+        units, seconds, cpu_before = 0, 0.0, self.server.cpu_by_role()
+        while seconds < min_seconds:
+            requests = self.pools.prepare(load.batch(self.batches))
+            run = self.pools.run(requests, concurrency=load.concurrency)
+            seconds += time.time() - run.started_at
+            units += load.units_per_batch
+            self.batches += 1
+            self.latencies += run.latencies()
+            self.requests += requests
+        self.rates.append(units / seconds)
+        cpu = self.server.cpu_by_role() - cpu_before
+        roles = ", ".join(f"{role} {1000 * used / units:.1f}" for role, used in cpu.items())
+        note(
+            f"round {len(self.rates)}, {self.server.name:11}{units / seconds:8.2f} {load.unit}/s "
+            f"({units} in {seconds:.1f} s, {cpu.total() / seconds:.2f} cores busy; "
+            f"CPU ms for each: {roles})"
+        )
+        self.server.settle()
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that `open_clients` and `compare` read, except `--seconds`."""
+    add = parser.add_argument
+    add("--data", type=Path, metavar="DIRECTORY", help="keep data and results here for reuse")
+    add("--learn-seconds", type=float, default=120, help="time limit of accel-dask's warm-up")
+    add("--servers", nargs="+", choices=servers.KEYS, default=servers.KEYS)
+    add("--rounds", type=int, default=3, help="number of times that each server is measured")
+    add("--seed", default="0", help="selects another random load")
+    add("--plot", type=Path, metavar="FILE", help="draw all throughput results in --data")
+
+
+@contextmanager
+def open_clients(
+    database: Database, load: Load, options: argparse.Namespace, *, caches_results: bool
+) -> Iterator[list[Client]]:
+    """Start and warm up the servers."""
+    with ExitStack() as stack:
+        clients = []
+        for key in options.servers:
+            server = stack.enter_context(
+                servers.start(key, database, caches_results=caches_results)
+            )
+            pools = stack.enter_context(closing(Pools(server.uri, server.dialect, 64)))
+            clients.append(Client(server, pools))
+            clients[-1].warm_up(load, options.learn_seconds)
+        yield clients
+
+
+def compare(
+    clients: Sequence[Client], database: Database, load: Load, options: argparse.Namespace
+) -> Iterator[Measurement]:
+    """Measure each server's rate, check a sample of its results, and update the chart."""
+    for _ in range(options.rounds):
+        for client in clients:
+            client.run_round(load, options.seconds or 8)
+    for client in clients:
+        name, rates, latencies = client.server.name, client.rates, client.latencies
+        note(
+            f"{name}: median latency {1000 * statistics.median(latencies):.0f} ms, "
+            f"p99 {1000 * p99(latencies):.0f} ms, of {len(latencies)}"
+        )
+        if is_accel := isinstance(client.server, Accel):
+            note(client.server.reuse_summary(client.requests[0].sent_at))
+        with database.open() as plain:
+            wrong = check_sample(client.requests, plain)
+        yield Measurement(f"{name}: {load.unit}/s", client.rate)
+        spread = (max(rates) - min(rates)) / client.rate
+        yield Measurement(f"{name}: range of the rounds / their median", spread, at_most=MAX_SPREAD)
+        yield Measurement(
+            f"{name}: wrong or failed results", wrong, at_most=0 if is_accel else None
+        )
+    first, *others = clients
+    for other in others:
+        names = first.server.name, other.server.name
+        ratios = [ours / theirs for ours, theirs in zip(first.rates, other.rates, strict=True)]
+        yield Measurement(
+            f"{' / '.join(names)} (rounds: {', '.join(f'{one:.2f}' for one in ratios)})",
+            first.rate / other.rate,
+            at_least=load.target if names == ("accel-dask", "ClickHouse") else None,
+        )
+    rates = {client.server.name: client.rates for client in clients}
+    (results := options.data / "results").mkdir(parents=True, exist_ok=True)
+    panel = {"title": load.title, "unit": load.unit, "rates": rates}
+    (results / f"{load.name}.json").write_text(json.dumps(panel))
+    if options.plot:
+        panels = [json.loads(file.read_text()) for file in sorted(results.glob("*.json"))]
+        plot_throughput(panels, options.plot)
