@@ -151,9 +151,10 @@ def full_datasets(view: ClusterView, tenant: TenantId) -> tuple[DatasetId, ...]:
 
 def _of_dataset(dataset: Dataset, demands: Sequence[Demand], sizes: Sizes) -> Iterator[Suggestion]:
     available = []
+    demands = [*map(sizes.tables.feasible, demands)]
     for rollup in dataset.all_rollups:
         with suppress(AccelError):  # Skip a rollup that does not match the dataset's columns.
-            content = content_of(dataset.dataset_id, rollup, sizes.columns)
+            content = content_of(dataset.dataset_id, sizes.tables.added_to(rollup), sizes.columns)
             available.append(Available(content, sizes.fraction(content.dimensions)))
     kept = frozenset[Dimension]().union(*(one.content.dimensions for one in available))
     demands = [replace(d, requirement=sizes.generalized(d.requirement, kept)) for d in demands]

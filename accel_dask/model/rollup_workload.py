@@ -16,6 +16,7 @@ from functools import lru_cache
 from typing import Final
 
 from accel_dask.model.datasets import time_grains
+from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.rollup import Dimension, rollup_table
 from accel_dask.model.datasets.snapshot import Column
@@ -64,8 +65,14 @@ def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) ->
 
 
 def serves(own: Dimension, other: Dimension) -> bool:
-    """Return whether `other` can be derived from `own`. For example, a day determines a month."""
-    return own.column == other.column and time_grains.serves(own.grain, other.grain)
+    """Return whether `other` can be derived from `own`. For example, a day determines a month.
+
+    A foreign key determines the attributes of its dimension table, which the query then joins.
+    """
+    if own.column == other.column:
+        return time_grains.serves(own.grain, other.grain)
+    attribute = attribute_of(other.column)
+    return attribute is not None and serves(own, Dimension(attribute.foreign_key))
 
 
 @lru_cache(maxsize=16_384)
@@ -163,6 +170,10 @@ class Chosen:
     """The number of queries that seemed to match this rollup but read the dataset's rows anyway."""
     saved_ms: float = 0.0
     """The CPU time that this rollup has saved for recent queries."""
+    versions: tuple[tuple[str, str], ...] = ()
+    """The name of each of the rollup's dimension tables, and a hash of that table's content."""
+    rebuilds: int = 0
+    """The number of consecutive times that a dimension table changed soon after a build began."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

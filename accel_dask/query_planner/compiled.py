@@ -13,7 +13,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.rollup import rollup_name
@@ -41,6 +41,7 @@ from accel_dask.query_planner.query_limits import check_scan_limits, limited_ser
 from accel_dask.query_planner.repeatable import why_not_repeatable
 from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
 from accel_dask.query_planner.rollup.stored import may_compute
+from accel_dask.query_planner.rollup.variants import Variant, Variants
 from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.sharing.tiles import TileCompiler
 from accel_dask.query_planner.verdict import Estimator
@@ -55,8 +56,12 @@ from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
+_MAX_STARS: Final = 4
+"""The number of SELECTs in one statement whose joins rollups can replace."""
 _COLUMNS: Final = attrgetter("columns")
 _SHARD_ID: Final = attrgetter("shard_id")
+_TABLES: Final = attrgetter("tables")
+_UNKNOWN_ROWS: Final = 2**48
 
 
 def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
@@ -77,6 +82,24 @@ class NeedsWholeStatement(Exception):
     """
 
 
+class _Reading(NamedTuple):
+    """The rollups for one run of a statement, or of a variant that lacks some of its joins."""
+
+    query: CompiledQuery
+    tables: Sequence[int]
+    """For each table of `query`, the index of that table in the original statement."""
+    scans: list[Scan]
+    arguments: Arguments
+    chosen: dict[int, Choice]
+    misses: dict[int, Miss]
+
+    @property
+    def rows(self) -> float:
+        """The number of rows to read, apart from the edges."""
+        counts = ((self.chosen.get(n) or scan).rows for n, scan in enumerate(self.scans))
+        return sum(_UNKNOWN_ROWS if count is None else count for count in counts)
+
+
 class CompiledQuery:
     """A statement without the values of its parameters. Thread-safe."""
 
@@ -84,7 +107,7 @@ class CompiledQuery:
         workarounds, self._reasons = workaround_edits(names)
         self.names: Final = names.with_edits(workarounds) if workarounds else names
         self._bound = names
-        self._estimator = Estimator(names)
+        self.estimator: Final = Estimator(names)
         routes = [scan.route for scan in names.scans.values()]
         self._table_names = [folded(one.dataset_id.name) for one in routes]
         self._columns = [*map(_COLUMNS, routes)]
@@ -98,7 +121,11 @@ class CompiledQuery:
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
         self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
-        self._tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
+        self.tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
+
+    @cached_property
+    def _variants(self) -> Variants[CompiledQuery]:
+        return Variants(self._bound, CompiledQuery)
 
     @cached_property
     def filter(self) -> Filter | None:
@@ -157,31 +184,32 @@ class CompiledQuery:
             NotResident: If no executor can run it at the moment.
             NeedsWholeStatement: If the filters in `arguments` must be compiled with the tile.
         """
-        parsed, filtered = self.names.parsed, arguments.columns()
         pruned, why_pruned = self.scans(routes, arguments, context)
-        chosen, misses = self._rollups.choose(
-            pruned, arguments.values, filtered, context, compile_lock
-        )
-        if any(n not in chosen and may_compute(routes[n], own) for n, own in filtered.items()):
+        reading = self.reading(pruned, arguments, context, compile_lock)
+        assert isinstance(reading, _Reading)
+        query, tables, datasets, own, chosen, misses = reading
+        parsed, filtered = query.names.parsed, own.columns()
+        if any(n not in chosen and may_compute(datasets[n].route, c) for n, c in filtered.items()):
             raise NeedsWholeStatement
-        scans = pruned.copy()
+        scans, used = datasets.copy(), pruned.copy()
         for number, choice in chosen.items():
-            scans[number] = choice.scan
+            scans[number] = used[tables[number]] = choice.scan
         series = limited_series(parsed.series, scans, context) if parsed.series else ()
-        verdict = self._estimator.verdict(scans, series)
+        verdict = query.estimator.verdict(scans, series)
         check_scan_limits(verdict, scans, context)
         seed = context.seed or arguments.text
         assignment = route(scans, context, seed, lambda: may_skip_parts(parsed))
         if arguments.filters and assignment.spread is not None:
             raise NeedsWholeStatement
-        printer = self._printer(chosen, compile_lock)
-        run = Run(arguments.printed(), scans, pruned, [*map(shard_ids, scans)], filtered)
+        printer = query.printer(chosen, compile_lock)
+        run = Run(own.printed(), scans, datasets, [*map(shard_ids, scans)], filtered)
         try:
             fragment = printer.fragment(run, assignment, series, context, compile_lock)
         except RewriteRejected as error:
             plan = self.plan(sql, arguments, routes, replace(context, use_rollups=False))
             miss = Miss(f"the rewritten query was rejected: {error}")
-            return replace(plan, rollups=(f"none: {miss}",), misses=dict.fromkeys(chosen, miss))
+            misses = {tables[number]: miss for number in chosen}
+            return replace(plan, rollups=(f"none: {miss}",), misses=misses)
 
         def reasons() -> Iterator[str]:
             yield from why_pruned
@@ -190,14 +218,16 @@ class CompiledQuery:
             yield from (source.because for source in fragment.inputs)
 
         def rollups() -> Iterable[str]:
-            why_not = [f"none for {routes[n].dataset_id}: {miss}" for n, miss in misses.items()]
+            why_not = [
+                f"none for {datasets[n].route.dataset_id}: {miss}" for n, miss in misses.items()
+            ]
             return dict.fromkeys([*map(str, chosen.values()), *why_not])
 
         return QueryPlan(
             tenant=context.tenant,
             sql=sql,
             datasets=tuple(
-                [_used(own, routes, scans, assignment) for own in self._tables_by_dataset]
+                [_used(one, routes, used, assignment) for one in self._tables_by_dataset]
             ),
             fragments=(fragment,),
             limits=context.quota,
@@ -206,15 +236,57 @@ class CompiledQuery:
             reasons=Notes(reasons),
             routes=tuple(map(routes.__getitem__, self._first_tables)),
             rollups=Notes(rollups),
-            rollup_tables=chosen.keys(),
-            misses=misses,
+            rollup_tables=[*map(tables.__getitem__, chosen)],
+            misses={tables[number]: miss for number, miss in misses.items()},
             not_repeatable=self._not_repeatable,
             statement=self._bound,
-            filtered=frozenset([(n, name) for n, names in filtered.items() for name in names]),
-            candidate=self._tiles.candidate(printer, run, assignment, context),
+            filtered=frozenset([one for _, found, _ in arguments.filters for one in found.columns]),
+            candidate=query.tiles.candidate(printer, run, assignment, context),
         )
 
-    def _printer(self, chosen: Mapping[int, Choice], compile_lock: LockProvider) -> Printer:
+    def reading(
+        self,
+        scans: list[Scan],
+        arguments: Arguments,
+        context: PlanContext,
+        compile_lock: LockProvider,
+        denormalized: Sequence[tuple[int, Variant[CompiledQuery]]] = (),
+    ) -> _Reading | Miss:
+        """Choose the rollups of one run, which can replace joins with dimension tables.
+
+        `denormalized` has the index of each table whose joins are already gone. If one of those
+        tables gets no rollup, return the reason.
+        """
+        filtered = arguments.columns()
+        chosen, misses = self._rollups.choose(
+            scans, arguments.values, filtered, context, compile_lock
+        )
+        for table, variant in denormalized:
+            if table not in chosen:
+                return misses.get(table) or Miss("the query reads a rollup of another table")
+            if isinstance(choice := variant.with_edges(chosen[table], context), Miss):
+                return choice
+            chosen[table] = choice
+        best = _Reading(self, range(len(scans)), scans, arguments, chosen, misses)
+        may_join = len(scans) > 1 and context.use_rollups and len(denormalized) < _MAX_STARS
+        for fact, scan in enumerate(scans if may_join else ()):
+            if best.query is not self or not any(map(_TABLES, scan.route.rollups)):
+                continue
+            for variant in self._variants.of(fact, scans, arguments, context, compile_lock):
+                tables = variant.statement.tables
+                inner = [(tables.index(n), one) for n, one in (*denormalized, (fact, variant))]
+                other = variant.query.reading(
+                    variant.scans, variant.arguments, context, compile_lock, inner
+                )
+                if isinstance(other, Miss):
+                    if fact in misses and other.closeness >= misses[fact].closeness:
+                        misses[fact] = other
+                elif other.rows < best.rows:
+                    best = other._replace(tables=[tables[number] for number in other.tables])
+        return best
+
+    def printer(self, chosen: Mapping[int, Choice], compile_lock: LockProvider) -> Printer:
+        """Return the printer for the statement with the `chosen` rollups."""
         key = tuple([(number, choice.files.key) for number, choice in chosen.items()])
         if (known := self._printers.get(key)) is not None:
             return known

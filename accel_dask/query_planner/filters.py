@@ -8,20 +8,22 @@ to pruning, their columns to the choice of a rollup, and their SQL as the parame
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import count
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.model.names import quoted
 from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.pull_up import required_span
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Values, parameter_of
+from accel_dask.sql.tree import Edit, Values, parameter_of
 from accel_dask.sql.types import Kind, Type
 
 _MAX_CONJUNCTS: Final = 16
@@ -46,6 +48,19 @@ class Filter(NamedTuple):
     pruning: Pruning
     columns: tuple[tuple[int, str], ...]
     """The index of the table and the name of each column that it reads."""
+    names: Names
+    """The statement whose WHERE clause it is."""
+
+    def moved(self, places: Mapping[tuple[int, str], tuple[int, str]], target: Names) -> Filter:
+        """Return the filter for the statement `target`, which has the columns at other `places`."""
+        where, tables = self.names.parsed.tree.args["where"], target.parsed.tables
+        columns, edits = tuple(map(places.__getitem__, self.columns)), []
+        for node, (table, name) in zip(where.find_all(exp.Column), columns, strict=True):
+            start, end = required_span(node)
+            sql = f"{quoted(tables[table].node.alias_or_name)}.{quoted(name)}"
+            edits.append(Edit(start=start, end=end, replacement=sql))
+        text = SplicedText(self.names.parsed, edits).cut(*required_span(where.this))
+        return self._replace(sql=SqlTemplate.parse(text), columns=columns)
 
 
 class Place(NamedTuple):
@@ -136,7 +151,9 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
         return None
     if isinstance(where.this, exp.Or):  # It would bind less tightly than the tile's AND.
         return None
-    return Filter(SqlTemplate.parse(text.cut(*span)), pruning, tuple(columns))
+    if len({table for table, _ in columns}) > 1:  # The tile must have the conditions of its joins.
+        return None
+    return Filter(SqlTemplate.parse(text.cut(*span)), pruning, tuple(columns), names)
 
 
 def conjunct_parameters(names: Names) -> Iterator[int | None]:

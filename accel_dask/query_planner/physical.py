@@ -78,7 +78,8 @@ def scan_relation(
             selects.append(f"SELECT {stored} FROM {source}")  # noqa: S608 - quoted names
         if buckets and (shard := edges.route.shards[index].shard_id) in wanted:
             # One condition for all edges is cheaper than one table reference for each edge.
-            source = f"{shard_relation(shard)} WHERE {' OR '.join(map(_inside, buckets))}"
+            source = edges.source(shard_relation(shard))
+            source += f" WHERE {' OR '.join(map(_inside, buckets))}"
             selects.append(f"SELECT {computed} FROM {source}")  # noqa: S608 - quoted names
     return f"({' UNION ALL '.join(selects) or _no_rows(columns or scan.route.columns)})"
 
@@ -113,6 +114,15 @@ def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
 def shard_ids(scan: Scan) -> list[ShardId]:
     """Return the IDs of the shards that `scan` reads, including those of its edges."""
     return [*map(_SHARD_ID, scan.attachments)]
+
+
+def joined_reads(scan: Scan, shards: Sequence[ShardId]) -> list[tuple[DatasetRoute, list[ShardId]]]:
+    """Return the dimension tables that the edges of `scan` read, if any edge is among `shards`."""
+    edges = scan.edges
+    if edges is None or not edges.joined:
+        return []
+    has_edge = any(edges.route.shards[index].shard_id in shards for index in edges.shards)
+    return [(route, [*map(_SHARD_ID, route.shards)]) for route in edges.joined if has_edge]
 
 
 def tokens_of(reads: Iterable[tuple[DatasetRoute, Iterable[ShardId]]]) -> tuple[EpochToken, ...]:

@@ -66,6 +66,8 @@ def _builds(
         return
     missing: dict[ShardId, list[RollupOrder]] = {}
     for stored in record.rollups:
+        if not all(shard in verified for table in stored.rollup.tables for shard in table.shards):
+            continue
         for shard_id, file in stored.by_id.items():
             if worker in file.hosts and shard_id not in known and _may_try(view, worker, shard_id):
                 order = RollupOrder(

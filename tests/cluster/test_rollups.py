@@ -21,13 +21,15 @@ from query_results import (
 from shipped_defaults import executes_repeats
 from sqllogic_runner import Layout, lay_out
 from typer.testing import CliRunner
+from waiting import wait_until
 
 from accel_dask import admin
 from accel_dask.cli.main import app
 from accel_dask.client import connect
 from accel_dask.errors import ConfigError, LoadError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
-from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec
+from accel_dask.model.access.roles import Grant, Mask
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec, Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.routing import build_routing
@@ -242,3 +244,62 @@ def test_rollups_follow_publishes_and_serve_cold_history(shop: Shop, tmp_path: P
     for file in tmp_path.glob("*.parquet"):
         file.unlink()
     assert shop.check(sql + " DESC")[1]["datasets"][0]["rollup"] == "stores"
+
+
+def test_attributes_follow_their_dimension_table(shop: Shop, tmp_path: Path) -> None:
+    cluster, key = shop.cluster, DatasetId(SALES.tenant, "stores")
+    sql = (
+        "SELECT region, count(*) AS n, sum(amount) AS total FROM sales JOIN stores "
+        "ON store = code WHERE ts >= '2024-01-02 10:30' GROUP BY region ORDER BY region"
+    )
+
+    def publish(code: str, region: str) -> None:
+        rows = f"SELECT {code} AS code, 'r' || {region} AS region, 'x' AS owner FROM range(4) t(i)"
+        shop.plain.execute(f"CREATE OR REPLACE TABLE stores AS {rows}")
+        shop.plain.execute(f"COPY stores TO '{tmp_path}/stores.parquet'")
+        cluster.publish(*key)
+
+    def read() -> tuple[str, int]:
+        """Check the result, and return the rollup of sales and the epoch of stores."""
+        sales, stores = shop.check(sql)[1]["datasets"]
+        return sales["rollup"], stores["epoch"]
+
+    source = SourceSpec(connector="parquet", options=(("path", str(tmp_path)),))
+    cluster.create_dataset(
+        Dataset(
+            tenant=key.tenant,
+            name=key.name,
+            source=source,
+            spread=Spread.EVERYWHERE,
+            retain_epochs=1,
+        )
+    )
+    regions = "regions: date_trunc('day', ts), stores[code = store].region; sum(amount)"
+    admin.change_rollups(cluster.store, SALES, [parse_rollup(regions)])
+    publish("i", "i % 2")
+    wait_until(lambda: read() == ("regions", 1), 60)
+    first = shop.client.ask(sql).rows
+
+    mask = Mask(column="region", expression="upper(region)")
+    stores = Grant(table="stores", columns=("code", "region"), where="region = 'r1'", masks=(mask,))
+    cluster.create_role("acme", "regional", Grant(table="sales"), stores)
+    token = cluster.create_user("acme", "regional", ["regional"])
+    with gateway_client(cluster, "regional", token) as client:
+        assert list(client.ask(sql).rows) == [("R1", *first[1][1:])]
+    (receipt,) = shop.session.receipts(1)
+    assert (receipt["user"], receipt["datasets"][0]["rollup"]) == ("regional", "regions")
+
+    publish("i", "i % 3")
+    wait_until(lambda: read() == ("regions", 2), 60)
+    assert shop.client.ask(f"{sql} AS OF stores@1").rows == first != shop.client.ask(sql).rows
+
+    publish("i // 2", "i")
+    assert read() == ("", 3)
+
+    def reasons() -> str:
+        record = cluster.view.rollups(SALES, build_routing(cluster.view).datasets[SALES].epoch)
+        return "".join(one.missing_because for one in record.rollups) if record else ""
+
+    wait_until(lambda: "code of stores" in reasons(), 60)
+    assert read() == ("", 3)
+    admin.change_rollups(cluster.store, SALES, [], ["regions"])

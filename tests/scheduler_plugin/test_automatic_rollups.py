@@ -12,9 +12,10 @@ import duckdb
 import pytest
 from simulated_world import SECOND, make_dataset
 
-from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, check_rollups, parse_rollup
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import ShardId
 from accel_dask.model.rollup_workload import (
     RequirementCount,
     RollupLedger,
@@ -25,6 +26,7 @@ from accel_dask.model.rollup_workload import (
 from accel_dask.model.serving.rollups import MissingCause
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.advisor import policy
+from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, TableProfile
 from accel_dask.scheduler_plugin.advisor.demands import MAX_DEMANDS
 from accel_dask.scheduler_plugin.advisor.design import covers
 from accel_dask.scheduler_plugin.advisor.explain import explain_rollups
@@ -466,3 +468,70 @@ def test_estimates_are_close_and_learn_correlations() -> None:
         assert model.fraction(of(wide)) > 5 * actual(wide)
         taught = model.knowing([(of("city, region"), actual("city, region"))])
         assert math.isclose(taught.fraction(of(wide)), actual(wide), rel_tol=0.05)
+
+
+CITY, NATION = (f"customers[id = customer].{name}" for name in ("city", "nation"))
+
+
+def star_site(version: str = "a", keys: tuple[str, ...] = ("id",)) -> Site:
+    """Return a site whose `customer` and `product` refer to a table of cities in nations."""
+    columns = tuple(Column(name=name, type="INTEGER") for name in ("id", "city", "nation", "age"))
+    table = DimensionTable(name="customers", columns=columns, shards=(ShardId(version),))
+    distinct = {"city": 250, "nation": 25, "age": 80}
+    profile = TableProfile(table, 500_000, distinct, keys, {("city", "nation")})
+    site, tables = Site(), DimensionTables({"customers": profile}.get)
+    joined = Sizes(COLUMNS, ROWS, 1, sizes().profiles, spans=sizes().spans, tables=tables)
+    site.facts = replace(site.facts, sizes=joined)
+    return site
+
+
+def star_requirement(dimensions: str) -> RollupRequirement:
+    found = star_site().facts.content(parse_rollup(f"n: {dimensions}; count(*)"))
+    assert found is not None
+    return found
+
+
+@pytest.mark.parametrize(
+    ("dimensions", "groups"),
+    [
+        (f"{CITY}, {NATION}, channel", 250 * 4),
+        (f"{NATION}, customers[id = customer].age", 25 * 80),
+        (f"{NATION}, customers[id = product].nation", 25 * 25),
+        ("customers[id = product].city, customers[id = product].age", 1000),
+        ("customers[id = store].city, store", 50),
+    ],
+)
+def test_size_of_attributes_follows_their_dependencies(dimensions: str, groups: int) -> None:
+    fraction = star_site().facts.sizes.fraction(star_requirement(dimensions).dimensions)
+    assert fraction * ROWS == pytest.approx(groups)
+
+
+def test_rollup_is_sorted_by_its_coarsest_attribute() -> None:
+    site = star_site()
+    site.run([star_requirement(f"{CITY}, {NATION}, channel")], steps=3)
+    assert [one.dimensions for one in site.rollups] == [(NATION, CITY, "channel")]
+
+
+@pytest.mark.parametrize("problem", ["estimate", "duplicates", "dropped", "changes"])
+def test_rollup_stores_the_key_of_an_unsuitable_dimension_table(problem: str) -> None:
+    site, join = star_site(), "customers[id = product]"
+    tiles = [star_requirement(f"{join}.nation")]
+    site.run(tiles, steps=3)
+    assert [one.dimensions for one in site.rollups] == [(f"{join}.nation",)]
+    if problem == "duplicates":
+        site.facts = replace(site.facts, duplicates=frozenset([join]))
+    elif problem == "changes":
+        for number, seconds in enumerate([HOUR] * 5 + [10] * 4):
+            assert [one.dimensions for one in site.rollups] == [(f"{join}.nation",)]
+            site.facts = replace(site.facts, sizes=star_site(str(number)).facts.sizes)
+            site.run(tiles, seconds=seconds)
+    else:
+        other = star_site(keys=()).facts.sizes if problem == "estimate" else sizes()
+        site.facts = replace(site.facts, sizes=other)
+        if problem == "estimate":
+            site.ledger = replace(site.ledger, chosen=())
+    site.run(tiles)
+    site.facts = replace(site.facts, duplicates=frozenset())
+    site.run(tiles, steps=5)
+    assert [one.dimensions for one in site.rollups] == [("product",)]
+    assert site.serving(tiles[0])

@@ -260,3 +260,43 @@ def test_rollups_settle_after_random_events(seed: int) -> None:
     wait(world, 60)
     assert not world.view.of(EpochRollups)
     assert not any(world.files.values())
+
+
+JOINED = parse_rollup("daily: days[day = day].delay; count(*)")
+
+
+def test_rollup_is_rebuilt_from_each_epoch_of_its_dimension_table() -> None:
+    dataset, days = make_dataset(rollups=(JOINED,)), make_dataset(name="days")
+    world = served(dataset)
+    assert stored(world, dataset)["daily"].cause is MissingCause.INVALID
+    world.declare(days)
+    files: set[ShardId] = set()
+    for sequence, shards in enumerate(["x", "xy"], 1):
+        world.builds_rollups = False
+        world.publish(days, shards, sequence)
+        world.settle()
+        assert (world.serving_number(days), readable(world, dataset)) == (sequence, "")
+        world.builds_rollups = True
+        world.settle()
+        assert readable(world, dataset) == "ab"
+        daily = stored(world, dataset)["daily"]
+        assert [table.shards for table in daily.rollup.tables] == [tuple(shards)]
+        assert files.isdisjoint(daily.by_id)
+        assert files.isdisjoint(world.view.ready_shards(HOST))
+        files.update(daily.by_id)
+    assert world.serving_number(dataset) == 1
+
+
+def test_rollup_files_need_the_dimension_table_on_their_host() -> None:
+    dataset, days = make_dataset(spread=Spread.SPREAD), make_dataset(name="days")
+    world = served(dataset, "abcd", hosts=2)
+    world.declare(days)
+    world.publish(days, "x")
+    dataset = change(world, dataset, rollups=(JOINED,))
+    assert 0 < len(readable(world, dataset)) < 4
+    assert "days" in stored(world, dataset)["daily"].missing_because
+    days = change(world, days, spread=Spread.EVERYWHERE)
+    world.publish(days, "x", 2)
+    world.settle()
+    wait(world, 60)
+    assert readable(world, dataset) == "abcd"

@@ -19,7 +19,8 @@ from query_results import without_rewrites
 from routes import executor_route
 
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast, with_types
-from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.datasets.attributes import joins_of
+from accel_dask.model.datasets.dataset import ColdPolicy, DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.rollup import (
     RollupTable,
@@ -39,7 +40,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import Fragment, FragmentKind, Part, PlanContext, QueryPlan
 from accel_dask.readers.measuring import column_values, measure
-from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
+from accel_dask.worker_plugin.loader.build_rollups import build_joined_rollup, check_rollup
 from accel_dask.worker_plugin.loader.calendars import period_bounds
 from accel_dask.worker_plugin.loader.validate import fields_in
 
@@ -238,18 +239,23 @@ def world_of(
     sharded = duckdb.connect(config={"threads": "1"})
     attached: list[set[Attachment]] = [set() for _ in range(hosts)]
     datasets: dict[DatasetId, DatasetRoute] = {}
+    tables: dict[str, DimensionTable] = {}
     for number, (name, parts) in enumerate(cuts.items()):
         described = plain.sql(f'FROM "{name}"')
         columns = tuple(
             Column(name=column, type=str(kind))
             for column, kind in zip(described.columns, described.types, strict=True)
         )
-        dataset = DatasetId(ACME, name)
-        declared = resolve_rollups(dataset, [*map(parse_rollup, rollups.get(name, ()))], columns)
-        shards, counts = [], []
-        for index, part in enumerate(parts):
-            shard = ShardId(f"{seed:08x}{number:08x}{index:016x}")
+        ids = tuple(ShardId(f"{seed:08x}{number:08x}{index:016x}") for index in range(len(parts)))
+        tables[name] = DimensionTable(name=name, columns=columns, shards=ids)
+        for shard, part in zip(ids, parts, strict=True):
             _attach(sharded, shard, part, columns)
+    for name, parts in cuts.items():
+        dataset, columns = DatasetId(ACME, name), tables[name].columns
+        wanted = [_with_tables(parse_rollup(text), tables) for text in rollups.get(name, ())]
+        declared = resolve_rollups(dataset, wanted, columns)
+        shards, counts = [], []
+        for index, (shard, part) in enumerate(zip(tables[name].shards, parts, strict=True)):
             built = [rollup_table(dataset, one, columns) for one in declared]
             counts.append(_build(sharded, shard, built))
             is_counted = is_regular or rng.random() < 0.9
@@ -293,6 +299,11 @@ def world_of(
         tenant=ACME, routing=RoutingTable(1, datasets, {}, {}, b""), quota=Quota()
     )
     return SpreadWorld(plain, sharded, context, seed)
+
+
+def _with_tables(rollup: Rollup, tables: Mapping[str, DimensionTable]) -> Rollup:
+    names = dict.fromkeys(join.table for join in joins_of(rollup.dimensions))
+    return replace(rollup, tables=tuple(tables[name] for name in names))
 
 
 def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:
@@ -390,8 +401,7 @@ def _build(
     for table in tables:
         database = f"s_{rollup_shard_id(shard, rollup_key(table))}"
         connection.execute(f"ATTACH ':memory:' AS {database}; USE {database}")
-        connection.execute(f"CREATE VIEW main.data AS FROM s_{shard}.main.data")
-        build_rollup(connection, table)
+        build_joined_rollup(connection, table, shard)
         counts.append(check_rollup(connection, shard, table))
         connection.execute("DROP VIEW main.data; USE memory")
     return tuple(counts)

@@ -33,6 +33,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.worker_plugin.loader import build_rollups
 from accel_dask.worker_plugin.loader.main import load_shard
 from accel_dask.worker_plugin.loader.rollup_files import load_rollups
+from accel_dask.worker_plugin.loader.sampling import sampled_statistics
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 
 TRIPS = DatasetId(TenantId("acme"), "trips")
@@ -296,3 +297,14 @@ def test_values_of_expressions_are_counted_and_a_failure_spares_other_rollups(
     assert bad.error.code == ValidationFailed.code
     assert good.ok is not None
     assert good.ok.distinct_values == (2, 2, 2)
+
+
+def test_sample_gives_distinct_counts_and_dependencies() -> None:
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute(
+            "CREATE TABLE data AS SELECT i AS id, 'city ' || hash(i) % 250 AS city, "
+            "nullif(hash(i) % 25, 0) AS nation, hash(-i) % 7 AS size FROM range(20000) t(i)"
+        )
+        columns = [Column(name=name, type="") for name in ("id", "city", "nation", "size")]
+        found = sampled_statistics(connection, columns, 20_000, [19_000, 800, 35, 6])
+    assert found == ((19_000, 250, 24, 7), ((1, 2),))

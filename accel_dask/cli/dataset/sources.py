@@ -17,7 +17,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.model.datasets.rollup import resolve_rollups
+from accel_dask.model.datasets.rollup import check_rollup_columns
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, quoted
@@ -146,7 +146,7 @@ def _check_columns(dataset: Dataset, description: SourceDescription) -> None:
     from accel_dask.scheduler_plugin.epochs.sharding import effective_sort
 
     effective_sort(dataset, description.columns)
-    resolve_rollups(dataset.dataset_id, dataset.rollups, description.columns)
+    check_rollup_columns(dataset.dataset_id, dataset.rollups, description.columns)
     names = {column.name for column in description.columns}
     if dataset.watermark and dataset.watermark not in names:
         raise SchemaUnsupported(

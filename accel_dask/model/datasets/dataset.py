@@ -7,7 +7,8 @@ from enum import StrEnum
 from typing import ClassVar, Final
 
 from accel_dask.model.datasets.fallback import FallbackSpec
-from accel_dask.model.ids import DatasetId, Path, TenantId
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId
 
 SHARD_TARGET_BYTES: Final = 64 * 1024 * 1024
 
@@ -61,6 +62,16 @@ EVERY_HOST: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DimensionTable:
+    """The rows of another dataset of the tenant, from which a rollup takes attributes."""
+
+    name: str
+    columns: tuple[Column, ...]
+    shards: tuple[ShardId, ...]
+    """All shards of one epoch. Their IDs are hashes of their content."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Rollup:
     """A pre-aggregated table that is stored beside each shard. See `model.datasets.rollup`."""
 
@@ -69,6 +80,8 @@ class Rollup:
     """Columns or truncated times to group by, such as `carrier` or `date_trunc('day', ts)`."""
     measures: tuple[str, ...]
     """Aggregates to compute, such as `count(*)` or `sum(delay)`."""
+    tables: tuple[DimensionTable, ...] = ()
+    """The dimension tables that the rollup's files are built from. A declaration has none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -157,6 +157,8 @@ class ShardManifest:
     """See `ShardSummary.periods`."""
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
+    dependencies: tuple[tuple[int, int], ...] = ()
+    """See `Replica.dependencies`."""
     contradictions: tuple[Contradiction, ...] = ()
     """The columns in which the rows contradict the source's statistics."""
     load_ms: int

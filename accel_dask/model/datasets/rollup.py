@@ -2,7 +2,7 @@
 
 A dimension is a column, a truncated time such as `date_trunc('day', ts)`, or an expression such as
 `payload->>'kind'`. A measure is an aggregate of an expression. The package `measures` describes the
-expressions of both.
+expressions of both. A dimension can also be one of the `attributes` of a joined table.
 
 In the rollup table, a column keeps its name and type. A truncated time is stored as the
 start of its interval. Queries can therefore apply a function to the stored time, if the function's
@@ -16,14 +16,22 @@ import hashlib
 import re
 import tomllib
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.codec import digest
-from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.attributes import (
+    NAME,
+    attribute_of,
+    columns_through,
+    joins_of,
+    resolve_attribute,
+    unquoted,
+)
+from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.measures import expressions
 from accel_dask.model.datasets.measures.bitmaps import parse_bitmap
 from accel_dask.model.datasets.measures.measure import (
@@ -47,7 +55,6 @@ from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_o
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.functions.records import Function
-from accel_dask.sql.lexer.rules import QUOTED_NAME
 from accel_dask.sql.types import FLOATS, JSON, Type
 
 MAX_ROLLUPS: Final = 8
@@ -57,10 +64,9 @@ Each rollup adds one file per shard, and every new executor must attach all of t
 """
 MAX_PARTS: Final = 32
 """The maximum number of dimensions plus measures in one rollup."""
-_NAME: Final = rf'(?:(?!""(?!")){QUOTED_NAME}|[^\W\d]\w*)'
 _DIMENSION: Final = re.compile(
     r"\s*(?:(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
-    rf"'\s*,\s*(?P<over>{_NAME})\s*\)|(?P<plain>{_NAME}))\s*",
+    rf"'\s*,\s*(?P<over>{NAME})\s*\)|(?P<plain>{NAME}))\s*",
     re.IGNORECASE,
 )
 _TABLE_PREFIX: Final = "rollup_"
@@ -90,7 +96,7 @@ class Dimension:
         return Dimension(name, expression=text)
 
     def __str__(self) -> str:
-        name = self.expression or plain_or_quoted(self.column)
+        name = self.expression or str(attribute_of(self.column) or plain_or_quoted(self.column))
         return truncation(self.grain, name) if self.grain else name
 
 
@@ -104,6 +110,8 @@ class RollupTable:
     """The stored measures. `count(*)` is first, and an average is stored as a sum and a count."""
     computed: tuple[tuple[Column, Expression], ...] = ()
     """The column and the typed expression of each dimension that is an expression."""
+    tables: tuple[DimensionTable, ...] = ()
+    """The dimension tables from which the attributes come."""
 
     @property
     def computed_sql(self) -> dict[str, str]:
@@ -156,9 +164,18 @@ def _key_sql(dimension: Dimension, column: Column) -> str:
     return bucket_start(dimension.grain, name, column.type) if dimension.grain else name
 
 
+def without_implied(dimensions: Collection[Dimension]) -> list[Dimension]:
+    """Return `dimensions` without the match flags that a rollup stores for their attributes."""
+    names = (
+        one.column for one in dimensions if (found := attribute_of(one.column)) and found.column
+    )
+    implied = set(map(str, joins_of(names)))
+    return [one for one in dimensions if one.column not in implied]
+
+
 def rollup_key(table: RollupTable) -> str:
     """Return a hash of a rollup's contents. This hash and a shard ID identify a rollup file."""
-    return digest((table.table, table.select("data"), table.columns))[:32]
+    return digest((table.table, table.select("data"), table.columns, *table.tables))[:32]
 
 
 def rollup_name(table: str) -> str:
@@ -291,9 +308,16 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
             dimensions.append((dimension, column))
             computed.append((column, node))
             continue
-        column = _find_column(where, dimension.column, by_name)
+        attribute = attribute_of(dimension.column)
+        if attribute and folded(dimension.column) not in by_name:
+            column = resolve_attribute(where, attribute, [*by_name.values()], rollup.tables)
+        else:
+            column = _find_column(where, dimension.column, by_name)
         _check_dimension(where, dimension, column)
         dimensions.append((replace(dimension, column=column.name), column))
+    declared = [column.name for _, column in dimensions]
+    flags = (flag for join in joins_of(declared) for flag in columns_through(join, ()))
+    dimensions += [(Dimension(flag.name), flag) for flag in flags if flag.name not in declared]
     stored = [_stored_measures(where, text, by_name) for text in rollup.measures]
     measures = {measure.column: measure for found in [(COUNT,), *stored] for measure in found}
     if sum(measure.function == SKETCH for measure in measures.values()) > 1:
@@ -314,6 +338,7 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
         dimensions=tuple(dimensions),
         measures=tuple((measure, column) for column, measure in measures.items()),
         computed=tuple(computed),
+        tables=rollup.tables,
     )
 
 
@@ -332,14 +357,50 @@ def resolve_rollups(
     resolved = []
     for rollup in rollups:
         table = rollup_table(dataset, rollup, columns)
+        joins = joins_of(column.name for column in table.columns)
+        if joins and (name := next((c.name for c in columns if attribute_of(c.name)), "")):
+            raise SchemaUnsupported(
+                f"Dataset {dataset}, rollup {rollup.name!r}: The name of column {name!r} could be "
+                "taken for an attribute of a joined table. Rename the column at the source."
+            )
         resolved.append(
             Rollup(
                 name=rollup.name,
                 dimensions=tuple(str(dimension) for dimension, _ in table.dimensions),
                 measures=tuple(dict.fromkeys(str(measure) for measure, _ in table.measures)),
+                tables=tuple(_narrowed(one, table) for one in rollup.tables),
             )
         )
     return tuple(resolved)
+
+
+def _narrowed(joined: DimensionTable, table: RollupTable) -> DimensionTable:
+    """Return `joined` with only the columns that the rollup `table` reads."""
+    names = [column.name for column in table.columns]
+    attributes = filter(
+        None, map(attribute_of, [*names, *(j.foreign_key for j in joins_of(names))])
+    )
+    used = {
+        name for one in attributes if one.table == joined.name for name in (one.key, one.column)
+    }
+    return replace(joined, columns=tuple(one for one in joined.columns if one.name in used))
+
+
+def check_rollup_columns(
+    dataset: DatasetId, rollups: Sequence[Rollup], columns: Sequence[Column]
+) -> None:
+    """Check `rollups` against the dataset's own columns, ignoring their attributes.
+
+    A dataset can therefore be published before its dimension tables.
+
+    Raises:
+        ConfigError, SchemaUnsupported: See `rollup_table`.
+    """
+    own = [
+        replace(one, dimensions=tuple(text for text in one.dimensions if not attribute_of(text)))
+        for one in rollups
+    ]
+    resolve_rollups(dataset, own, columns)
 
 
 def split_list(text: str) -> tuple[str, ...]:
@@ -363,6 +424,8 @@ def _split(text: str, separator: str) -> list[str]:
 
 
 def _dimension(where: str, text: str) -> Dimension:
+    if attribute := attribute_of(text):
+        return Dimension(str(attribute))
     match = _DIMENSION.fullmatch(text)
     if match is None:
         try:
@@ -380,7 +443,7 @@ def _dimension(where: str, text: str) -> Dimension:
             f"{where}: {grain!r} in {text!r} is not a grain (a time unit). Use one of "
             f"{', '.join(GRAINS)}."
         )
-    return Dimension(_unquoted(match["over"] or match["plain"]), grain)
+    return Dimension(unquoted(match["over"] or match["plain"]), grain)
 
 
 def _computed(
@@ -406,8 +469,8 @@ def is_dimension_type(kind: str) -> bool:
 
 
 def is_expression(dimension: str) -> bool:
-    """Return whether a dimension of a valid rollup is neither a column nor a truncated time."""
-    return _DIMENSION.fullmatch(dimension) is None
+    """Return whether a dimension of a valid rollup is no column, attribute or truncated time."""
+    return _DIMENSION.fullmatch(dimension) is None and attribute_of(dimension) is None
 
 
 def can_group(kind: Type) -> bool:
@@ -474,7 +537,3 @@ def _find_column(where: str, name: str, by_name: dict[str, Column]) -> Column:
         hint = did_you_mean(name, (one.name for one in by_name.values()))
         raise SchemaUnsupported(f"{where}: The dataset has no column {name!r}{hint or '.'}")
     return column
-
-
-def _unquoted(name: str) -> str:
-    return name[1:-1].replace('""', '"') if name.startswith('"') else name

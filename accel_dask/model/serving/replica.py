@@ -73,6 +73,11 @@ class Replica:
     The numbers are in the same order as the epoch's columns. The master uses them to predict the
     size of a rollup. For a rollup file, see `StoredRollup.distinct_values`.
     """
+    dependencies: tuple[tuple[int, int], ...] = ()
+    """The pairs of column indexes in which the first column seems to determine the second.
+
+    They come from a sample, and only predict the size of a rollup with attributes of this dataset.
+    """
     error_code: str = ""
     retryable: bool = False
     reason: str = ""

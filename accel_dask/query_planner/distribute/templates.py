@@ -11,8 +11,9 @@ from msgspec import Struct
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import EpochToken
-from accel_dask.query_planner.physical import scan_relation, tokens_of
+from accel_dask.query_planner.physical import joined_reads, scan_relation, tokens_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Values
@@ -45,7 +46,11 @@ class Run(Struct, frozen=True):
 
     def tokens(self, tables: Iterable[int]) -> tuple[EpochToken, ...]:
         """Return the tokens that let the executor read its shards of the given scans."""
-        return tokens_of([(self.scans[table].route, self.shards[table]) for table in tables])
+        reads: list[tuple[DatasetRoute, Sequence[ShardId]]] = []
+        for table in tables:
+            scan, shards = self.scans[table], self.shards[table]
+            reads += [(scan.route, shards), *joined_reads(scan, shards)]
+        return tokens_of(reads)
 
 
 class Template(NamedTuple):

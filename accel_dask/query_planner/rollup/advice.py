@@ -9,11 +9,12 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.dataset import Dataset, Rollup
-from accel_dask.model.datasets.rollup import describe_rollup
+from accel_dask.model.datasets.dataset import Dataset, DimensionTable, Rollup
+from accel_dask.model.datasets.rollup import describe_rollup, without_implied
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import (
     MIN_ROWS,
@@ -69,18 +70,29 @@ def why_no_rollup(
         if isinstance(required, NoMatch):
             reason = f"{required}; {required.remedy}"
         else:
-            reason = _why_missing(route, required, miss, status_of(route))
+            reason = _why_missing(route, required, miss, status_of(route), plan.routes)
     return f"The query reads no rollup of {route.dataset_id}, because {reason}."
 
 
 def _why_missing(
-    route: DatasetRoute, required: RollupRequirement, miss: Miss | None, status: RollupStatus
+    route: DatasetRoute,
+    required: RollupRequirement,
+    miss: Miss | None,
+    status: RollupStatus,
+    routes: Sequence[DatasetRoute],
 ) -> str:
-    """Return why there is no rollup that meets `required`, followed by the remedy."""
+    """Return why there is no rollup that meets `required`, followed by the remedy.
+
+    `routes` has the statement's datasets, which a rollup can join.
+    """
+    tables = [DimensionTable(name=r.dataset_id.name, columns=r.columns, shards=()) for r in routes]
+    tables += [table for one in status.stored for table in one.rollup.tables]
 
     def serves(rollup: Rollup) -> bool:
         with suppress(AccelError):
-            content = content_of(route.dataset_id, rollup, route.columns)
+            content = content_of(
+                route.dataset_id, replace(rollup, tables=tuple(tables)), route.columns
+            )
             has_measures = required.measures <= content.measures
             return has_measures and serves_all(content.dimensions, required.dimensions)
         return False
@@ -125,7 +137,9 @@ def _declaration(
 ) -> Rollup:
     """Return a rollup that meets `required`, with time first and with an unused name."""
     times = {column.name for column in route.columns if Type.of(column.type).is_time}
-    dimensions = sorted(required.dimensions, key=lambda one: (one.column not in times, str(one)))
+    dimensions = sorted(
+        without_implied(required.dimensions), key=lambda one: (one.column not in times, str(one))
+    )
     taken = {folded(rollup.name) for rollup in (*existing, *route.rollups)}
     names = (f"rollup_{number}" for number in range(1, len(taken) + 2))
     return Rollup(

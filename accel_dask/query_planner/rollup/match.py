@@ -168,6 +168,10 @@ class RollupMatch:
         """
         name, columns = self._whole_fact.name, self._whole_fact.columns
         dimensions = {folded(column.name): found for found, column in rollup.dimensions}
+        for alias in self._scope.aliases.difference(columns):
+            # The column would take precedence, and the user might not be allowed to see it.
+            if any(alias == folded(column.name) for column in rollup.columns):
+                raise NoMatch("an alias has the name of a column of the rollup")
         self.computed.start(rollup)
         # Most rollups fail because they lack a dimension, so check dimensions before measures.
         self._check_columns(Fact(name, columns, dimensions))

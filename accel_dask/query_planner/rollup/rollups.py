@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 
 _MAX_EDGES: Final = 8
 _CLOSENESS: Final = attrgetter("closeness")
-_MATCHES: Final = 3
+MATCHES: Final = 3
 """The `Miss.closeness` of a rollup that has the dimensions and measures for a SELECT."""
 
 
@@ -200,15 +200,15 @@ def _cheapest(
             continue
         elif name in scan.route.disabled_rollups:
             reason = "it is disabled for giving a wrong result"
-            reasons[number] = Miss(reason, name, _MATCHES, "drop it, and report the bug")
+            reasons[number] = Miss(reason, name, MATCHES, "drop it, and report the bug")
         elif not files.loaded.issuperset(scan.shards) or (
             avoid and not files.is_resident(scan.shards, avoid)
         ):
             remedy = "wait until they are built, or look for a warning in `accel-dask status`"
-            reasons[number] = Miss("not all of its shards are in memory", name, _MATCHES, remedy)
+            reasons[number] = Miss("not all of its shards are in memory", name, MATCHES, remedy)
         elif (rows := sum(map(files.counts.__getitem__, scan.shards))) >= table_rows:
             remedy = "declare one with fewer dimensions"
-            reasons[number] = Miss("it is not smaller than the table", name, _MATCHES, remedy)
+            reasons[number] = Miss("it is not smaller than the table", name, MATCHES, remedy)
         else:
             for time in match.times:
                 if time.column not in periods:
@@ -216,7 +216,7 @@ def _cheapest(
             cost = _cost(match, periods, rows, table_rows)
             if isinstance(cost, str):
                 remedy = "select a period of whole buckets, or declare a rollup with smaller ones"
-                reasons[number] = Miss(cost, name, _MATCHES, remedy)
+                reasons[number] = Miss(cost, name, MATCHES, remedy)
             elif best is None or cost < best[0]:
                 best = cost, rows, files, match
     if best is None:

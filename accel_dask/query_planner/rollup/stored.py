@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.rollup import RollupTable, rollup_key, rollup_table
 from accel_dask.model.routing import DatasetRoute
@@ -85,6 +86,9 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
     route = replace(base, columns=table.columns, shards=shards, table=table.table)
     row_sql = {column.name: measure.row_sql for measure, column in table.measures}
     row_sql |= table.computed_sql
+    # Only a statement that `base` has denormalized reads an attribute; see `variants`.
+    unread = {c for _, c in table.dimensions if attribute_of(c.name)}.difference(base.columns)
+    row_sql |= {column.name: f"CAST(NULL AS {column.type})" for column in unread}
     plain = frozenset(column.name for one, column in table.dimensions if not one.grain)
     loaded = _loaded(route, frozenset())
     return RollupFiles(table, key, route, loaded, row_sql, plain, [n or 0 for n in counts])

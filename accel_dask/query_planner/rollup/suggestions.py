@@ -12,6 +12,7 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
+from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.measures.bitmaps import values_around
 from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure, bitmap_measures
@@ -28,12 +29,14 @@ from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import RollupRequirement, content_of
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
+from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.binding import bound_statement
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
+from accel_dask.query_planner.rollup.stars import star_of
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
@@ -76,7 +79,6 @@ def bound_requirements(
     `outcomes` receives the requirement of each table by its index, or the reason why it has none.
     """
     outcomes = {} if outcomes is None else outcomes
-    text = SplicedText(names.parsed, numbered_marks(names.parsed))
     scans = [
         Scan(reference=reference, route=route, shards=())
         for reference, route in zip(names.parsed.tables, routes, strict=True)
@@ -85,27 +87,63 @@ def bound_requirements(
     rows = [max(1, sum(shard.rows or 0 for shard in scan.route.shards)) for scan in scans]
     found = []
     for number, (scan, own_rows) in enumerate(zip(scans, rows, strict=True)):
-        select, dataset = own_select(scan.reference.node), scan.route.dataset_id
-        if select is None:
+        if own_select(scan.reference.node) is None:
             continue
-        try:
-            match = _Requirements(select, scan, text, names)
-            dimensions, measures = match.required({n for table, n in filtered if table == number})
-            rollup = Rollup(
-                name="needed",
-                dimensions=tuple(map(str, dimensions)),
-                measures=tuple(map(str, {COUNT, *measures})),
-            )
-            check_rollups(dataset, [rollup])
-            requirement = content_of(dataset, rollup, scan.route.columns)
-        except (NoMatch, AccelError, RecursionError) as error:
-            outcomes[number] = _obstacle(error)
-            continue
-        periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
-        requirement = replace(requirement, periods=periods, row_cost=match.row_cost)
-        outcomes[number] = requirement
-        found.append(TableRequirement(dataset, requirement, own_rows / sum(rows)))
+        required = _with_attributes(names, number, scan.route, rows, filtered)
+        if not isinstance(required, RollupRequirement):
+            required = _requirement(names, scan, {n for table, n in filtered if table == number})
+        outcomes[number] = required
+        if isinstance(required, RollupRequirement):
+            found.append(TableRequirement(scan.route.dataset_id, required, own_rows / sum(rows)))
     return tuple(found)
+
+
+def _with_attributes(
+    names: Names,
+    fact: int,
+    route: DatasetRoute,
+    rows: Sequence[int],
+    filtered: Set[tuple[int, str]],
+) -> RollupRequirement | NoMatch | None:
+    """Return what a table's rollup needs to replace the joins with smaller tables, if any."""
+    star = star_of(names, fact) if rows[fact] > min(rows) else None
+    if star is None:
+        return None
+    removed = star.removable(
+        lambda table, column: rows[table] < rows[fact] and is_dimension_type(column.type), filtered
+    )
+    statement = star.without(removed, Quota()) if removed else None
+    if statement is None:
+        return None
+    mentions, tables = statement.names.parsed.mentions, statement.names.parsed.tables
+    wide = replace(route, columns=route.columns + statement.attributes)
+    scan = Scan(tables[statement.fact], wide, ())
+    places = map(statement.columns.__getitem__, filtered)
+    columns = {name for table, name in places if table == statement.fact}
+    columns.update(one.name for one in statement.attributes if mentions(folded(one.name)))
+    columns.update(str(star.joins[table].flag) for table in removed)
+    return _requirement(statement.names, scan, columns)
+
+
+def _requirement(names: Names, scan: Scan, plain: Set[str]) -> RollupRequirement | NoMatch:
+    """Return what a rollup needs to replace `scan`. The columns `plain` must be dimensions."""
+    select, dataset = own_select(scan.reference.node), scan.route.dataset_id
+    assert select is not None
+    text = SplicedText(names.parsed, numbered_marks(names.parsed))
+    try:
+        match = _Requirements(select, scan, text, names)
+        dimensions, measures = match.required(plain)
+        rollup = Rollup(
+            name="needed",
+            dimensions=tuple(map(str, dimensions)),
+            measures=tuple(map(str, {COUNT, *measures})),
+        )
+        check_rollups(dataset, [rollup])
+        requirement = content_of(dataset, rollup, scan.route.columns)
+    except (NoMatch, AccelError, RecursionError) as error:
+        return _obstacle(error)
+    periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
+    return replace(requirement, periods=periods, row_cost=match.row_cost)
 
 
 def _obstacle(error: Exception) -> NoMatch:
@@ -246,6 +284,12 @@ class _Requirements(RollupMatch):
             grains = {grain for grain in grains if serves(grain, "day")}
             self.periods.add(fact.columns[own].name)
         self._record_use(own, {"", *grains})
+
+    def _measure_column(self, column: exp.Column) -> Expression:
+        # A rollup computes nothing from an attribute, just as from the column of a joined table.
+        found = super()._measure_column(column)
+        is_attribute = found.operator == "COLUMN" and attribute_of(found.value)
+        return replace(found, table=self._whole_fact.name) if is_attribute else found
 
     def _record_use(self, name: str, grains: set[str]) -> None:
         self._uses.setdefault(name, _Uses()).grains &= grains

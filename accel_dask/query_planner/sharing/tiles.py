@@ -138,7 +138,7 @@ class TileTemplate:
     def source_key(self, run: Run) -> Hashable:
         """Return a value that is equal for two runs only if their sources have the same rows."""
         reads = [
-            (scan.route.epoch, *shards, scan.edges and scan.edges.buckets)
+            (scan.route.epoch, *shards, (edges := scan.edges) and (edges.buckets, edges.source("")))
             for scan, shards in zip(run.scans, run.shards, strict=True)
         ]
         return self.written_source.fill(run.values), *reads

@@ -9,14 +9,16 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, reduce
 from itertools import pairwise
+from operator import or_
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bits_of
-from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension
+from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension, without_implied
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
@@ -224,10 +226,15 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     """Return `dimensions` as SQL, with time first.
 
     A rollup is sorted by its dimensions. With time first, a query on a short period can skip most
-    of the rollup's rows.
+    of the rollup's rows. Attributes follow, from the coarsest to the finest, because queries tend
+    to filter on a region or category and group by a city or brand.
     """
     times = {column.name for column in sizes.columns if is_time(column)}
-    return tuple(map(str, sorted(dimensions, key=lambda d: (d.column not in times, d.column))))
+
+    def rank(one: Dimension) -> tuple[bool, float, str]:
+        return one.column not in times, sizes.tables.values(one.column) or math.inf, one.column
+
+    return tuple(map(str, sorted(without_implied([*dimensions]), key=rank)))
 
 
 def _unserved(demand: Demand) -> _Open:
@@ -310,7 +317,7 @@ def _dimension_sets(
         if dimensions not in savings:
             for own in dimensions - served.keys():
                 served[own] = sum(bit for other, bit in bits.items() if serves(own, other))
-            lacking = ~sum(served[own] for own in dimensions)
+            lacking = ~reduce(or_, map(served.__getitem__, dimensions), 0)
             edge_ms = {columns: _edge_ms(dimensions, columns, sizes) for columns in periods}
             savings[dimensions] = sum(
                 group.saved_ms(fraction, edge_ms[group.requirement.periods])

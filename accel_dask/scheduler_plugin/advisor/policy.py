@@ -17,11 +17,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
+from accel_dask.model.datasets.attributes import joins_of
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.measures.bitmaps import parse_bitmap
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression
@@ -79,6 +80,10 @@ _UNUSED_MS: Final = 1.0
 _REPLACE_RATIO: Final = 2
 _MIN_AGE_NS: Final = 60 * _SECOND
 _BUILD_TIMEOUT_NS: Final = 1800 * _SECOND
+_MIN_LIFETIME_BUILDS: Final = 50
+"""A dimension table should remain unchanged for this many times the duration of a build."""
+_MAX_REBUILDS: Final = 3
+"""After this many consecutive earlier changes, rollups store the table's key instead."""
 _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
 _MAX_STEPS: Final = 8
@@ -111,6 +116,8 @@ class Facts:
     """The names of the rollups that are not being built, each with the reason."""
     distinct: Mapping[str, int] = field(default_factory=dict)
     """The measured number of values in a shard, by the SQL of each expression that was built."""
+    duplicates: frozenset[str] = frozenset()
+    """The joins whose key has turned out not to be unique."""
     is_changing: bool = False
     """Whether the tenant's free memory is temporarily lower, for example because of a publish."""
 
@@ -122,7 +129,8 @@ class Facts:
     def content(self, rollup: Rollup) -> RollupRequirement | None:
         """Return the dimensions and measures of `rollup`, or None if the rollup is invalid."""
         try:
-            return _content_of(self.dataset.dataset_id, rollup, self.sizes.columns)
+            joined = self.sizes.tables.added_to(rollup)
+            return _content_of(self.dataset.dataset_id, joined, self.sizes.columns)
         except AccelError:
             return None
 
@@ -164,6 +172,7 @@ def decide(ledger: RollupLedger, facts: Facts) -> RollupLedger:
     Call `with_reports` first.
     """
     choice = _Choice(ledger, facts)
+    choice.drop_barred()
     choice.drop_unusable()
     choice.drop_unprofitable()
     note = choice.create()
@@ -181,8 +190,14 @@ class _Choice:
     def __init__(self, ledger: RollupLedger, facts: Facts) -> None:
         self._facts = facts
         self._now_ns = ledger.at_ns
-        self._demands = priced(ledger.demands, facts.sizes.rows)
-        self.ledger = replace(ledger, chosen=tuple(map(self._measured, ledger.chosen)))
+        self._barred = set(facts.duplicates).union(*(one.suspects for one in ledger.rejections))
+        """The joins that rollups must not replace. `_rebuilt` adds to them."""
+        chosen = map(self._measured, map(self._rebuilt, ledger.chosen))
+        self.ledger = replace(ledger, chosen=tuple(chosen))
+        self._demands = [
+            facts.sizes.tables.feasible(one, self._barred)
+            for one in priced(ledger.demands, facts.sizes.rows)
+        ]
         self._built = [one for one in facts.dataset.all_rollups if one.name in facts.built]
         actual = [(rollup, facts.built[rollup.name][0]) for rollup in self._built]
         actual += [(one.rollup, one.fraction) for one in ledger.rejections if one.fraction]
@@ -209,9 +224,21 @@ class _Choice:
 
     def with_size(self, demand: Demand) -> Demand:
         """Return `demand` with a current value of `is_too_large`."""
-        sizes, dimensions = self._sizes, demand.requirement.dimensions
+        sizes = self._sizes
+        dimensions = sizes.tables.feasible(demand, self._barred).requirement.dimensions
         is_large = bool(sizes.profiles) and sizes.fraction(dimensions) > _MAX_ESTIMATED_FRACTION
         return demand if demand.is_too_large == is_large else replace(demand, is_too_large=is_large)
+
+    def drop_barred(self) -> None:
+        """Drop the rollups with attributes of a table that has duplicate keys or keeps changing."""
+        for one in self.ledger.chosen:
+            if joins := frozenset(map(str, joins_of(one.rollup.dimensions))) & self._barred:
+                until_ns = self._now_ns + _REJECTION_NS
+                why = (
+                    "has duplicate keys" if joins & self._facts.duplicates else "changes too often"
+                )
+                rejection = Rejection(rollup=one.rollup, until_ns=until_ns, suspects=joins)
+                self._drop(one, f"the table of the join {min(joins)} {why}", rejection)
 
     def drop_unusable(self) -> None:
         """Drop the rollups that are not allowed, are invalid, or turned out to be unusable.
@@ -333,6 +360,7 @@ class _Choice:
             since_ns=self._now_ns,
             fraction=proposal.fraction,
             bytes=proposal.bytes,
+            versions=self._sizes.tables.versions(rollup),
         )
         self.ledger = replace(
             self.ledger, chosen=(*self.ledger.chosen, new), builds=self.ledger.builds + 1
@@ -407,8 +435,25 @@ class _Choice:
         } or {demand.requirement for demand in proposal.helped}
         self._demands = [demand for demand in self._demands if demand.requirement not in invalid]
         self._expected = [demand for demand in self._expected if demand.requirement not in invalid]
-        valid = tuple(demand for demand in self.ledger.demands if demand.requirement not in invalid)
+        feasible = partial(self._sizes.tables.feasible, barred=self._barred)
+        valid = tuple(d for d in self.ledger.demands if feasible(d).requirement not in invalid)
         self.ledger = replace(self.ledger, demands=valid)
+
+    def _rebuilt(self, one: Chosen) -> Chosen:
+        """Note whether a dimension table has changed. Bar its joins if it keeps changing."""
+        versions = self._facts.sizes.tables.versions(one.rollup)
+        changed = {name for name, _ in set(versions) - set(one.versions)}
+        if not changed or not one.versions:
+            return replace(one, versions=versions or one.versions)
+        is_soon = self._now_ns - one.since_ns < _MIN_LIFETIME_BUILDS * self._facts.build_ms * 1e6
+        rebuilds = one.rebuilds + 1 if is_soon else 0
+        if rebuilds > _MAX_REBUILDS:
+            self._barred.update(
+                str(j) for j in joins_of(one.rollup.dimensions) if j.table in changed
+            )
+        return replace(
+            one, versions=versions, rebuilds=rebuilds, since_ns=self._now_ns, is_built=False
+        )
 
     def _measured(self, one: Chosen) -> Chosen:
         if one.rollup.name not in self._facts.built:

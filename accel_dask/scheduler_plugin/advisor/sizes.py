@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.measures.bitmaps import bits_of, parse_bitmap
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
@@ -20,6 +21,7 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
 from accel_dask.model.rollup_workload import RollupRequirement, serves_all
 from accel_dask.model.serving.replica import Replica
+from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dimension_tables_of
 from accel_dask.scheduler_plugin.advisor.expressions import guessed_values, inputs_of
 
 _SAMPLED_SHARDS: Final = 16
@@ -74,6 +76,7 @@ class Sizes:
         measured: Iterable[tuple[frozenset[Dimension], float]] = (),
         *,
         spans: Mapping[str, float] | None = None,
+        tables: DimensionTables | None = None,
     ) -> None:
         """Create an estimator.
 
@@ -89,13 +92,20 @@ class Sizes:
         self.shards: Final = shards
         self.profiles = tuple(profile for profile in profiles if profile.rows)
         self.spans: Final = spans or {}
+        self.tables: Final = tables or DimensionTables()
         self._measured = sorted(measured, key=lambda one: -len(one[0]))
         self._fractions: dict[frozenset[Dimension], float] = {}
 
     def knowing(self, measured: Iterable[tuple[frozenset[Dimension], float]]) -> Sizes:
         """Return an estimator for the same dataset that uses the given measurements."""
         return Sizes(
-            self.columns, self.rows, self.shards, self.profiles, measured, spans=self.spans
+            self.columns,
+            self.rows,
+            self.shards,
+            self.profiles,
+            measured,
+            spans=self.spans,
+            tables=self.tables,
         )
 
     def with_distinct(self, distinct: Mapping[str, int]) -> Sizes:
@@ -158,9 +168,12 @@ class Sizes:
         return min([estimate, *wider])
 
     def _independent(self, dimensions: frozenset[Dimension], factor: float) -> float:
-        groups = 0.0
+        groups, own = 0.0, [one for one in dimensions if not attribute_of(one.column)]
+        joined = self.tables.combinations(dimensions)
         for shard in self.profiles:
-            possible = max(1.0, factor * math.prod(float(shard.values(d)) for d in dimensions))
+            possible = math.prod(float(shard.values(one)) for one in own)
+            possible *= math.prod(one.within(shard.rows, shard.distinct) for one in joined)
+            possible = max(1.0, factor * possible)
             # This is the expected number of groups that receive at least one of the rows.
             occupied = -possible * math.expm1(-shard.rows / possible)
             groups += shard.rows if possible >= shard.rows else occupied
@@ -177,6 +190,7 @@ def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
         len(epoch.shards),
         [_profile(replica, epoch.columns) for replica in sample],
         spans=_spans((stats for shard in epoch.shards for stats in shard.stats), epoch.columns),
+        tables=dimension_tables_of(view, epoch),
     )
 
 

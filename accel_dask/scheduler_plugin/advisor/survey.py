@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.attributes import duplicate_keys
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import is_expression
@@ -49,9 +50,11 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
         return None
     record = view.rollups(name, epoch.number)
     built, missing, distinct = {}, {}, dict[str, int]()
+    duplicates = frozenset[str]()
     for stored in record.rollups if record else ():
         counts = zip(stored.rollup.dimensions, stored.distinct_values, strict=False)
         distinct |= {text: count for text, count in counts if is_expression(text)}
+        duplicates |= duplicate_keys(stored.rollup.dimensions, stored.missing_because)
         if size := _measured(stored, epoch, placement):
             built[stored.rollup.name] = size
         elif stored.cause is not None and stored.failure is not None:
@@ -65,6 +68,7 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
         budget_bytes=max(0, _budget_bytes(view, epoch, placement) - other_bytes),
         built=built,
         missing=missing,
+        duplicates=duplicates,
         distinct=distinct,
         is_changing=is_changing(view, dataset.tenant),
     )

@@ -24,7 +24,7 @@ from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadTask
-from accel_dask.model.datasets.rollup import resolve_rollups
+from accel_dask.model.datasets.rollup import check_rollup_columns
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SourceSnapshot
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import did_you_mean, folded
@@ -92,8 +92,7 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
         SchemaUnsupported: If a sort or rollup column is missing or has an unsuitable type.
     """
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
-    # The result is unused. The call raises an error if a rollup is invalid.
-    resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns)
+    check_rollup_columns(dataset.dataset_id, dataset.rollups, snapshot.columns)
     like = LoadTask(
         shard_id=ShardId(""),
         columns=snapshot.columns,

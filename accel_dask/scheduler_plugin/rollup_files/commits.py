@@ -11,10 +11,11 @@ from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest
 from accel_dask.model.commit import Commit, Delete, Put
-from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.rollup import resolve_rollups, rollup_key, rollup_table
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.dimension_tables import with_tables
 from accel_dask.model.ids import DatasetId, WorkerId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_files import awaited_shards, rollup_room
@@ -127,15 +128,16 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
         if reason := excess.get((dataset.name, number)):
             yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
         else:
-            yield _resolved(epoch.dataset_id, stored, epoch.columns)
+            joined = with_tables(view, dataset.tenant, rollup)
+            yield _resolved(epoch.dataset_id, stored, joined, epoch.columns)
 
 
 @lru_cache(maxsize=4096)
 def _resolved(
-    dataset: DatasetId, stored: StoredRollup, columns: tuple[Column, ...]
+    dataset: DatasetId, stored: StoredRollup, rollup: Rollup, columns: tuple[Column, ...]
 ) -> StoredRollup:
     try:
-        (resolved,) = resolve_rollups(dataset, [stored.rollup], columns)
+        (resolved,) = resolve_rollups(dataset, [rollup], columns)
         key = rollup_key(rollup_table(dataset, resolved, columns))
     except (ConfigError, SchemaUnsupported) as error:
         # The message quotes the definition, which may contain constants from users' queries.

@@ -10,6 +10,7 @@ from typing import Final
 
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.dimension_tables import hosts_with
 from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.moves import draining_hosts
 from accel_dask.model.serving.placement import Placement
@@ -36,6 +37,10 @@ Until then, the rollup is not rejected as too large.
 """
 _REASON_CHARACTERS: Final = 300
 _NO_HOST: Final = "no host has memory for an executor that could read it; add a host or memory"
+
+_NOT_TOGETHER: Final = (
+    "no host of a shard has all rows of {} in memory; set spread=everywhere for them"
+)
 
 
 def retry_seconds(failure: RollupFailure) -> float:
@@ -64,7 +69,13 @@ class RollupFiles:
             if not file.is_failed:
                 shard_id = rollup_shard_id(file.base, stored.key)
                 file = self._with_hosts(shard_id, file)
-                if found := self._failure(shard_id, file):
+                joinable = self._joinable(stored, file)
+                found = self._failure(shard_id, joinable)
+                if file.hosts and not joinable.hosts:
+                    tables = ", ".join(table.name for table in stored.rollup.tables)
+                    found = MissingCause.FAILED, _NOT_TOGETHER.format(tables)
+                file = joinable
+                if found:
                     stored = self._failed(stored, *found)
                     file = RollupFile(file.base, is_failed=True)
             files.append(file)
@@ -160,6 +171,14 @@ class RollupFiles:
         if set(hosts).isdisjoint(ready):  # Keep the old replicas until a new one is ready.
             hosts += tuple(worker for worker in ready if worker in live)
         return file._replace(hosts=hosts, ready=tuple(w for w in hosts if w in ready))
+
+    def _joinable(self, stored: StoredRollup, file: RollupFile) -> RollupFile:
+        """Remove the hosts that cannot build a file, because they lack a dimension table."""
+        if not stored.rollup.tables:
+            return file
+        names = [table.name for table in stored.rollup.tables]
+        able = {*file.ready, *hosts_with(self.round.view, self.epoch.tenant, names, file.hosts)}
+        return file._replace(hosts=tuple(worker for worker in file.hosts if worker in able))
 
     @cached_property
     def _cold_hosts(self) -> tuple[WorkerId, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -55,6 +55,10 @@ class Edges(Struct, frozen=True):
     """Maps each measure and computed dimension of the rollup to its SQL for a single row."""
     shards: frozenset[int]
     """The indexes of the shards of all `buckets`."""
+    source: Callable[[str], str] = str
+    """Given the FROM item of a shard, returns one that also has the attributes of `joined`."""
+    joined: Sequence[DatasetRoute] = ()
+    """The dimension tables that `source` reads. Every executor of an edge has all their shards."""
 
 
 class _ShardLists(NamedTuple):

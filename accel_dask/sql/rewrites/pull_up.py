@@ -47,7 +47,7 @@ _MAX_SUBQUERIES: Final = 6
 """The most subqueries that are pulled up in one statement, which is bound again after each."""
 
 
-class _Unsafe(Exception):
+class Unsafe(Exception):
     """Raised if pulling up a subquery might change the statement's meaning."""
 
 
@@ -74,7 +74,7 @@ def _alternatives(names: Names) -> Iterator[list[Edit]]:
             continue
         for clause in clauses_of(select, "from_", "joins"):
             if (body := _body(clause.this)) is not None:
-                with suppress(_Unsafe):
+                with suppress(Unsafe):
                     yield _edits(select, clause.this, body, names)
 
 
@@ -97,14 +97,14 @@ def _only_wraps(node: exp.Expr, names: Names, depth: int = 0) -> bool:
     )
 
 
-def _require(condition: object) -> None:
+def require(condition: object) -> None:
     if not condition:
-        raise _Unsafe
+        raise Unsafe
 
 
-def _span(node: exp.Expr) -> tuple[int, int]:
+def required_span(node: exp.Expr) -> tuple[int, int]:
     if (span := span_of(node)) is None:
-        raise _Unsafe
+        raise Unsafe
     return span
 
 
@@ -113,16 +113,16 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     bindings, text = names.bindings, SplicedText(names.parsed, numbered_marks(names.parsed))
     scope, source = bindings.scopes[id(select)], bindings.sources[id(node)]
     joins, is_join = clauses_of(select, "joins"), bool(body.args.get("joins"))
-    _require(any(member.source is source and member.is_certain for member in scope.members))
-    _require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
-    _require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
-    _require(not (is_join and joins) and not any(join.args.get("method") for join in joins))
-    _require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
+    require(any(member.source is source and member.is_certain for member in scope.members))
+    require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
+    require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
+    require(not (is_join and joins) and not any(join.args.get("method") for join in joins))
+    require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
     # Dropping an unused item would drop its parameter.
-    _require(not any(item.find(exp.Placeholder) for item in body.expressions))
+    require(not any(item.find(exp.Placeholder) for item in body.expressions))
     inputs, first = SelectScope(body, names).sources, body.args["from_"].this
     alias = node.alias_or_name or first.alias_or_name
-    _require(
+    require(
         sum(member.source.name in {source.name, folded(alias)} for member in scope.members) == 1
     )
 
@@ -132,7 +132,7 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
 
     found = projection_of(body, names, value_of)
     if found is None or len(found.values) != len(source.output.columns):
-        raise _Unsafe
+        raise Unsafe
     values = {
         name: value
         for index, (name, value) in enumerate(zip(source.output.names, found.values, strict=True))
@@ -150,22 +150,22 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         }
     changed |= set() if source.name else {folded(alias)}
     keywords = filter(names.parsed.mentions, CLOCK_WORDS | SESSION_WORDS)
-    _require(not any(word in changed or scope.may_have(word) for word in keywords))
+    require(not any(word in changed or scope.may_have(word) for word in keywords))
     omitted = names.parsed.omitted.words if names.has_definitions else names.parsed.omitted.operands
-    _require(omitted.isdisjoint([*changed, folded(alias), "*"]))
+    require(omitted.isdisjoint([*changed, folded(alias), "*"]))
 
     edits = list(_column_edits(select, node, values, changed, names))
     # Many references to a long expression could fill the memory before the gate rejects them.
-    _require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
+    require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
     group = select.args.get("group")
     # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
-    _require(not (edits and group and group.find(exp.Rollup, exp.Cube, exp.GroupingSets)))
-    edits += list(_aliases(select, edits, text, names))
+    require(not (edits and group and group.find(exp.Rollup, exp.Cube, exp.GroupingSets)))
+    edits += list(name_edits(select, edits, text, names))
     if isinstance(first, exp.Table):
-        table = text.cut(_span(first.parts[0])[0], _span(first.parts[-1])[1])
+        table = text.cut(required_span(first.parts[0])[0], required_span(first.parts[-1])[1])
     else:
-        table = Sql("({})", text.cut(*_span(first.this)))
-    start, end = _span(node)
+        table = Sql("({})", text.cut(*required_span(first.this)))
+    start, end = required_span(node)
     sql = found.source if is_join else Sql("{} AS {}", table, identifier(alias))
     edits += [
         Edit(start=start, end=end, replacement=sql),
@@ -189,28 +189,28 @@ def _column_edits(
             continue
         if isinstance(node, exp.Identifier):  # such as a key of USING, or `x` in `x.lower()`
             is_own = isinstance(node.parent, exp.Alias | exp.Table) or names_function(node)
-            _require(is_own or folded(node.name) not in {*changed, wrapper.name})
+            require(is_own or folded(node.name) not in {*changed, wrapper.name})
         elif isinstance(node, exp.Star) and node.parent_select is select:
-            _require(isinstance(node.parent, exp.Count))
+            require(isinstance(node.parent, exp.Count))
         elif not isinstance(node, exp.Column):
             pending += node.iter_expressions()
         elif (key := bindings.find(node)) is not None and key[0] is wrapper:
             if key[1] in changed:
-                _require(key[1] in values and can_replace(node, select, names))
-                start, end = _span(node)
+                require(key[1] in values and can_replace(node, select, names))
+                start, end = required_span(node)
                 yield Edit(start=start, end=end, replacement=values[key[1]])
         elif (known := bindings.columns.get(id(node))) is None:
-            raise _Unsafe
+            raise Unsafe
         elif key is None:  # DuckDB's error for an unknown name would suggest hidden columns.
             is_alias = not node.table and folded(node.name) in known[1].aliases
-            _require(is_alias and folded(node.name) not in {*changed, wrapper.name})
+            require(is_alias and folded(node.name) not in {*changed, wrapper.name})
         elif folded(node.parts[0].name) in changed:
             # A nested query's own table takes precedence. With hidden columns, do not rely on it.
             is_nested = node.parent_select is not select and known[1].key_of(node)
-            _require(is_nested and not names.has_definitions)
+            require(is_nested and not names.has_definitions)
 
 
-def _aliases(
+def name_edits(
     select: exp.Select, edits: list[Edit], text: SplicedText, names: Names
 ) -> Iterator[Edit]:
     """Yield the edits that keep the names of result columns when `edits` are applied."""
@@ -219,30 +219,30 @@ def _aliases(
         {edit.end for edit in names.parsed.edits if edit.alias},
     )
     for item in select.expressions:
-        start, end = _span(item)
+        start, end = required_span(item)
         if item.alias or end in named or not any(start <= edit.start < end for edit in edits):
             continue
         column, written = unparenthesized(item), text.cut(start, end)
         name = scope.spelling_of(column) if type(column) is exp.Column else derived_name(written)
         if name is None or folded(name) in scope.aliases:
-            raise _Unsafe
+            raise Unsafe
         yield Edit(start=end, end=end, replacement=Sql(" AS {}", identifier(name)))
 
 
 def _removal(cte: exp.CTE, text: SplicedText) -> Edit:
     """Return the edit that removes `cte`, whose body moves to its only reference."""
     parsed, clause, index = text.parsed, cte.parent, cte.index or 0
-    _require(sum(cte_of(table) is cte for table in parsed.find_all(exp.Table)) == 1)
+    require(sum(cte_of(table) is cte for table in parsed.find_all(exp.Table)) == 1)
     for table in cte.this.find_all(exp.Table):  # Another CTE could hide a table of the body.
         alike = (one for one in parsed.find_all(exp.CTE) if folded(one.alias) == folded(table.name))
-        _require(table.db or all(one is cte or one is cte_of(table) for one in alike))
+        require(table.db or all(one is cte or one is cte_of(table) for one in alike))
     assert clause is not None
-    spans = [_span(one) for one in clause.expressions]
+    spans = [required_span(one) for one in clause.expressions]
     if index:
         start, end = spans[index - 1][1], spans[index][1]
     elif spans[1:]:
         start, end = spans[0][0], spans[1][0]
     else:
-        start, end = _span(clause)
+        start, end = required_span(clause)
         end += isinstance(clause.parent, exp.Select) and text.start_of(clause.parent) == end + 1
     return Edit(start=start, end=end, replacement="")

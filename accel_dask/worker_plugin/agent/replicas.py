@@ -91,6 +91,7 @@ def ready(new: Replica) -> Change:
             "fields": new.fields,
             "periods": new.periods,
             "distinct_values": new.distinct_values,
+            "dependencies": new.dependencies,
             "load_ms": new.load_ms,
             "error_code": "",
             "retryable": False,
@@ -145,6 +146,7 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
         fields=manifest.fields,
         periods=manifest.periods,
         distinct_values=manifest.distinct_values,
+        dependencies=manifest.dependencies,
         load_ms=manifest.load_ms,
     )
 

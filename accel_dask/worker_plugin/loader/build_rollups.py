@@ -6,13 +6,44 @@ from __future__ import annotations
 import duckdb
 
 from accel_dask.errors import ValidationFailed
+from accel_dask.model.datasets.attributes import joins_of, not_unique, with_attributes
 from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.measure import SKETCH, Measure
 from accel_dask.model.datasets.rollup import RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted
+from accel_dask.model.serving.ticket import shard_relation
 from accel_dask.worker_plugin.loader.validate import is_not_null
+
+
+def build_joined_rollup(
+    connection: duckdb.DuckDBPyConnection, table: RollupTable, base: ShardId
+) -> None:
+    """Create the rollup's table from the shard `base` and the rollup's dimension tables.
+
+    All their shards must be attached. Afterward, `main.data` is a view of the rows of `base`.
+
+    Raises:
+        ValidationFailed: If a key of a dimension table is not unique, or `build_rollup` fails.
+    """
+    names, rows = [column.name for _, column in table.dimensions], shard_relation(base)
+    relations = {
+        one.name: f"({' UNION ALL '.join(f'FROM {shard_relation(s)}' for s in one.shards)})"
+        for one in table.tables
+    }
+    for join in joins_of(names):
+        key = quoted(join.key)
+        surplus = f"SELECT count({key}) - count(DISTINCT {key}) FROM {relations[join.table]}"
+        if connection.execute(surplus).fetchall() != [(0,)]:
+            raise ValidationFailed(
+                f"{not_unique(join)}, so rollup {table.name} cannot store its attributes. Remove "
+                "the duplicates, or use the foreign key as a dimension instead."
+            )
+    source = with_attributes(names, relations)(rows) if relations else rows
+    connection.execute(f"CREATE VIEW main.data AS FROM {source}")
+    build_rollup(connection, table)
+    connection.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {rows}")
 
 
 def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:

@@ -75,6 +75,7 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
             fields=loaded.fields,
             periods=loaded.periods,
             distinct_values=loaded.distinct_values,
+            dependencies=loaded.dependencies,
             contradictions=loaded.contradictions,
             load_ms=round((time.monotonic() - started) * 1000),
             peak_memory_bytes=_peak_memory_bytes(),

@@ -12,6 +12,7 @@ from typing import Final
 import duckdb
 
 from accel_dask.errors import AccelError, NotAcceleratable, QuotaExceeded, ShardDamaged
+from accel_dask.model.datasets.attributes import duplicate_keys
 from accel_dask.model.datasets.load_plan import (
     SHARD_FORMAT,
     LoadOrder,
@@ -22,9 +23,10 @@ from accel_dask.model.datasets.load_plan import (
 from accel_dask.model.datasets.rollup import rollup_table
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted, quoted_text
+from accel_dask.model.serving.ticket import shard_database
 from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.system.ownership import make_own_directory
-from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
+from accel_dask.worker_plugin.loader.build_rollups import build_joined_rollup, check_rollup
 from accel_dask.worker_plugin.loader.build_shard import build, new_database, unlink_database
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, RollupOutcome
@@ -93,7 +95,8 @@ def _outcome(order: LoadOrder, wanted: RollupOrder, base: Path, spill: Path) -> 
         message = str(error)
         if isinstance(error, QuotaExceeded):
             message = no_room_for_rollup(order)
-        elif wanted.is_automatic:  # The message may contain constants from users' queries.
+        # Other messages may contain constants from users' queries.
+        elif wanted.is_automatic and not duplicate_keys(wanted.rollup.dimensions, message):
             message = f"It could not be built from {order}."
         return RollupOutcome(error=LoaderError(code=error.code, message=message))
     finally:
@@ -108,9 +111,14 @@ def _build(
     # Setting `source_bytes` to 0 selects a small block size. Most rollups would not fill a large
     # block.
     with new_database(replace(order, task=replace(task, source_bytes=0)), file, spill) as database:
-        database.execute(f"ATTACH {quoted_text(str(base))} AS base (READ_ONLY)")
-        database.execute("CREATE VIEW main.data AS FROM base.main.data")
-        build_rollup(database, table)
+        shards = ShardDir(Path(order.shard_dir))
+        files = {shard: shards.shard_file(shard) for one in table.tables for shard in one.shards}
+        for shard, path in (files | {task.shard_id: base}).items():
+            if not path.exists():
+                raise ShardDamaged(f"The file of shard {shard} is missing.")
+            name = quoted(shard_database(shard))
+            database.execute(f"ATTACH {quoted_text(str(path))} AS {name} (READ_ONLY)")
+        build_joined_rollup(database, table, task.shard_id)
         rows = check_rollup(database, task.shard_id, table)
         # Executors test every file that they attach by reading `data`.
         database.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {quoted(table.table)}")

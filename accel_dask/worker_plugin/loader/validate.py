@@ -21,6 +21,7 @@ from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.sql.types import Type
 from accel_dask.worker_plugin.loader.calendars import period_bounds
+from accel_dask.worker_plugin.loader.sampling import sampled_statistics
 
 _MAX_FIELDS: Final = 32
 """Statistics are computed for at most this many struct fields. The least deeply nested fields are
@@ -41,6 +42,8 @@ class Loaded:
     """See `ShardSummary.periods`."""
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
+    dependencies: tuple[tuple[int, int], ...] = ()
+    """See `Replica.dependencies`."""
     contradictions: tuple[Contradiction, ...] = ()
 
 
@@ -70,13 +73,16 @@ def validate(
         )
     claimed_rows = sum(file.record_count for file in task.files)
     short = tuple(shortened(one, MEASURED_CHARACTERS) for one in stats)
+    estimates = distinct_values(connection, task.columns)
+    distinct, dependencies = sampled_statistics(connection, task.columns, rows, estimates)
     return Loaded(
         rows=rows,
         row_checksum=row_checksum(*hashes),
         stats=short[: len(task.columns)],
         fields=short[len(task.columns) :],
         periods=period_bounds(connection, task.columns, stats, rows),
-        distinct_values=distinct_values(connection, task.columns),
+        distinct_values=distinct,
+        dependencies=dependencies,
         contradictions=tuple(
             find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
         ),

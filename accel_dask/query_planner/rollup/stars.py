@@ -1,0 +1,362 @@
+"""Removes the joins with dimension tables from a SELECT, so that it can read their attributes.
+
+    SELECT region, sum(price) FROM sales JOIN stores ON store = id GROUP BY region
+
+becomes a SELECT on a *denormalized* table, which has the attributes as further columns:
+
+    SELECT "stores[id = store].region" AS region, sum(price) FROM sales
+    WHERE "stores[id = store]" GROUP BY "stores[id = store].region"
+
+The two are equivalent if the key is unique. The denormalized table does not exist, so the new
+statement can run only on a rollup, whose build has proven that the key is unique.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.errors import QueryError
+from accel_dask.model.datasets.attributes import (
+    Attribute,
+    attribute_of,
+    can_join,
+    columns_through,
+)
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded
+from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.rollup.aggregates import qualified
+from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.sql.bind.nodes import (
+    clauses_of,
+    conjuncts_of,
+    has_only,
+    own_nodes,
+    own_select,
+    unparenthesized,
+)
+from accel_dask.sql.bind.resolve import bound
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import Key
+from accel_dask.sql.compose import Sql, concatenated
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.parameters import rewritten
+from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.rewrites.inlining import (
+    can_replace,
+    outer_sort_keys,
+    where_edits,
+    where_offset,
+)
+from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
+from accel_dask.sql.tree import Edit
+
+TableColumn = tuple[int, str]
+"""The index of a table in its statement, and the name of one of its columns."""
+
+_JOIN_TYPES: Final = frozenset(
+    [("", ""), ("", "INNER"), ("", "CROSS"), ("LEFT", ""), ("LEFT", "OUTER")]
+)
+
+
+class _Equality(NamedTuple):
+    """Two columns that a join compares, in a condition or through USING."""
+
+    columns: tuple[TableColumn, TableColumn]
+    condition: exp.Expr | None
+    clause: exp.Expr
+    """The JOIN or WHERE that has the comparison."""
+
+
+class _Join(NamedTuple):
+    """How a dimension table is joined with the fact table, or with another dimension table."""
+
+    flag: Attribute
+    foreign_key: TableColumn
+    condition: exp.Expr | None
+    is_inner: bool
+
+
+class Denormalized(NamedTuple):
+    """A statement from which the joins with some dimension tables have been removed."""
+
+    names: Names
+    tables: tuple[int, ...]
+    """For each of its tables, the index of that table in the original statement."""
+    fact: int
+    """The index of the denormalized table in `tables`."""
+    attributes: tuple[Column, ...]
+    """The columns that have been added to the fact table."""
+    columns: Mapping[TableColumn, TableColumn]
+    """The new place of each column of the original statement's tables."""
+
+
+class Star:
+    """A table of a SELECT, and the tables that the SELECT joins with it on what may be keys."""
+
+    def __init__(self, names: Names, fact: int) -> None:
+        """Analyze the SELECT that reads the table with the index `fact`; see `star_of`."""
+        self.fact: Final = fact
+        self._names, self._scans = names, list(names.scans.values())
+        select, text = own_select(self._scans[fact].reference.node), SplicedText(names.parsed, ())
+        if select is None or not select.args.get("joins") or not names.bindings.is_complete:
+            raise Unsafe
+        RollupMatch(select, self._scans[fact], text, names)  # It rejects `*`, `x.f()` and more.
+        self._select, self._scope = select, SelectScope(select, names)
+        clauses = clauses_of(select, "from_", "joins")
+        require(all((join.text("side"), join.text("kind")) in _JOIN_TYPES for join in clauses))
+        require(self._scope.is_known and where_offset(select, text) and not is_part_of_name(select))
+        require(all(id(key) in names.bindings.item_names for key in outer_sort_keys(select)))
+        self._numbers = {
+            id(scan.reference.node): number
+            for number, scan in enumerate(self._scans)
+            if scan.reference.node.parent_select is select
+        }
+        self._types = {
+            (number, column.name): column
+            for number in self._numbers.values()
+            for column in self._scans[number].route.columns
+        }
+        # Each name must keep its meaning, and none may reach an attribute that is hidden.
+        words = {one.name for one in select.find_all(exp.Identifier)} | {n for _, n in self._types}
+        require(not any(map(attribute_of, words)))
+        keywords = filter(names.parsed.mentions, CLOCK_WORDS | SESSION_WORDS)
+        columns = {folded(name) for _, name in self._types}
+        require({*keywords, *names.parsed.omitted.operands}.isdisjoint(columns))
+        self._fixed: set[int] = set()
+        """The tables that must remain, because a reference to them cannot be replaced."""
+        self._references = list(self._find_references())
+        self.joins: Final[dict[int, _Join]] = {}
+        """The joins by the index of their dimension table. Each follows the joins that it needs."""
+        self._find_joins(fact, list(self._equalities()))
+
+    def removable(
+        self, is_stored: Callable[[int, Column], bool], filtered: Collection[TableColumn]
+    ) -> frozenset[int]:
+        """Return the dimension tables that a rollup can replace.
+
+        `is_stored` returns whether the rollup has an attribute, given the index of its dimension
+        table. `filtered` has the columns that separately compiled filters read.
+        """
+        found = set(self.joins) - self._fixed
+        while True:
+            keys = {id(self.joins[table].condition) for table in found}
+            used = {
+                one for node, one in self._references if id(_comparison_of(node)) not in keys
+            }.union(filtered, (j.foreign_key for t, j in self.joins.items() if t not in found))
+            stored = {self._origin(one) for one in used if one[0] in found}
+            lacking = {
+                table
+                for table in found
+                if self.joins[table].foreign_key[0] not in {self.fact, *found}
+                or not all(
+                    is_stored(table, column)
+                    for column in columns_through(
+                        self.joins[table].flag, [self._types[c] for c in stored if c[0] == table]
+                    )
+                )
+            }
+            if not lacking:
+                return frozenset(found)
+            found -= lacking
+
+    def without(self, removed: Collection[int], quota: Quota) -> Denormalized | None:
+        """Return the statement without the `removable` tables, or None if it cannot be written."""
+        tables = tuple(number for number in range(len(self._scans)) if number not in removed)
+        joins = {self.joins[table].flag: self._scans[table].route for table in sorted(removed)}
+        attributes = tuple(
+            column for join, one in joins.items() for column in columns_through(join, one.columns)
+        )
+        routes, fact = [self._scans[table].route for table in tables], tables.index(self.fact)
+        routes[fact] = replace(routes[fact], columns=routes[fact].columns + attributes)
+        before, tenant = self._names.parsed, routes[fact].dataset_id.tenant
+        try:
+            parsed = rewritten(before, self._edits(removed), tenant, quota)
+            names = bound(
+                replace(parsed, fixed=before.fixed),
+                routes,
+                has_definitions=self._names.has_definitions,
+            )
+        except (Unsafe, QueryError):
+            return None
+        columns = {
+            one: (fact, self._name(self._origin(one)))
+            if one[0] in removed
+            else (tables.index(one[0]), one[1])
+            for one in self._types
+        }
+        return Denormalized(names, tables, fact, attributes, columns)
+
+    # Analysis
+
+    def _column(self, key: Key | None) -> TableColumn | None:
+        number = self._numbers.get(id(key[0].node)) if key is not None else None
+        if key is None or number is None:
+            return None
+        (origin,) = key[0].columns[key[1]].origins
+        return number, self._scans[number].route.columns[origin.place.column].name
+
+    def _find_references(self) -> Iterator[tuple[exp.Column, TableColumn]]:
+        """Yield each reference to a column of a dataset."""
+        names, scope, select = self._names, self._scope, self._select
+        items = [one for one in map(unparenthesized, select.expressions) if type(one) is exp.Column]
+        for node in own_nodes(select):
+            if not isinstance(node, exp.Column) or id(node) in names.bindings.item_names:
+                continue
+            key, found = names.bindings.find(node), scope.resolve(node)
+            if found is not None and not found[0]:
+                # Several tables have this name. ORDER BY could also take it for a result column.
+                alike = (one for one in items if folded(one.name) == found[1])
+                require(all(names.bindings.find(one) == key for one in alike))
+                require(self._column(key) and can_replace(node, select, names))
+            if (column := self._column(key)) is not None:
+                if not can_replace(node, select, names):
+                    self._fixed.add(column[0])
+                yield node, column
+            elif found is None:
+                require(scope.is_alias(node))
+            elif found[0] in scope.scans:  # a field of a struct
+                self._fixed.add(self._numbers[id(scope.scans[found[0]].reference.node)])
+
+    def _equalities(self) -> Iterator[_Equality]:
+        columns = {id(node): column for node, column in self._references}
+        for at, clause in enumerate(clauses_of(self._select, "joins", "where"), 1):
+            for condition in _conditions(clause):
+                sides = [columns.get(id(unparenthesized(x))) for x in condition.iter_expressions()]
+                if type(condition) is exp.EQ and sides[0] and sides[1]:
+                    yield _Equality((sides[0], sides[1]), condition, clause)
+            for name in [folded(one.name) for one in clause.args.get("using") or ()]:
+                owners = [one for one in self._scope.sources[: at + 1] if name in one.columns]
+                sides = [self._column((one, name)) for one in owners]
+                if len(sides) == 2 and sides[0] and sides[1]:
+                    yield _Equality((sides[0], sides[1]), None, clause)
+
+    def _find_joins(self, parent: int, equalities: Sequence[_Equality]) -> None:
+        known = len(self.joins)
+        for columns, condition, clause in equalities:
+            foreign_key, key = columns if columns[0][0] == parent else columns[::-1]
+            if foreign_key[0] != parent or key[0] in {self.fact, *self.joins}:
+                continue
+            scan = self._scans[key[0]]
+            own = scan.reference.node.parent
+            assert own is not None
+            is_inner = not own.text("side")
+            terms = len(_conditions(own)) + len(own.args.get("using") or ())
+            # A left join must have no other condition, and USING has no text to keep one in.
+            is_whole = clause is own and terms == 1
+            is_plain = is_inner and not clause.text("side") and not own.args.get("using")
+            is_first = own.arg_key == "from_" and clause.this is self._scans[parent].reference.node
+            if not (is_whole or (is_plain and (condition or is_first))):
+                continue
+            if can_join(self._types[key], self._types[foreign_key]):
+                flag = Attribute(scan.route.dataset_id.name, key[1], self._name(foreign_key))
+                self.joins[key[0]] = _Join(flag, foreign_key, condition, is_inner)
+        for table in list(self.joins)[known:]:
+            self._find_joins(table, equalities)
+
+    def _origin(self, column: TableColumn) -> TableColumn:
+        """Return the foreign key if `column` is a key that always equals it, or else `column`."""
+        join = self.joins.get(column[0])
+        if join is None or not join.is_inner or column[1] != join.flag.key:
+            return column
+        # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
+        has_sets = self._names.parsed.find_all(exp.Rollup, exp.Cube, exp.GroupingSets)
+        is_same = self._types[column].type == self._types[join.foreign_key].type
+        return self._origin(join.foreign_key) if is_same and not has_sets else column
+
+    def _name(self, column: TableColumn) -> str:
+        """Return the name of a column in the denormalized table."""
+        table, name = column
+        return name if table == self.fact else str(self.joins[table].flag._replace(column=name))
+
+    # Rewriting
+
+    def _edits(self, removed: Collection[int]) -> list[Edit]:
+        names, select = self._names, self._select
+        alias = self._scans[self.fact].reference.node.alias_or_name
+        keys = {id(self.joins[table].condition) for table in removed}
+        edits = []
+        for node, column in self._references:
+            if id(_comparison_of(node)) in keys:
+                continue
+            if column[0] in removed:
+                edits.append(_edit(node, qualified(alias, self._name(self._origin(column)))))
+            elif self._scope.resolve(node) == ("", folded(node.name)):
+                owner = self._scans[column[0]].reference.node.alias_or_name
+                edits.append(_edit(node, qualified(owner, column[1])))
+        marks = numbered_marks(names.parsed)
+        aliases = list(name_edits(select, edits, SplicedText(names.parsed, marks), names))
+        flags = []
+        for table, join in self.joins.items():
+            if table in removed and join.is_inner:
+                flag = qualified(alias, str(join.flag))
+                if join.condition is not None and self._stays(join.condition, removed):
+                    edits.append(_edit(join.condition, flag))
+                else:
+                    flags.append(flag)
+        text = SplicedText(names.parsed, [*marks, *edits])
+        source, moved = self._from_edit(removed, text)
+        flags += [Sql("({})", text.cut(*required_span(c))) for c in moved if id(c) not in keys]
+        outside = [edit for edit in edits if not source.start <= edit.start < source.end]
+        return [source, *outside, *aliases, *where_edits(select, flags, text)]
+
+    def _stays(self, condition: exp.Expr, removed: Collection[int]) -> bool:
+        """Return whether `condition` is in WHERE, or in the ON of a table that is not affected."""
+        clause = condition.find_ancestor(exp.Join, exp.Where)
+        assert clause is not None
+        return self._numbers.get(id(clause.this)) not in {self.fact, *removed}
+
+    def _from_edit(
+        self, removed: Collection[int], text: SplicedText
+    ) -> tuple[Edit, list[exp.Expr]]:
+        """Return the edit that removes tables from FROM, and the conditions that move to WHERE."""
+        clauses = clauses_of(self._select, "from_", "joins")
+        fact, gone = self._scans[self.fact].reference.node, {self.fact, *removed}
+        kept = [one for one in clauses if self._numbers.get(id(one.this)) not in gone]
+        moved = [c for one in clauses if not any(one is k for k in kept) for c in _conditions(one)]
+        require(not any(condition.find(exp.Query) for condition in moved))
+        # Any USING that disappears must be the join of a removed table.
+        using = sum(len(one.args.get("using") or ()) for one in clauses)
+        using -= sum(len(one.args.get("using") or ()) for one in kept)
+        require(using == sum(self.joins[table].condition is None for table in removed))
+        if kept:
+            # The other joins must see the fact table, so no comma may come in between.
+            require(clauses[0].this is fact and len({has_only(one, "this") for one in kept}) == 1)
+            shared = {folded(name.name) for one in kept for name in one.args.get("using") or ()}
+            require(not any(t in removed and folded(name) in shared for t, name in self._types))
+        parts = [text.cut(*required_span(fact))]
+        parts += [Sql(" {}", text.cut(*required_span(one))) for one in kept]
+        start, end = required_span(clauses[0].this)[0], required_span(clauses[-1])[1]
+        return Edit(start=start, end=end, replacement=concatenated(*parts)), moved
+
+
+def star_of(names: Names, fact: int) -> Star | None:
+    """Return the star around the table with the index `fact`, or None if no join is removable."""
+    with suppress(Unsafe, NoMatch, RecursionError):
+        if (star := Star(names, fact)).joins:
+            return star
+    return None
+
+
+def _conditions(clause: exp.Expr) -> list[exp.Expr]:
+    """Return the conjuncts of a WHERE clause or of a join's ON clause."""
+    condition = clause.this if isinstance(clause, exp.Where) else clause.args.get("on")
+    return conjuncts_of(condition) if condition is not None else []
+
+
+def _comparison_of(column: exp.Expr) -> exp.Expr:
+    node = column.parent
+    while isinstance(node, exp.Paren):
+        node = node.parent
+    return node or column
+
+
+def _edit(node: exp.Expr, replacement: str) -> Edit:
+    start, end = required_span(node)
+    return Edit(start=start, end=end, replacement=replacement)

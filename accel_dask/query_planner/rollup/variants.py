@@ -1,0 +1,190 @@
+"""Finds the variants of a statement that can read the attributes in its fact table's rollups.
+
+A variant lacks the joins with some dimension tables; see `stars`. It can read only the rollups that
+were built from exactly those shards of the dimension tables that the query would otherwise read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from msgspec import structs
+
+from accel_dask.model.datasets.attributes import attribute_of, with_attributes
+from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import ShardId
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.serving.executor import Attachment
+from accel_dask.query_planner.filters import Arguments, Filter
+from accel_dask.query_planner.physical import relation_of
+from accel_dask.query_planner.plan import Miss, PlanContext
+from accel_dask.query_planner.rollup.rollups import MATCHES, Choice
+from accel_dask.query_planner.rollup.stars import Denormalized, Star, star_of
+from accel_dask.query_planner.rollup.stored import rollups_of
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.cache import LockProvider, Memo
+
+_Compiled = TypeVar("_Compiled")
+
+_MAX_VARIANTS: Final = 6
+_MAX_COMBINATIONS: Final = 32
+"""The number of filters, and of combinations of rollups and filters, that a statement keeps."""
+
+
+class Variant(NamedTuple, Generic[_Compiled]):
+    """One run of a statement without some of its joins."""
+
+    query: _Compiled
+    statement: Denormalized
+    scans: list[Scan]
+    arguments: Arguments
+    removed: Sequence[DatasetRoute]
+    """The routes of the dimension tables that the statement no longer reads."""
+
+    def with_edges(self, choice: Choice, context: PlanContext) -> Choice | Miss:
+        """Return `choice` with the joins that give the rows of its edges their attributes.
+
+        Return a `Miss` if an executor with the rows of an edge lacks a dimension table.
+        """
+        scan, edges = choice.scan, choice.scan.edges
+        if edges is None:
+            return choice
+        own = Scan(scan.reference, edges.route, tuple(edges.shards)).attachments
+        needed = frozenset[Attachment]().union(*[one.derive(_attachments) for one in self.removed])
+        for executor in context.routing.routes_of(context.tenant).executors:
+            if not executor.attachments.isdisjoint(own) and not needed <= executor.attachments:
+                reason = "a host with rows of a partial time bucket lacks a joined table"
+                remedy = "select a period of whole buckets, or set spread=everywhere for that table"
+                return Miss(reason, choice.files.table.name, MATCHES, remedy)
+        relations = {r.dataset_id.name: relation_of(r, r.derive(_shard_ids)) for r in self.removed}
+        names = [c.name for c in choice.files.table.columns if c.name not in edges.measures]
+        source = with_attributes(names, relations)
+        edges = structs.replace(edges, source=source, joined=self.removed)
+        return structs.replace(choice, scan=Scan(scan.reference, scan.route, scan.shards, edges))
+
+
+class Variants(Generic[_Compiled]):
+    """Compiles and keeps the variants of one statement. Thread-safe."""
+
+    def __init__(self, names: Names, compile_names: Callable[[Names], _Compiled]) -> None:
+        self._names, self._compile = names, compile_names
+        self._stars: dict[int, Star | None] = {}
+        self._removable = Memo[Hashable, list[frozenset[int]]](_MAX_COMBINATIONS)
+        self._compiled = Memo[Hashable, tuple[Denormalized, _Compiled] | None](_MAX_VARIANTS)
+        self._filters = Memo[Hashable, Filter](_MAX_COMBINATIONS)
+
+    def of(
+        self,
+        fact: int,
+        scans: Sequence[Scan],
+        arguments: Arguments,
+        context: PlanContext,
+        compile_lock: LockProvider,
+    ) -> Iterator[Variant[_Compiled]]:
+        """Yield the variants that might read a rollup of the table with the index `fact`."""
+        if fact not in self._stars:
+            with compile_lock():
+                self._stars[fact] = star_of(self._names, fact)
+        if (star := self._stars[fact]) is None:
+            return
+        own = scans[fact]
+        for removed in self._candidates(star, own.route, arguments):
+            routes = [scans[table].route for table in removed]
+            usable = [is_current(rollup, routes) for rollup in own.route.rollups]
+            if not any(usable):
+                continue
+            if (known := self._compiled.get((fact, removed), False)) is False:
+                with compile_lock():
+                    found = star.without(removed, context.quota)
+                    known = found and (found, self._compile(found.names))
+                    self._compiled.put((fact, removed), known)
+            if not isinstance(known, tuple):
+                continue
+            statement, query = known
+            route = _denormalized(own.route, statement.attributes, tuple(usable), routes)
+            kept = [
+                Scan(reference, route if table == fact else scans[table].route, scans[table].shards)
+                for table, reference in zip(
+                    statement.tables, statement.names.parsed.tables, strict=True
+                )
+            ]
+            filters = [
+                (place, self._moved(one, (fact, removed), statement), values)
+                for place, one, values in arguments.filters
+            ]
+            yield Variant(query, statement, kept, arguments._replace(filters=filters), routes)
+
+    def _candidates(
+        self, star: Star, route: DatasetRoute, arguments: Arguments
+    ) -> list[frozenset[int]]:
+        """Return the sets of dimension tables that one of the rollups of `route` can replace."""
+        rollups = route.derive(rollups_of)
+        filtered = frozenset([column for _, one, _ in arguments.filters for column in one.columns])
+        key = star.fact, rollups.keys, filtered
+        if (known := self._removable.get(key)) is not None:
+            return known
+        found = []
+        for files in rollups.files:
+            removed = star.removable(partial(_is_among, files.plain_dimensions), filtered)
+            # Compiling a variant is expensive, so skip a rollup that lacks the key of another join.
+            keys = (join.flag.foreign_key for t, join in star.joins.items() if t not in removed)
+            direct = (key for key in keys if any(key == column.name for column in route.columns))
+            if removed and files.plain_dimensions.issuperset(direct):
+                found.append(removed)
+        return self._removable.put(key, list(dict.fromkeys(found)))
+
+    def _moved(self, one: Filter, variant: Hashable, statement: Denormalized) -> Filter:
+        key = variant, one.names
+        return self._filters.get(key) or self._filters.put(
+            key, one.moved(statement.columns, statement.names)
+        )
+
+
+def is_current(rollup: Rollup, routes: Sequence[DatasetRoute]) -> bool:
+    """Return whether `rollup` was built from exactly the rows of the dimension tables `routes`."""
+    built = {table.name: table.shards for table in rollup.tables}
+    return all(built.get(one.dataset_id.name) == one.derive(_shard_ids) for one in routes)
+
+
+def _is_among(names: frozenset[str], _table: int, column: Column) -> bool:
+    return column.name in names
+
+
+def _shard_ids(route: DatasetRoute) -> tuple[ShardId, ...]:
+    return tuple(shard.shard_id for shard in route.shards)
+
+
+def _attachments(route: DatasetRoute) -> list[Attachment]:
+    return [Attachment(route.dataset_id.name, route.epoch, one.shard_id) for one in route.shards]
+
+
+def _denormalized(
+    route: DatasetRoute,
+    attributes: tuple[Column, ...],
+    usable: tuple[bool, ...],
+    joined: Sequence[DatasetRoute],
+) -> DatasetRoute:
+    """Return `route` with `attributes` as further columns, and with only the `usable` rollups."""
+    known: DatasetRoute | None = route.derived.get((attributes, usable))
+    if known is None:
+        numbers = [number for number, is_usable in enumerate(usable) if is_usable]
+        counts = {
+            (one.dataset_id.name, column.name): count
+            for one in joined
+            for column, count in zip(one.columns, one.distinct_values, strict=False)
+        }
+        added = filter(None, (attribute_of(column.name) for column in attributes))
+        distinct = [counts.get((one.table, one.column), 0) if one.column else 2 for one in added]
+        known = route.derived[attributes, usable] = replace(
+            route,
+            columns=route.columns + attributes,
+            rollups=tuple(route.rollups[number] for number in numbers),
+            rollup_rows=tuple(tuple(rows[n] for n in numbers) for rows in route.rollup_rows),
+            distinct_values=route.distinct_values and (*route.distinct_values, *distinct),
+        )
+    return known

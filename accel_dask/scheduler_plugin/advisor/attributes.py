@@ -1,0 +1,165 @@
+"""Decides which joins a rollup can replace, and predicts how many groups their attributes form.
+
+Gateways report the attributes that a query needs. If a join cannot be replaced, the rollup gets the
+foreign key instead, and the query keeps the join. The functions here have no side effects.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Container, Mapping
+from dataclasses import dataclass, replace
+from functools import cache, lru_cache, partial
+from typing import Final
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import digest
+from accel_dask.model.datasets.attributes import Attribute, attribute_of, joins_of
+from accel_dask.model.datasets.dataset import DimensionTable, Rollup
+from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.rollup import Dimension
+from accel_dask.model.dimension_tables import dimension_table, hosts_with
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.rollup_workload import Demand
+
+_MAX_SHARE: Final = 0.5
+"""The most rows that a dimension table can have, as a fraction of the fact table's rows."""
+_MIN_KEY_SHARE: Final = 0.4
+"""A column with fewer estimated values per row is not a key. The estimates are rough."""
+_MAX_CALENDAR_ROWS: Final = 50_000
+_MAX_CLUSTERED_SHARE: Final = 0.6
+
+
+@dataclass(frozen=True, slots=True)
+class TableProfile:
+    """The statistics of a dimension table."""
+
+    table: DimensionTable
+    rows: int
+    distinct: Mapping[str, int]
+    """The largest number of distinct values that each column has in a shard, if it is known."""
+    keys: Container[str]
+    """The columns that might be unique."""
+    dependencies: Container[tuple[str, str]]
+    """The pairs of columns in which the first determines the second, as a city does its nation."""
+
+
+@dataclass(frozen=True, slots=True)
+class Combinations:
+    """The distinct combinations of the attributes that one foreign key leads to."""
+
+    foreign_key: str
+    table_rows: int
+    count: float
+
+    def within(self, rows: int, distinct: Mapping[str, int]) -> float:
+        """Estimate how many occur in a shard with `rows` rows and these `distinct` values."""
+        keys = distinct.get(self.foreign_key, rows)
+        share = keys / max(1, min(rows, self.table_rows))
+        # A shard that has few keys of a small table covers a range of them, such as some months.
+        is_range = self.table_rows <= _MAX_CALENDAR_ROWS and share < _MAX_CLUSTERED_SHARE
+        return min(keys, self.count, self.count * share + 1 if is_range else math.inf)
+
+
+@dataclass(frozen=True, slots=True)
+class DimensionTables:
+    """The dimension tables whose attributes the rollups of one dataset can store."""
+
+    profile: Callable[[str], TableProfile | None] = lambda _: None
+
+    def added_to(self, rollup: Rollup) -> Rollup:
+        """Return `rollup` with the columns of its dimension tables."""
+        names = dict.fromkeys(join.table for join in joins_of(rollup.dimensions))
+        tables = tuple(one.table for one in map(self.profile, names) if one)
+        return replace(rollup, tables=tables) if tables else rollup
+
+    def versions(self, rollup: Rollup) -> tuple[tuple[str, str], ...]:
+        """Return the `Chosen.versions` of `rollup`."""
+        return tuple((one.name, digest(one.shards)[:16]) for one in self.added_to(rollup).tables)
+
+    def feasible(self, demand: Demand, barred: Container[str] = ()) -> Demand:
+        """Return `demand` with foreign keys for the joins that are impossible or `barred`."""
+        dimensions = demand.requirement.dimensions
+        for join in reversed(_joins_in(dimensions)):
+            profile = self.profile(join.table)
+            if profile is None or join.key not in profile.keys or str(join) in barred:
+                key = join.foreign_key
+                kept = (
+                    d for d in dimensions if d.column != key and join not in joins_of([d.column])
+                )
+                dimensions = frozenset([*kept, Dimension(key)])
+        if dimensions is demand.requirement.dimensions:
+            return demand
+        return replace(demand, requirement=replace(demand.requirement, dimensions=dimensions))
+
+    def values(self, name: str) -> int:
+        """Return the number of distinct values of an attribute, or 0 for any other column."""
+        attribute = attribute_of(name)
+        profile = attribute and self.profile(attribute.table)
+        if attribute is None or profile is None:
+            return 0
+        return profile.distinct.get(attribute.column, profile.rows) if attribute.column else 1
+
+    def combinations(self, dimensions: frozenset[Dimension]) -> list[Combinations]:
+        """Return what the attributes among `dimensions` add to a rollup, for each foreign key."""
+        joins = _joins_in(dimensions)
+        names = [one.column for one in dimensions if not one.grain] if joins else []
+        return [
+            Combinations(join.foreign_key, one.rows if one else 0, self._combinations(join, names))
+            for join in joins
+            if len(join.path) == 1 and join.foreign_key not in names
+            for one in [self.profile(join.table)]
+        ]
+
+    def _combinations(self, join: Attribute, names: Collection[str]) -> float:
+        """Estimate the distinct combinations of those `names` that are reached through `join`."""
+        profile = self.profile(join.table)
+        if profile is None:
+            return math.inf
+        attributes = filter(None, map(attribute_of, names))
+        values = {a.column: float(self.values(str(a))) for a in attributes if a.join == join}
+        stored = set(values)
+        for child in joins_of(names):
+            key = attribute_of(child.foreign_key)
+            if key and key.join == join and key.column not in values:
+                values[key.column] = min(self.values(str(key)), self._combinations(child, names))
+        for column in sorted(values, key=lambda name: (values[name], name)):
+            if any((other, column) in profile.dependencies for other in stored):
+                del values[column]
+                stored.discard(column)
+        return min(profile.rows, math.prod(values.values()))
+
+
+@lru_cache(maxsize=16_384)
+def _joins_in(dimensions: frozenset[Dimension]) -> tuple[Attribute, ...]:
+    return joins_of(one.column for one in dimensions)
+
+
+def dimension_tables_of(view: ClusterView, epoch: Epoch) -> DimensionTables:
+    """Return the tables that the hosts of `epoch` could join with its shards."""
+    return DimensionTables(cache(partial(_profile, view, epoch)))
+
+
+def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
+    table = dimension_table(view, DatasetId(fact.tenant, name))
+    placement = view.placement(fact.dataset_id, fact.number)
+    if table is None or placement is None:
+        return None
+    if not all(hosts_with(view, fact.tenant, [name], hosts) for hosts in placement.groups if hosts):
+        return None
+    replicas = [found[0] for shard in table.shards if (found := view.ready_replicas(shard))]
+    rows, names = sum(one.rows for one in replicas), [column.name for column in table.columns]
+    fact_rows = sum(shard.rows or 0 for shard in fact.shards)
+    if not replicas or len(replicas) < len(table.shards) or rows > _MAX_SHARE * fact_rows:
+        return None
+    counts = dict(
+        zip(names, zip(*(r.distinct_values for r in replicas), strict=False), strict=False)
+    )
+    largest = max(replicas, key=lambda one: one.rows)
+    return TableProfile(
+        table,
+        rows,
+        distinct={column: max(own) for column, own in counts.items() if any(own)},
+        keys={n for n in names if not 0 < sum(counts.get(n, ())) < _MIN_KEY_SHARE * rows},
+        dependencies={(names[one], names[other]) for one, other in largest.dependencies},
+    )

@@ -1,0 +1,59 @@
+"""Examines a sample of a shard that might be a dimension table, to predict the size of rollups."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import permutations
+from operator import countOf
+from typing import Final
+
+import duckdb
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import quoted
+
+_SAMPLE_ROWS: Final = 4096
+_MAX_VALUES: Final = _SAMPLE_ROWS // 2
+"""A column with more values would repeat too rarely in the sample."""
+_SINGLES_RATIO: Final = 10
+_MAX_COLUMNS: Final = 24
+_MAX_DEPENDENCIES: Final = 64
+
+
+def sampled_statistics(
+    connection: duckdb.DuckDBPyConnection,
+    columns: Sequence[Column],
+    rows: int,
+    distinct: Sequence[int],
+) -> tuple[tuple[int, ...], tuple[tuple[int, int], ...]]:
+    """Return the `Replica.distinct_values` and `Replica.dependencies` of `main.data`.
+
+    `distinct` has DuckDB's estimates, which can be three times too high for strings.
+    """
+    numbers = [n for n, count in enumerate(distinct) if 1 < count <= _MAX_VALUES][:_MAX_COLUMNS]
+    # Only a table with a unique column can be a dimension table.
+    if len(numbers) < 2 or 3 * max(distinct) < rows:
+        return tuple(distinct), ()
+    names = [quoted(columns[number].name) for number in numbers]
+    hashes = ", ".join(f"list(CASE WHEN {n} IS NOT NULL THEN hash({n}) END)" for n in names)
+    # With a single hash, the sample would be biased for data that was generated with hash(i).
+    (lists,) = connection.execute(
+        f"SELECT {hashes} FROM main.data WHERE hash(hash(rowid)) % {1 + rows // _SAMPLE_ROWS} = 0"  # noqa: S608
+    ).fetchall()
+    sample = dict(zip(numbers, lists, strict=True))
+    found = [(a, b) for a, b in permutations(numbers, 2) if _determines(sample[a], sample[b])]
+    counts = list(distinct)
+    for number, values in sample.items():
+        frequencies = Counter(values).values()
+        # If hardly any value occurs only once, the sample has missed hardly any.
+        if len(values) == rows or _SINGLES_RATIO * countOf(frequencies, 1) < len(frequencies):
+            counts[number] = len(frequencies) - (None in values)
+    # The dependencies that matter least are those on columns with many values, such as the key.
+    found.sort(key=lambda pair: counts[pair[0]])
+    return tuple(counts), tuple(found[:_MAX_DEPENDENCIES])
+
+
+def _determines(first: Sequence[object], second: Sequence[object]) -> bool:
+    seen: dict[object, object] = {}
+    return all(seen.setdefault(a, b) == b for a, b in zip(first, second, strict=True))

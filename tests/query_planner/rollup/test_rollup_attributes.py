@@ -1,0 +1,248 @@
+"""Rollups with attributes of dimension tables replace joins, and give DuckDB's result."""
+
+# ruff: noqa: E501 - one statement per line
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
+from dataclasses import replace
+
+import duckdb
+import pytest
+from planner_spread_world import ACME, SpreadWorld, world_of
+
+from accel_dask.errors import SchemaUnsupported, ValidationFailed
+from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.rollup import describe_rollup
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup.advice import RollupStatus, why_no_rollup
+from accel_dask.query_planner.rollup.suggestions import requirements_of
+from accel_dask.query_planner.sharing.tiles import Candidate
+from accel_dask.sql.cache import StatementCache
+
+pytestmark = pytest.mark.property
+
+# Foreign keys can be NULL or lack a partner, and keys and attributes can be NULL.
+TABLES = {
+    "sales": """SELECT TIMESTAMP '2024-01-01' + to_minutes(i * 2) AS ts, nullif(i % 43, 7)::INTEGER AS store,
+        'p' || i % 29 AS sku, (i * 7 % 41)::SMALLINT AS origin, i % 2 AS channel, (i % 97)::DECIMAL(9, 2) AS price
+        FROM range(3000) t(i)""",
+    "stores": """SELECT CASE WHEN i < 40 THEN i END::INTEGER AS id, CASE WHEN i % 9 > 0 THEN 'r' || i % 2 END AS Region,
+        i % 4 AS nation, i % 2 AS name, [i] AS area FROM range(42) t(i)""",
+    "products": "SELECT 'p' || i AS sku, 'b' || i % 2 AS brand, (i % 2)::INTEGER AS pack FROM range(25) t(i)",
+    "nations": "SELECT i AS nation, 'n' || i % 2 AS name FROM range(3) t(i)",
+    "twice": "SELECT i % 2 AS channel, 'c' || i AS label FROM range(3) t(i)",
+    "codes": "SELECT ['1', '01'][i + 1] AS code, i AS kind FROM range(2) t(i)",
+}
+STORE, PRODUCT = "stores[id = store]", "products[sku = sku]"
+MEASURES = "count(*), sum(price), count(price), max(price)"
+ROLLUPS = (
+    f"star: {STORE}.region, {PRODUCT}.brand, {PRODUCT}.pack, channel; {MEASURES}",
+    f"daily: date_trunc('day', ts), {STORE}.region; {MEASURES}",
+    f"snow: nations[nation = {STORE}.nation].name, {STORE}.name; {MEASURES}",
+    f"mixed: {STORE}.nation, sku; {MEASURES}",
+    f"roles: {STORE}.region, stores[id = origin].region; {MEASURES}",
+)
+# The rollup, the datasets that the executors still read, and the statement.
+CASES = """
+daily | sales | select region, sum(price) from sales join stores on store = id group by region
+daily | sales | select s.region, count(*), avg(f.price) from sales f left join stores s on (s.id = f.store) group by 1 order by region
+daily | sales | select count(*), count(region), count(distinct region), min(region) from sales left join stores on store = id
+snow | sales | select count(*) from sales left outer join stores on store = id
+snow | sales | select count(*) from stores, sales where id = store
+daily | sales | select count(*) from sales left join stores on store = id where region is null
+daily | sales | select upper(region), sum(price) from stores inner join sales on id = store and region <> 'r0' group by all
+daily | sales | select region r, sum(price) from sales, acme.stores where (store = acme.stores.id and region like 'r%') group by r having r > 'r0' order by r
+daily | sales | select distinct region from sales join stores on store = id
+daily | sales | select sum(case when region = 'r1' then price end), count(*) filter (where region = 'r0') from sales join stores on store = id
+daily | sales | select region, sum(price), sum(sum(price)) over () from sales join stores on store = id group by rollup (region)
+daily | sales | with wide as (select region, price from sales join stores on store = id) select region, sum(price) from wide group by 1
+daily | sales stores | select region, sum(price) from sales join stores on store = id where ts >= '2024-01-01 10:30' and ts < '2024-01-04 03:00' group by 1
+daily | sales stores | select ts::date, count(*) from sales left join stores on store = id where ts > '2024-01-02 01:00' and region is distinct from 'r1' group by 1
+daily | sales | select count(*) from sales where ts >= '2024-01-01 10:30'
+star | sales | select brand, region, sum(price * pack) from products, stores, sales where sales.sku = products.sku and store = id and channel = 1 and (region = 'r0' or region = 'r1') group by 1, 2
+star | sales | select brand, max(price) from sales join products using (sku) left join stores on store = id where pack = 1 or region = 'r0' group by 1
+star | sales | select brand, count(*) from products join sales using (sku) group by 1
+star | sales | select brand, count(*) from sales cross join products where products.sku = sales.sku and pack > channel group by 1
+star | sales twice | select brand, label, count(*) from sales join products using (sku) join twice using (channel) group by 1, 2
+star | sales twice | select label, count(*) from sales join products using (sku) left join twice on twice.channel = pack group by 1
+star | sales codes | select kind, brand, count(*) from sales, codes, products where sales.sku = products.sku and code = channel group by 1, 2
+snow | sales | select n.name, s.name, sum(price) from sales join stores s on store = id join nations n on s.nation = n.nation group by 1, 2
+snow | sales | select nations.name, count(*) from sales left join stores on store = id left join nations using (nation) group by 1
+snow | sales | select n.name, count(*) from sales left join stores s on store = id join nations n on s.nation = n.nation group by 1
+snow | sales | select n.name, count(*) from nations n, stores s, sales where store = id and s.nation = n.nation and n.name < 'n1' group by 1
+snow | sales | select median(name), count(distinct name) from sales join stores on store = id
+mixed | sales | select sku, nation, count(*) from sales join stores on store = id group by 1, 2
+mixed | sales products | select nation, brand, count(*) from sales join stores on store = id join products using (sku) group by 1, 2
+mixed | sales products | select nation, p.sku, count(*) from sales f join stores on store = id left join products p on f.sku = p.sku and pack = nation group by 1, 2
+roles | sales | select a.region, b.region, count(*) from sales, stores a, stores b where a.id = store and b.id = origin and a.region <> b.region group by 1, 2
+daily, star | sales | select region, count(*) from sales join stores on store = id group by 1 union all select brand, count(*) from sales join products using (sku) group by 1
+ | sales stores | select region, count(*) from sales left join stores on store = id and region = 'r0' group by 1
+ | sales stores | select region, count(*) from sales left join stores on true where store = id group by 1
+ | sales stores | select region, count(*) from sales right join stores on store = id group by 1
+ | sales stores | select region, count(*) from sales full join stores on store = id group by 1
+ | sales stores | select region, count(*) from stores left join sales on store = id group by 1
+ | sales stores | select region, count(*) from sales join stores on store = id or origin = id group by 1
+ | sales stores | select region, count(*) from sales join stores on store = nation group by 1
+ | sales stores | select region, count(*) from sales join stores on store = id and origin = nation group by 1
+ | sales stores | select region, count(*) from sales join (from stores where name = 1 offset 0) s on store = id group by 1
+ | sales stores | select count(s), max(area) from sales join stores s on store = id
+ | sales | select 'r1' as "stores[id = store].region", count(*) from sales where "stores[id = store].region" = 'r1' and ts >= '2024-01-02'
+ | sales | select 1 as "rollup:count(*)", count(*) from sales where "rollup:count(*)" = 1
+ | sales stores | select id, count(*) from sales join stores on store = id group by 1
+ | sales stores | select region, count(*) from sales join stores s on store = id where exists (from stores o where o.id = s.nation * 20) group by 1
+ | sales stores | select region as "stores[id = store].region", count(*) from sales join stores on store = id group by 1
+"""
+PARSED = [
+    tuple(part.strip() for part in line.split("|", 2)) for line in CASES.strip("\n").split("\n")
+]
+BY_REGION = PARSED[0][2]
+
+
+@pytest.fixture(scope="module")
+def plain() -> Iterator[duckdb.DuckDBPyConnection]:
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute("CREATE SCHEMA acme; USE acme")
+        for name, select in TABLES.items():
+            connection.execute(f"CREATE TABLE {name} AS {select}")
+        yield connection
+
+
+def star_world(plain: duckdb.DuckDBPyConnection, hosts: int, *rollups: str) -> SpreadWorld:
+    cuts = {}
+    for name in TABLES:
+        table = plain.sql(f"FROM {name}").to_arrow_table()
+        half = len(table) // 2
+        cuts[name] = [table[:half], table[half:]] if name in {"sales", "stores"} else [table]
+    whole = TABLES.keys() - {"sales"}
+    return world_of(
+        random.Random(1), plain, cuts, whole, hosts, {"ts"}, {"sales": rollups}, is_regular=True
+    )
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["local", "spread"])
+def world(request: pytest.FixtureRequest, plain: duckdb.DuckDBPyConnection) -> SpreadWorld:
+    return star_world(plain, request.param, *ROLLUPS)
+
+
+def check(world: SpreadWorld, plan: QueryPlan) -> str:
+    """Compare the plan's result with DuckDB's, and return the names of the rollups that it reads."""
+    found, expected = world.run(plan), world.expected(plan.sql)
+    assert (found.names, found.types) == (expected.names, expected.types)
+    assert sorted(found.rows) == sorted(expected.rows)
+    assert " order by " not in plan.sql or found.rows == expected.rows
+    return "".join(used.rollup for used in plan.datasets)
+
+
+def tables_read(plan: QueryPlan) -> set[str]:
+    (fragment,) = plan.fragments
+    parts = [part for source in fragment.inputs for part in source.parts]
+    return {token.dataset for one in (fragment, *parts) for token in one.tokens}
+
+
+def changed(world: SpreadWorld, routes: Mapping[DatasetId, DatasetRoute]) -> SpreadWorld:
+    routing = RoutingTable(2, {**world.context.routing.datasets, **routes}, {}, {}, b"")
+    return replace(world, context=replace(world.context, routing=routing))
+
+
+@pytest.mark.parametrize(("rollup", "tables", "sql"), PARSED, ids=[sql for _, _, sql in PARSED])
+def test_statement_reads_attributes(world: SpreadWorld, rollup: str, tables: str, sql: str) -> None:
+    plan = world.plan(sql)
+    if "median" in sql and plan.fragments[0].inputs:  # A distributed percentile reads the rows.
+        rollup, tables = "", "sales stores"
+    assert check(world, plan) == rollup
+    assert tables_read(plan) == set(tables.split())
+    scan = plan_query(sql, replace(world.context, use_rollups=False))
+    assert plan.routes == scan.routes
+    assert [(u.dataset_id, u.epoch, u.content) for u in plan.datasets] == [
+        (u.dataset_id, u.epoch, u.content) for u in scan.datasets
+    ]
+
+
+def test_separately_compiled_filters_read_attributes(world: SpreadWorld) -> None:
+    cache = StatementCache()
+    for condition in (
+        "region = 'r0'",
+        "s.region in ('r1') and pack = 1",
+        "channel = 0",
+        "name = 1",
+    ):
+        sql = f"select brand, count(*) from stores s, sales f, products p where id = store and f.sku = p.sku and {condition} group by 1"
+        plan = plan_query(sql, world.context, cache)
+        assert check(world, plan) == ("" if "name" in condition else "star")
+        assert plan.filtered or plan.fragments[0].inputs
+
+
+def test_rollup_of_other_dimension_rows_is_not_read(world: SpreadWorld) -> None:
+    cache, key = StatementCache(), DatasetId(ACME, "stores")
+    stores = world.context.routing.datasets[key]
+    assert check(world, plan_query(BY_REGION, world.context, cache)) == "daily"
+    fewer = changed(world, {key: replace(stores, shards=stores.shards[:1])})
+    plan = plan_query(BY_REGION, fewer.context, cache)
+    assert tables_read(plan) == {"sales", "stores"}
+    assert not any(used.rollup for used in plan.datasets)
+    # The attributes of the other dimension table are still valid.
+    sql = "select brand, count(*) from sales join products using (sku) group by 1"
+    assert check(fewer, plan_query(sql, fewer.context, cache)) == "star"
+
+
+def test_edges_need_the_dimension_table_on_their_executor(plain: duckdb.DuckDBPyConnection) -> None:
+    world = star_world(plain, 2, ROLLUPS[1])
+    routes = world.context.routing.datasets
+    first, second = routes[DatasetId(ACME, "sales")].executors
+    own = frozenset(one for one in second.attachments if one.dataset == "sales")
+    executors = (first, replace(second, attachments=own))
+    world = changed(world, {key: replace(one, executors=executors) for key, one in routes.items()})
+    period = BY_REGION.replace("group", "where ts < '2024-01-04 03:00' group")
+    assert [check(world, world.plan(sql)) for sql in (BY_REGION, period)] == ["daily", ""]
+    assert "spread=everywhere" in why_no_rollup(world.plan(period), lambda _: RollupStatus())
+
+
+def test_tiles_share_no_scan_if_only_one_joins_its_edges(plain: duckdb.DuckDBPyConnection) -> None:
+    world, keys = star_world(plain, 1, ROLLUPS[1]), set()
+    for tile in ("count(*) from sales", "count(region) from sales left join stores on store = id"):
+        candidate = world.plan(f"select {tile} where ts > '2024-01-02 01:00'").candidate
+        assert isinstance(candidate, Candidate)
+        template = candidate.template(nullcontext)
+        assert template is not None
+        keys.add(template.source_key(candidate.run))
+    assert len(keys) == 2
+
+
+@pytest.mark.slow
+def test_required_rollup_serves_its_statement(plain: duckdb.DuckDBPyConnection) -> None:
+    context = star_world(plain, 1).context
+    required = {}
+    for rollup, _, sql in PARSED:
+        found = [one for one in requirements_of(sql, context) if one.dataset.name == "sales"]
+        if rollup and len(found) == 1 and "twice" not in sql:
+            dimensions = tuple(sorted(map(str, found[0].requirement.dimensions)))
+            assert not {"store", "origin"}.intersection(dimensions), sql
+            required.setdefault(dimensions, (found[0].requirement.measures, sql))
+    assert len(required) >= 12
+    for dimensions, (measures, sql) in required.items():
+        declared = Rollup(name="needed", dimensions=dimensions, measures=tuple(measures))
+        world = star_world(plain, 1, describe_rollup(declared))
+        assert check(world, world.plan(sql)) == "needed", sql
+
+
+@pytest.mark.parametrize(
+    ("dimension", "error", "names"),
+    [
+        ("twice[channel = channel].label", ValidationFailed, ["twice", "channel"]),
+        ("codes[code = channel].kind", SchemaUnsupported, ["code", "VARCHAR", "BIGINT"]),
+        (f"{STORE}.area", SchemaUnsupported, ["area", "BIGINT[]"]),
+        (f"{STORE}.regions", SchemaUnsupported, ["regions", "Region"]),
+        ("stores[id = shop]", SchemaUnsupported, ["shop"]),
+    ],
+)
+def test_invalid_attribute_is_rejected(
+    plain: duckdb.DuckDBPyConnection, dimension: str, error: type[Exception], names: list[str]
+) -> None:
+    with pytest.raises(error) as raised:
+        star_world(plain, 1, f"wrong: {dimension}; count(*)")
+    assert all(name in str(raised.value) for name in names)
