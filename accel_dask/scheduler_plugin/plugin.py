@@ -53,7 +53,7 @@ from accel_dask.scheduler_plugin.status_records import (
     to_json,
 )
 from accel_dask.system.certificate_expiry import CertificateCollector
-from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
+from accel_dask.system.dask_defaults import FORGET_MS, forget_task_keys
 from accel_dask.system.health import HealthCollector
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.reloading import WatchedToken

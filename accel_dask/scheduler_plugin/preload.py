@@ -17,7 +17,7 @@ from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_schedul
 from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_certificates import reload_dask_certificates
-from accel_dask.system.dask_history import shorten_history
+from accel_dask.system.dask_defaults import set_dask_defaults
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.logs import configure_logging_in_dask
 from accel_dask.system.priority import run_at_low_priority, skip_final_gc
@@ -35,7 +35,7 @@ def _set_up_pages() -> None:
 
 # This must run at import time, because Dask builds its logs and web pages right after importing its
 # preloads.
-shorten_history()
+set_dask_defaults()
 _set_up_pages()
 
 

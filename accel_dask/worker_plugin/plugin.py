@@ -35,7 +35,7 @@ from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.dask_certificates import reload_dask_certificates
-from accel_dask.system.dask_history import FORGET_MS
+from accel_dask.system.dask_defaults import FORGET_MS, TICK_MS
 from accel_dask.system.health_server import HealthServer
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
@@ -248,5 +248,6 @@ def _keep_no_samples(nanny: HostNanny) -> None:
     Changing Dask's configuration here would have no effect, because the nanny has already read it.
     """
     nanny.periodic_callbacks.pop("monitor").stop()
+    nanny.periodic_callbacks["tick"].callback_time = TICK_MS
     forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)
     nanny.periodic_callbacks["accel-dask-stacks"] = forget

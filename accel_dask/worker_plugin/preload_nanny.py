@@ -11,7 +11,7 @@ import logging
 
 from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
-from accel_dask.system.dask_history import shorten_history
+from accel_dask.system.dask_defaults import set_dask_defaults
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.priority import skip_final_gc
 from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_nanny
@@ -19,7 +19,7 @@ from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_n
 logger = logging.getLogger(__name__)
 
 # This must run on import: the nanny copies the configuration for its worker before `dask_setup`.
-shorten_history()
+set_dask_defaults()
 
 
 async def dask_setup(nanny: HostNanny) -> None:

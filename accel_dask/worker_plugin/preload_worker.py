@@ -20,7 +20,7 @@ from tornado.ioloop import PeriodicCallback
 from accel_dask.errors import AccelError, LoadError, error_class
 from accel_dask.model.codec import decode
 from accel_dask.system.dask_certificates import reload_dask_certificates
-from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
+from accel_dask.system.dask_defaults import FORGET_MS, forget_task_keys
 from accel_dask.system.logs import configure_logging_in_dask, inherited_log_settings
 from accel_dask.system.priority import skip_final_gc
 from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority

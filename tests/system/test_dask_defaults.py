@@ -1,4 +1,4 @@
-"""Dask's histories are shortened unless an operator has configured their lengths."""
+"""Dask's diagnostics are reduced unless an operator has configured them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from pathlib import Path
 
 _SHOW = """
 import dask, distributed
-from accel_dask.system.dask_history import shorten_history
-shorten_history()
+from accel_dask.system.dask_defaults import set_dask_defaults
+set_dask_defaults()
 for key in ("low-level-log-length", "system-monitor.log-length"):
     print(dask.config.get(f"distributed.admin.{key}"))
 print(dask.config.get("distributed.scheduler.dashboard.tasks.task-stream-length"))
