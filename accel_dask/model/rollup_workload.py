@@ -42,6 +42,11 @@ class RollupRequirement:
     the query must read that part from the dataset's rows instead of the rollup. A rollup with
     smaller buckets can therefore make the query faster.
     """
+    keys: frozenset[str] = frozenset()
+    """The columns that a subquery groups by, such as the ID of a visit.
+
+    Such a column often determines the other dimensions, which statistics do not show.
+    """
     row_cost: int = 1
     """The cost of one rollup row without its bitmaps, relative to one row of the dataset."""
 

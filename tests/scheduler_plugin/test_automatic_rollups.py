@@ -425,6 +425,18 @@ def test_explanation_contains_no_constants_of_queries() -> None:
     assert "987654" not in str(report)
 
 
+@pytest.mark.parametrize("size_error", [1, 10])
+def test_key_of_a_subquery_is_assumed_once_to_determine_the_filters(size_error: int) -> None:
+    site, wanted = Site(), requirement(f"{DAY}, customer, country")
+    site.size_error = size_error
+    site.run([wanted], steps=10, cpu_ms=400)
+    assert not site.builds
+    inner = [wanted, requirement(f"{DAY}, customer, store")][: 1 + (size_error > 1)]
+    for one in inner:
+        site.run([replace(one, keys=frozenset(["customer"]))], steps=10, cpu_ms=400)
+    assert (len(site.builds), bool(site.serving(wanted))) == (1, size_error == 1)
+
+
 def test_expression_is_stored_unless_its_columns_have_few_values() -> None:
     site = Site()
     site.run([requirement("payload->>'kind', channel % 2")], steps=5)

@@ -145,9 +145,13 @@ class ComputedDimensions:
     def _may_read_alias(self, node: exp.Expr) -> bool:
         """Return whether a name in `node` might mean an alias that hides a column."""
         scope, names = self._scope, (one.parts[0].name for one in node.find_all(exp.Column))
-        if _clause_of(node) not in {"having", "order"} or scope.aliases.isdisjoint(
-            map(folded, names)
-        ):
+        if _clause_of(node) in {
+            "expressions",
+            "group",
+            "joins",
+            "where",
+            "",
+        } or scope.aliases.isdisjoint(map(folded, names)):
             return False
         items = map(bare, scope.select.expressions) if type(node.parent) is exp.Ordered else ()
         return not any(same_expression(node, item, scope) for item in items)

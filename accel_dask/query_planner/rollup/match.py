@@ -32,7 +32,7 @@ from accel_dask.query_planner.rollup.arguments import distinct_values, measure_a
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.percentiles import SORT_COST, Percentile, percentile_of
 from accel_dask.query_planner.rollup.periods import TimeUses
-from accel_dask.sql.bind.nodes import may_be_opaque, opaque_part, own_nodes
+from accel_dask.sql.bind.nodes import clauses_of, may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
@@ -60,9 +60,11 @@ from accel_dask.sql.types import FLOATS
 _CLAUSES: Final = frozenset(
     [
         "expressions", "from_", "joins", "where", "group", "having", "order", "limit", "offset",
-        "distinct", "with_",
+        "distinct", "with_", "qualify", "windows",
     ]
 )  # fmt: skip
+_LATER: Final = ("having", "windows", "qualify", "distinct", "order")
+"""The clauses that, like the select list, are evaluated after grouping."""
 _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table's named columns"
 _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (
@@ -158,7 +160,7 @@ class RollupMatch:
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
-            raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
+            raise NoMatch("the query returns individual rows rather than groups", self._to_group())
 
     def edits(self, rollup: RollupTable) -> list[Edit]:
         """Return the edits that make the SELECT read `rollup`.
@@ -204,9 +206,9 @@ class RollupMatch:
                 raise NoMatch(f"the query uses {clause.rstrip('_').upper()}")
         if may_be_opaque(parsed.nodes) and (opaque := opaque_part(select)):
             raise NoMatch(f"the query uses {opaque}")
-        distinct = select.args.get("distinct")
-        if distinct is not None and distinct.args.get("on"):
-            raise NoMatch("the query uses DISTINCT ON")
+        if select.args.get("windows") and not select.args.get("group"):
+            # An aggregate in an unused window would not make the query return groups.
+            raise NoMatch("the query uses WINDOW without GROUP BY")
         is_random = not RANDOM_FUNCTIONS.isdisjoint(parsed.calls)
         if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")
@@ -220,6 +222,12 @@ class RollupMatch:
             for query in (child for node in self._own_nodes() for child in node.iter_expressions()):
                 if isinstance(query, exp.Query) and not self._is_closed(query):
                     raise NoMatch("a subquery might be correlated", "write it as a join")
+
+    def _to_group(self) -> str:
+        """Return the remedy for a SELECT that returns individual rows."""
+        if isinstance(self._select.parent, exp.CTE):
+            return "if the query aggregates this CTE more than once, declare it NOT MATERIALIZED"
+        return _AGGREGATE
 
     def _is_closed(self, query: exp.Expr) -> bool:
         inner = query.this if isinstance(query, exp.Subquery) else query
@@ -241,7 +249,7 @@ class RollupMatch:
         if isinstance(node, _REFUSED):
             raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-            raise NoMatch("the query selects all columns with *", _AGGREGATE)
+            raise NoMatch("the query selects all columns with *", self._to_group())
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
@@ -249,13 +257,10 @@ class RollupMatch:
 
     def _parts(self) -> list[exp.Expr]:
         """Return the select list and all clauses that read rows or groups, excluding WITH."""
-        args = self._select.args
-        parts = [args["from_"], *(args.get("joins") or ()), *self._select.expressions]
-        return parts + [args[k] for k in ("where", "group", "having", "order") if args.get(k)]
+        return clauses_of(self._select, "from_", "joins", "expressions", "where", "group", *_LATER)
 
     def _values(self) -> list[exp.Expr]:
-        args = self._select.args
-        return [*self._select.expressions, *(args[k] for k in ("having", "order") if args.get(k))]
+        return clauses_of(self._select, "expressions", *_LATER)
 
     def _has_window(self) -> bool:
         nodes = self._own_nodes() if self._text.parsed.find_all(exp.Window) else ()

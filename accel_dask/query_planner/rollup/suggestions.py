@@ -37,7 +37,7 @@ from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
-from accel_dask.sql.bind.nodes import own_select
+from accel_dask.sql.bind.nodes import bare, clauses_of, own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
@@ -143,7 +143,7 @@ def _requirement(names: Names, scan: Scan, plain: Set[str]) -> RollupRequirement
     except (NoMatch, AccelError, RecursionError) as error:
         return _obstacle(error)
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
-    return replace(requirement, periods=periods, row_cost=match.row_cost)
+    return replace(requirement, periods=periods, keys=match.keys, row_cost=match.row_cost)
 
 
 def _obstacle(error: Exception) -> NoMatch:
@@ -256,6 +256,17 @@ class _Requirements(RollupMatch):
         plain = {one.column for one in dimensions if not one.grain}
         dimensions.update(map(Dimension.of, independent(self._expressions, plain)))
         return frozenset(dimensions), frozenset(self.measures)
+
+    @property
+    def keys(self) -> frozenset[str]:
+        """See `RollupRequirement.keys`."""
+        select = self._select
+        if not isinstance(select.parent, exp.CTE | exp.Subquery) or select.args.get("limit"):
+            return frozenset()
+        items = map(bare, clauses_of(select, "expressions"))
+        nodes = [*items, *(one for by in clauses_of(select, "group") for one in by.expressions)]
+        found = filter(None, (self._own_column(node, self._whole_fact) for node in nodes))
+        return frozenset(self._whole_fact.columns[name].name for name in found)
 
     def _check_use(self, column: exp.Column, fact: Fact) -> None:
         node = self.computed.best_around(column)

@@ -207,6 +207,7 @@ class _Choice:
             for rollup, fraction in actual
             if fraction and (content := facts.content(rollup))
         )
+        self._sizes = self._sizes.expecting(one.requirement for one in self._demands)
         self._declared = [
             Available(content, self._sizes.fraction(content.dimensions))
             for rollup in facts.dataset.rollups

@@ -32,6 +32,9 @@ _MEASURE_BYTES: Final = 8
 _FEW_VALUES: Final = 16
 _SPARSE_BITS: Final = 100
 """A bitmap that has this many bits for each value is larger than a row for each value."""
+_MIN_KEY_FRACTION: Final = 0.01
+"""A column might identify an entity such as a visit if it has this many values for each row."""
+_KEY_MARGIN: Final = 1.1
 _MIN_REDUCTION: Final = 5
 """An expression becomes a dimension only if its columns have this many times as many values."""
 
@@ -107,6 +110,22 @@ class Sizes:
             spans=self.spans,
             tables=self.tables,
         )
+
+    def expecting(self, requirements: Iterable[RollupRequirement]) -> Sizes:
+        """Return an estimator that assumes that a subquery's key determines its other dimensions.
+
+        For example, a visit has one country and mostly one day. The assumption applies to a key
+        with few rows per value, until a rollup with that key has been measured.
+        """
+        tried = {one.column for dimensions, _ in self._measured for one in dimensions}
+        assumed = {
+            requirement.dimensions: _KEY_MARGIN * fraction
+            for requirement in requirements
+            for key in sorted(requirement.keys - tried)
+            if (fraction := self.fraction(frozenset([Dimension(key)]))) >= _MIN_KEY_FRACTION
+            and fraction * _KEY_MARGIN < self.fraction(requirement.dimensions)
+        }
+        return self.knowing([*self._measured, *assumed.items()]) if assumed else self
 
     def with_distinct(self, distinct: Mapping[str, int]) -> Sizes:
         """Return an estimator that knows the number of values of some expressions, by their SQL."""

@@ -171,7 +171,7 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         Edit(start=start, end=end, replacement=sql),
         *where_edits(select, found.conditions, text),
     ]
-    return [*edits, _removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
+    return [*edits, *_removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
 
 
 def _column_edits(
@@ -229,13 +229,20 @@ def name_edits(
         yield Edit(start=end, end=end, replacement=Sql(" AS {}", identifier(name)))
 
 
-def _removal(cte: exp.CTE, text: SplicedText) -> Edit:
-    """Return the edit that removes `cte`, whose body moves to its only reference."""
+def _removal(cte: exp.CTE, text: SplicedText) -> list[Edit]:
+    """Return the edit that removes `cte`, or none if the CTE still has another reference.
+
+    DuckDB reads the tables of a CTE only once, unless the CTE is NOT MATERIALIZED. Reading them for
+    each reference would be slower whenever there is no rollup.
+    """
     parsed, clause, index = text.parsed, cte.parent, cte.index or 0
-    require(sum(cte_of(table) is cte for table in parsed.find_all(exp.Table)) == 1)
+    is_last = sum(cte_of(table) is cte for table in parsed.find_all(exp.Table)) == 1
+    require(is_last or cte.args.get("materialized") is False)
     for table in cte.this.find_all(exp.Table):  # Another CTE could hide a table of the body.
         alike = (one for one in parsed.find_all(exp.CTE) if folded(one.alias) == folded(table.name))
-        require(table.db or all(one is cte or one is cte_of(table) for one in alike))
+        require(table.db or all((one is cte and is_last) or one is cte_of(table) for one in alike))
+    if not is_last:
+        return []
     assert clause is not None
     spans = [required_span(one) for one in clause.expressions]
     if index:
@@ -245,4 +252,4 @@ def _removal(cte: exp.CTE, text: SplicedText) -> Edit:
     else:
         start, end = required_span(clause)
         end += isinstance(clause.parent, exp.Select) and text.start_of(clause.parent) == end + 1
-    return Edit(start=start, end=end, replacement="")
+    return [Edit(start=start, end=end, replacement="")]

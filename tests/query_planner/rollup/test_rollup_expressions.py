@@ -168,6 +168,13 @@ def test_a_statement_requires_the_most_useful_expressions(
     assert resolve_rollups(found.dataset, [rollup], columns) == (rollup,)
 
 
+def test_only_a_subquery_has_keys(worlds: list[SpreadWorld]) -> None:
+    inner = "select id, count(*) n from events where site = 1 group by 1"
+    for sql, keys in ((inner, set()), (f"with v as ({inner}) select avg(n) from v", {"id"})):
+        (found,) = requirements_of(sql, worlds[0].context)
+        assert found.requirement.keys == keys
+
+
 @pytest.mark.parametrize(
     "dimension",
     ["random()", "now()", "1 + 1", "place.geo", "place.nothing", "payload->>'$.a[*]'", "lower(no)"],

@@ -76,6 +76,11 @@ daily | select bool_and(flag), bool_or(carrier = 1), max(carrier + 1), sum(disti
 daily | select carrier, flag, sum(price) from flights group by cube (carrier, flag)
 daily | select count(*) from flights where not ("at" >= timestamp '2013-01-02 00:00:00') and carrier = 3
 daily | select distinct flag from flights
+daily | select carrier, flag, sum(price) from flights group by 1, 2 qualify rank() over (partition by flag order by sum(price) desc) <= 2 and count(*) > 1
+daily | select carrier, count(*) n, sum(sum(price)) over w as running from flights group by 1 window w as (order by avg(x), carrier) qualify running > 200
+daily | select distinct on (flag, count(*) > 4) flag, carrier, sum(price) from flights group by 1, 2 order by flag, count(*) > 4, sum(price) desc, carrier
+daily | with f as not materialized (select * from flights where flag), a as (select carrier, sum(price) p from f group by 1), b as (select sum(price) p from f) select carrier, a.p / b.p from a, b
+daily | select avg(total), count(*) from (select carrier, "at"::date, sum(price) as total from flights where flag group by 1, 2)
 daily | select sum(carrier) from flights
 daily | select sum(a.kind) from flights f join airlines a using (carrier)
 daily | select carrier, count(*) from flights f where not exists (select 1 from airlines where kind = 7) group by 1
@@ -111,9 +116,11 @@ sum(price) is not a measure | select year(day), week(day), sum(price) from fligh
 window function | select count(*) over () as n, carrier from flights
 window function | select distinct carrier, rank() over (order by carrier) as r from flights
 x is not a dimension | select carrier, max(x) over () as m, count(*) from flights group by carrier, x
-QUALIFY | select carrier, count(*) from flights group by carrier qualify rank() over (order by carrier) < 3
+x is not a dimension | select carrier, count(*) from flights group by carrier qualify rank() over (order by count(distinct x)) < 3
+WINDOW | select carrier from flights window unused as (order by sum(price))
+window function | select distinct carrier from flights qualify count(*) over (partition by carrier) > 11
 with * | select distinct * from flights
-DISTINCT ON | select distinct on (carrier) carrier, count(*) from flights group by all
+gap is not a dimension | select distinct on (gap) carrier from flights
 stddev(x) is not a measure | select stddev(x) from flights group by carrier
 sum(x + 1) is not a measure | select sum(x + 1) from flights
 sum(big) is not a measure | select sum(big) from flights

@@ -31,6 +31,8 @@ GRAMMAR = {
         "WITH w AS ({inner}) SELECT {tail0} FROM w s {join} {tail1}",
         "WITH t AS ({inner}), u AS (SELECT 7 a, 1 d) SELECT {tail0} FROM t s {join} {tail1}",
         "WITH v AS (SELECT * FROM t), w AS (SELECT {items} FROM v) SELECT {tail0} FROM w s {tail1}",
+        ("WITH w AS NOT MATERIALIZED ({inner}) "
+        "(SELECT {tail0} FROM w s {tail1}) UNION ALL (SELECT {tail0} FROM w s {tail1})"),
     ),
     "source": (
         "({inner}) s {join}", "({inner}) s", "({inner})", "({inner}) s(b, a)",
@@ -127,6 +129,7 @@ def test_random_statements_give_duckdbs_results(world: SpreadWorld) -> None:
         "(SELECT DISTINCT a FROM (SELECT a FROM t) s) ORDER BY hidden",
         "WITH w AS MATERIALIZED (SELECT * FROM t) SELECT sum(a) FROM w",
         "WITH w AS (SELECT * FROM t) SELECT count(*) FROM w, w AS v",
+        "WITH t AS NOT MATERIALIZED (SELECT * FROM t WHERE a > 1) SELECT count(*) FROM t, t AS v",
     ],
 )
 def test_subquery_is_not_pulled_up(world: SpreadWorld, sql: str) -> None:
