@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +13,7 @@ from gateway_actions import GatewayActions
 from query_results import (
     GatewayClient,
     QueryResult,
+    Refused,
     difference,
     gateway_client,
     hosts_of,
@@ -303,3 +304,45 @@ def test_attributes_follow_their_dimension_table(shop: Shop, tmp_path: Path) -> 
     wait_until(lambda: "code of stores" in reasons(), 60)
     assert read() == ("", 3)
     admin.change_rollups(cluster.store, SALES, [], ["regions"])
+
+
+def test_expressions_and_calendars_survive_bad_rows_and_policies(
+    shop: Shop, tmp_path: Path
+) -> None:
+    cluster, plain = shop.cluster, shop.plain
+    # The last month has a malformed document, which the row policy hides.
+    plain.execute(
+        "CREATE TABLE clicks AS SELECT DATE '2024-01-01' + (i // 10)::INT AS day, i % 2 AS site, "
+        "if(i = 909, 'secret{', json_object('kind', 'k' || i % 3)::VARCHAR) AS payload "
+        "FROM range(910) t(i)"
+    )
+    plain.execute("CREATE TABLE days AS SELECT DISTINCT day, month(day) AS m FROM clicks")
+    kinds = parse_rollup("kinds: day, site, payload->>'kind'; count(*)")
+    clicks = lay_out(plain, "acme", Layout(table="clicks", split_by="month(day)"), tmp_path / "c")
+    days = lay_out(plain, "acme", Layout(table="days"), tmp_path / "d")
+    for dataset in (replace(clicks, rollups=(kinds,)), replace(days, spread=Spread.EVERYWHERE)):
+        cluster.create_dataset(dataset)
+        cluster.publish("acme", dataset.name)
+    cluster.wait_for_rollups("acme", "clicks")
+    sql = (
+        "SELECT payload->>'kind' AS kind, count(*) AS n FROM clicks JOIN days USING (day) "
+        "WHERE m = {} GROUP BY 1 ORDER BY 1"
+    )
+    used, _ = shop.check(sql.format(2))[1]["datasets"]
+    assert (used["rollup"], used["shards"]) == ("kinds", 1)
+    record = cluster.view.rollups(DatasetId(SALES.tenant, "clicks"), used["epoch"])
+    assert record is not None
+    assert record.rollups[0].distinct_values[1:] == (2, 3)
+    assert "kinds" in shop.session.explain(sql.format(3))
+    with pytest.raises(Refused, match="Malformed JSON"):
+        shop.client.ask(sql.format(3))
+
+    grants = Grant(table="clicks", where="site = 0"), Grant(table="days")
+    cluster.create_role("acme", "site", *grants)
+    token = cluster.create_user("acme", "site", ["site"])
+    with gateway_client(cluster, "site", token) as client:
+        for month, rollup in ((2, "kinds"), (3, "")):
+            expected = plain_result(plain, sql.format(f"{month} AND site = 0"))
+            assert not difference(expected, client.ask(sql.format(month)))
+            assert shop.session.receipts(1)[0]["datasets"][0]["rollup"] == rollup
+            assert "kinds" not in str(client.ask(f"EXPLAIN {sql.format(month)}").rows)
