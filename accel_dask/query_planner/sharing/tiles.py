@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import NamedTuple
 
@@ -78,11 +78,8 @@ class Tile(Struct, frozen=True, kw_only=True):
     """The expressions in ORDER BY, followed by those that break ties."""
     sort_key: str
     """An expression whose bytes have the order that ORDER BY prescribes, or ''."""
-
-    @property
-    def outputs(self) -> list[str]:
-        """The expressions that a shared scan must compute for the tile."""
-        return [*self.items, *self.order, *filter(None, (self.having, self.sort_key))]
+    outputs: tuple[str, ...]
+    """All the expressions that a shared scan must compute for the tile."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -114,22 +111,36 @@ class TileTemplate:
     limit: int | None
     size: int
     """The estimated memory of the template in bytes."""
+    fixed: list[Tile] = field(default_factory=list)
+    """The result of `fill`, if it is the same for all runs, as it is for most tiles."""
 
     def fill(self, run: Run) -> Tile:
         """Return the tile's SQL for the values and shards of `run`."""
+        if self.fixed:
+            return self.fixed[0]
         keys, partials = ([one.fill(run) for one in both] for both in (self.keys, self.partials))
         order = [(by.fill(run), direction) for by, direction in self.order]
         arguments = ", ".join([f"{by}, '{direction}'" for by, direction in order])
-        return Tile(
+        sort_key = arguments and f"create_sort_key({arguments})"
+        having = f"CAST({self.having.fill(run)} AS BOOLEAN)" if self.having else ""
+        items, sorted_by = [item.fill(run) for item in self.items], [by for by, _ in order]
+        tile = Tile(
             template=self,
             keys={_name(sql): sql for sql in keys},
             partials={_name(sql): sql for sql in partials},
             grouping=frozenset(map(_name, keys[: self.grouped])),
-            items=tuple([item.fill(run) for item in self.items]),
-            having=f"CAST({self.having.fill(run)} AS BOOLEAN)" if self.having else "",
-            order=tuple([by for by, _ in order]),
-            sort_key=arguments and f"create_sort_key({arguments})",
+            items=tuple(items),
+            having=having,
+            order=tuple(sorted_by),
+            sort_key=sort_key,
+            outputs=(*items, *sorted_by, *filter(None, (having, sort_key))),
         )
+        # The placeholders in the outer expressions have negative slots, and stand for names only.
+        outer = [*self.items, *[by for by, _ in self.order], *filter(None, [self.having])]
+        has_values = any(slot >= 0 for one in outer for slot in one.sql.slots)
+        if not (has_values or any(one.sql.slots for one in (*self.keys, *self.partials))):
+            self.fixed.append(tile)
+        return tile
 
     def identity(self, run: Run) -> Hashable:
         """Return a value that is equal for the runs of a tile with different WHERE clauses."""

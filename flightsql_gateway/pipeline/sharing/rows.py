@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,9 +14,13 @@ from accel_dask.query_planner.sharing.scans import SharedScan
 from accel_dask.query_planner.sharing.tiles import Tile
 from flightsql_gateway.pipeline.record import BatchStream
 
-_HAS_SORT_KEY: Final = (
-    pa.types.is_integer, pa.types.is_decimal, pa.types.is_string, pa.types.is_floating,
-    pa.types.is_date, pa.types.is_timestamp, pa.types.is_boolean, pa.types.is_large_string,
+_HAS_SORT_KEY: Final = frozenset(
+    kind.id
+    for kind in (
+        pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.uint8(), pa.uint16(), pa.uint32(),
+        pa.uint64(), pa.float32(), pa.float64(), pa.decimal128(38), pa.string(), pa.large_string(),
+        pa.date32(), pa.timestamp("us"), pa.bool_(),
+    )
 )  # fmt: skip
 """The types for which `create_sort_key` agrees with ORDER BY. It does not normalize intervals."""
 
@@ -31,10 +35,10 @@ class SharedRows:
             AccelError: If the scan fails.
         """
         batches = list(iter(stream.read, None))
-        self._rows = (
-            pa.concat_batches(batches) if batches else pa.RecordBatch.from_pylist([], stream.schema)
-        )
-        self.size: Final[int] = self._rows.get_total_buffer_size()
+        rows = pa.concat_batches(batches or [pa.RecordBatch.from_pylist([], stream.schema)])
+        self._columns: Final[list[pa.Array]] = rows.columns
+        self._sets: dict[int, pa.Array] = {}
+        self.size: Final[int] = rows.get_total_buffer_size()
         self.scan: Final = scan
         self.executor: Final = stream.executor
         self.measured: Final = stream.measured
@@ -45,23 +49,20 @@ class SharedRows:
         Return None if the statement must run alone. That includes a statement that would exceed one
         of its limits, so that it fails with the usual error.
         """
-        rows, columns, template = self._rows, self.scan.columns, tile.template
-        kinds = [rows.schema.field(columns[by]).type for by in tile.order]
-        if not all(any(test(kind) for test in _HAS_SORT_KEY) for kind in kinds):
+        rows, columns, template = self._columns, self.scan.columns, tile.template
+        if any(rows[columns[by]].type.id not in _HAS_SORT_KEY for by in tile.order):
             return None
-        own_set = pa.scalar(self.scan.sets[tile.grouping], rows.schema.field(0).type)
-        is_selected = pc.equal(rows.column(0), own_set)
+        indexes = self._rows_of(self.scan.sets[tile.grouping])
         if tile.having:
-            is_selected = pc.and_(is_selected, rows.column(columns[tile.having]))
-        indexes = pc.indices_nonzero(is_selected)
+            indexes = indexes.filter(_take(rows[columns[tile.having]], indexes))
         if tile.sort_key and len(indexes) > 1:
-            keys = rows.column(columns[tile.sort_key]).take(indexes)
-            indexes = indexes.take(pc.array_sort_indices(keys))
-        items = [rows.column(columns[sql]) for sql in tile.items]
-        result = pa.RecordBatch.from_arrays(items, template.names).take(
-            indexes[template.offset :][: template.limit]
-        )
-        limits, measured, size = plan.limits, self.measured, result.nbytes
+            keys = _take(rows[columns[tile.sort_key]], indexes)
+            indexes = _take(indexes, pc.call_function("array_sort_indices", [keys]))
+        if template.offset or template.limit is not None:
+            indexes = indexes[template.offset :][: template.limit]
+        items = [rows[columns[sql]] for sql in tile.items]
+        result = _take(pa.RecordBatch.from_arrays(items, template.names), indexes)
+        limits, measured, size = plan.limits, self.measured, result.get_total_buffer_size()
         if result.num_rows > limits.max_result_rows or size > limits.max_result_bytes:
             return None
         if measured is not None:
@@ -70,6 +71,19 @@ class SharedRows:
             cpu_ms = round(measured.cpu_ms / self.scan.tiles, 3)
             measured = structs.replace(measured, cpu_ms=cpu_ms, rows=result.num_rows, bytes=size)
         return TileStream(plan, self, result, measured)
+
+    def _rows_of(self, number: int) -> pa.Array:
+        """Return the indexes of the rows of one grouping set."""
+        if (indexes := self._sets.get(number)) is None:
+            numbers = self._columns[0]
+            is_member = pc.call_function("equal", [numbers, pa.scalar(number, numbers.type)])
+            indexes = self._sets[number] = pc.call_function("indices_nonzero", [is_member])
+        return indexes
+
+
+def _take(values: Any, indexes: pa.Array) -> Any:
+    # For a few rows, the wrappers in `pyarrow.compute` take longer than the function itself.
+    return pc.call_function("take", [values, indexes])
 
 
 class TileStream:
