@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.property, pytest.mark.timeout(120 + 4 * WORLDS)]
 T = TypeVar("T")
 
 _DIMENSIONS = ["carrier", "day", '"at"', "name", "flag", "note", "small", "big", "fee"]
+_DIMENSIONS += ["s.z", "x % 3", "split_part(note, ' ', 2)", "if(gap < 9, 'low', name)"]
 _NUMBERS = ["x", "delay", "gap", "price", "small", "fee"]
 _VALUES = [*_NUMBERS, "name", "note", "day", '"at"', "big", "odd", "carrier"]
 _FORMULAS = [
@@ -46,6 +47,10 @@ _LITERALS = {
     "small": ["1", "3.5"],
     "big": ["0", "2"],
     "fee": ["1.2", "5", "0"],
+    "s.z": ["'q'", "'a'"],
+    "x % 3": ["0", "1"],
+    "split_part(note, ' ', 2)": ["'1'", "''"],
+    "if(gap < 9, 'low', name)": ["'low'", "'n3'"],
 }
 
 
