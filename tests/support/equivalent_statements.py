@@ -263,6 +263,10 @@ SUBJECTS: Final = (
         rollups=(
             "monthly: date_trunc('month', sold), store, product; count(*), sum(price)",
             (
+                "joined: sold, region, products[product = product].category; sum(price), "
+                "avg(price), count(discount), max(quantity), sum(price * quantity)"
+            ),
+            (
                 "daily: sold, region, store; count(*), sum(price), sum(quantity), avg(price), "
                 "count(discount), max(quantity), sum(price * quantity)"
             ),

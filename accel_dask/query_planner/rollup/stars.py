@@ -60,6 +60,7 @@ from accel_dask.sql.tree import Edit
 TableColumn = tuple[int, str]
 """The index of a table in its statement, and the name of one of its columns."""
 
+_FILTERS: Final = (exp.Join, exp.Where)
 _JOIN_TYPES: Final = frozenset(
     [("", ""), ("", "INNER"), ("", "CROSS"), ("LEFT", ""), ("LEFT", "OUTER")]
 )
@@ -132,6 +133,14 @@ class Star:
         self._fixed: set[int] = set()
         """The tables that must remain, because a reference to them cannot be replaced."""
         self._references = list(self._find_references())
+        self._has_sets = bool(names.parsed.find_all(exp.Rollup, exp.Cube, exp.GroupingSets))
+        # DuckDB compares grouping keys by their spelling, so two spellings must not become one.
+        spellings = {
+            (column, folded(node.table), folded(node.db))
+            for node, column in self._references
+            if self._has_sets and type(node.find_ancestor(exp.Select, *_FILTERS)) is exp.Select
+        }
+        require(len(spellings) == len({column for column, _, _ in spellings}))
         self.joins: Final[dict[int, _Join]] = {}
         """The joins by the index of their dimension table. Each follows the joins that it needs."""
         self._find_joins(fact, list(self._equalities()))
@@ -228,8 +237,10 @@ class Star:
         columns = {id(node): column for node, column in self._references}
         for at, clause in enumerate(clauses_of(self._select, "joins", "where"), 1):
             for condition in _conditions(clause):
-                sides = [columns.get(id(unparenthesized(x))) for x in condition.iter_expressions()]
-                if type(condition) is exp.EQ and sides[0] and sides[1]:
+                is_negated = type(condition) is exp.Not
+                test = unparenthesized(condition.this) if is_negated else condition
+                sides = [columns.get(id(unparenthesized(x))) for x in test.iter_expressions()]
+                if type(test) is (exp.NEQ if is_negated else exp.EQ) and sides[0] and sides[1]:
                     yield _Equality((sides[0], sides[1]), condition, clause)
             for name in [folded(one.name) for one in clause.args.get("using") or ()]:
                 owners = [one for one in self._scope.sources[: at + 1] if name in one.columns]
@@ -265,10 +276,8 @@ class Star:
         join = self.joins.get(column[0])
         if join is None or not join.is_inner or column[1] != join.flag.key:
             return column
-        # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
-        has_sets = self._names.parsed.find_all(exp.Rollup, exp.Cube, exp.GroupingSets)
         is_same = self._types[column].type == self._types[join.foreign_key].type
-        return self._origin(join.foreign_key) if is_same and not has_sets else column
+        return self._origin(join.foreign_key) if is_same and not self._has_sets else column
 
     def _name(self, column: TableColumn) -> str:
         """Return the name of a column in the denormalized table."""
@@ -351,10 +360,15 @@ def _conditions(clause: exp.Expr) -> list[exp.Expr]:
 
 
 def _comparison_of(column: exp.Expr) -> exp.Expr:
-    node = column.parent
-    while isinstance(node, exp.Paren):
+    """Return the node that has `column` as an operand, or the NOT around that node."""
+    node = _enclosing(column)
+    return outer if type(outer := _enclosing(node)) is exp.Not else node
+
+
+def _enclosing(node: exp.Expr) -> exp.Expr:
+    while isinstance(node.parent, exp.Paren):
         node = node.parent
-    return node or column
+    return node.parent or node
 
 
 def _edit(node: exp.Expr, replacement: str) -> Edit:

@@ -93,6 +93,7 @@ daily, star | sales | select region, count(*) from sales join stores on store = 
  | sales stores | select count(s), max(area) from sales join stores s on store = id
  | sales | select 'r1' as "stores[id = store].region", count(*) from sales where "stores[id = store].region" = 'r1' and ts >= '2024-01-02'
  | sales | select 1 as "rollup:count(*)", count(*) from sales where "rollup:count(*)" = 1
+ | sales stores | select name, s.name, count(*) from sales join stores s on store = id group by rollup (name, s.name)
  | sales stores | select id, count(*) from sales join stores on store = id group by 1
  | sales stores | select region, count(*) from sales join stores s on store = id where exists (from stores o where o.id = s.nation * 20) group by 1
  | sales stores | select region as "stores[id = store].region", count(*) from sales join stores on store = id group by 1
@@ -161,6 +162,81 @@ def test_statement_reads_attributes(world: SpreadWorld, rollup: str, tables: str
     assert [(u.dataset_id, u.epoch, u.content) for u in plan.datasets] == [
         (u.dataset_id, u.epoch, u.content) for u in scan.datasets
     ]
+
+
+def random_star(rng: random.Random) -> str:
+    """Return a statement with random joins, in which names often collide. It may be invalid."""
+    joins = {
+        "stores s": ["store = id", "s.id = f.store", "id = origin"],
+        "products p": ["p.sku = f.sku", "USING (sku)"],
+        "nations n": ["s.nation = n.nation", "USING (nation)"],
+        "twice t": ["t.channel = f.channel", "USING (channel)", "t.channel = pack"],
+    }
+    owned = {
+        "sales f": ["channel", "f.channel", "f.sku", "sku"],
+        "stores s": ["region", "s.region", "s.name", "name", "s.nation", "nation", "id"],
+        "products p": ["brand", "p.pack", "p.sku"],
+        "nations n": ["n.name", "name", "n.nation"],
+        "twice t": ["label", "t.channel"],
+    }
+    tables = ["sales f", *(name for name in joins if rng.random() < 0.5 and name != "twice t")]
+    tables += ["twice t"] * (rng.random() < 0.2)
+    if "nations n" in tables and "stores s" not in tables:
+        tables.insert(1, "stores s")
+    columns = [column for table in tables for column in owned[table]]
+    conditions = {table: rng.choice(joins[table]) for table in tables[1:]}
+    if tables[1:] and rng.random() < 0.25:
+        tables[:2], conditions["sales f"] = tables[1::-1], conditions[tables[1]]
+
+    def test() -> str:
+        return rng.choice(columns) + rng.choice([" IS NULL", " IS NOT NULL", "::VARCHAR > '0'"])
+
+    source, where = tables[0], [test() for _ in range(rng.choice([0, 0, 1]))]
+    for table in tables[1:]:
+        on, kind = conditions[table], rng.choice([",", " JOIN", " JOIN", " LEFT JOIN"])
+        if on.startswith("USING"):
+            source += f"{kind.replace(',', ' JOIN')} {table} {on}"
+        elif kind == ",":
+            source += f", {table}"
+            where.append(on)
+        else:
+            source += f"{kind} {table} ON {on}" + f" AND {test()}" * (rng.random() < 0.2)
+    keys = rng.sample(columns, rng.choice([1, 2]))
+    names = [column.rpartition(".")[2] for column in columns]
+    items = [key + f" AS {rng.choice(names)}" * (rng.random() < 0.25) for key in keys]
+    value = rng.choice(["count(*)", "sum(price)", f"count({rng.choice(columns)})"])
+    listed = ", ".join(keys)
+    group = rng.choice(["ALL", listed, listed, f"ROLLUP ({listed})"])
+    sql = f"SELECT {', '.join(items)}, {value} FROM {source}"
+    sql += f" WHERE {' AND '.join(where)}" * bool(where) + f" GROUP BY {group}"
+    sql += f" HAVING {rng.choice([*keys, *names])} IS NOT NULL" * (rng.random() < 0.15)
+    positions = ", ".join(str(number + 1) for number in range(len(keys) + 1))
+    first = rng.choice(keys).rpartition(".")[2] + rng.choice(["", " DESC", " IS NULL"])
+    return sql + f" order by {first}, {positions}" * (rng.random() < 0.4)
+
+
+@pytest.mark.parametrize("count", [40, pytest.param(1500, marks=pytest.mark.soak)])
+def test_random_joins_give_the_same_result(plain: duckdb.DuckDBPyConnection, count: int) -> None:
+    attributes = ", ".join(
+        f"{store}.region, {store}.name, {store}.nation, nations[nation = {store}.nation].name"
+        for store in (STORE, "stores[id = origin]")
+    )
+    wide = f"wide: {attributes}, {PRODUCT}.brand, {PRODUCT}.pack, channel; {MEASURES}"
+    keyed = f"keyed: {STORE}.region, {STORE}.nation, {STORE}.name, sku, channel; {MEASURES}"
+    world, rng, cache = star_world(plain, 1, wide, keyed), random.Random(count), StatementCache()
+    replaced = 0
+    for sql in (random_star(rng) for _ in range(count)):
+        try:
+            world.expected(sql)
+        except duckdb.BinderException:
+            continue
+        plan = plan_query(sql, world.context, cache)
+        try:
+            check(world, plan)
+        except (AssertionError, duckdb.Error) as error:
+            pytest.fail(f"{sql}\n{plan.fragments[0].sql}\n{error}")
+        replaced += len(tables_read(plan)) < len(plan.datasets)
+    assert replaced > count // 8
 
 
 def test_separately_compiled_filters_read_attributes(world: SpreadWorld) -> None:
