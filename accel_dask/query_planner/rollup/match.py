@@ -30,7 +30,7 @@ from accel_dask.model.names import folded
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
-from accel_dask.query_planner.rollup.percentiles import SORT_COST, Percentile, percentile_of
+from accel_dask.query_planner.rollup.percentiles import Percentile, percentile_of, row_cost
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import clauses_of, may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
@@ -155,7 +155,7 @@ class RollupMatch:
         self._has_subqueries = len(text.parsed.find_all(exp.Query)) > 1
         self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
-        self.row_cost: Final = SORT_COST if any(map(percentile_of, self._calls)) else 1
+        self.row_cost: Final = row_cost(self._calls)
         """The cost of one rollup row without its bitmaps, relative to one row of the table."""
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)

@@ -1,12 +1,13 @@
 """Computes exact percentiles from the rows of a rollup, each of which is a value with a count.
 
-The argument of a percentile must depend only on dimensions. The SQL collects the pairs of each
-group in a sorted list, and finds the value in a given row by a binary search over the counts. It
+The argument of a percentile must depend only on dimensions. The SQL sorts the values and counts
+of each group into lists, and finds the value in a given row by a binary search over the counts. It
 then interpolates as DuckDB does, so that the results agree to the last bit.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from decimal import Decimal
 from typing import Final, NamedTuple
 
@@ -16,14 +17,15 @@ from accel_dask.sql import compose
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.calls import without_filter
-from accel_dask.sql.compose import Sql, listed
+from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.tree import called, parameter_of
 from accel_dask.sql.types import BIGINT, DATE, DOUBLE, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 
-SORT_COST: Final = 8
-"""The cost of one rollup row for a percentile, relative to that of one row of the dataset."""
+_SORT_COST: Final = 4
+_SEARCH_COST: Final = 2
+"""The costs for one row of a rollup, relative to that of one row of the dataset."""
 _IS_CONTINUOUS: Final = {
     **dict.fromkeys(["median", "percentile_cont", "quantile_cont"], True),
     **dict.fromkeys(["percentile_disc", "quantile_disc"], False),
@@ -32,14 +34,11 @@ _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
 _MAX_FRACTIONS: Final = 20
 _SEARCH: Final = (
-    "list_transform([struct_pack(l := {}, r := [{}])], lambda a: "
-    "list_transform([list_transform(a['l'], lambda e: e['n'])], lambda n: "
-    "list_transform(a['r'], lambda r: CASE WHEN r > 0 THEN a['l'][1 + list_reduce("
-    "range(CAST(floor(log2(len(n))) AS BIGINT), -1, -1), "
-    "lambda i, k: CASE WHEN list_sum(n[:i + (1 << k)]) < r THEN i + (1 << k) ELSE i END, "
-    "CAST(0 AS BIGINT))]['v'] END))[1])[1]"
+    "{values}[1 + list_reduce(range(CAST(floor(log2(len({counts}))) AS BIGINT), -1, -1), "
+    "lambda {i}, {k}: CASE WHEN list_sum({counts}[:{i} + (1 << {k})]) < {row} "
+    "THEN {i} + (1 << {k}) ELSE {i} END, CAST(0 AS BIGINT))]"
 )
-"""Returns the values in the rows `r`. `i` becomes the number of pairs that end before a row."""
+"""Returns the value in a row. `i` becomes the number of values that end before the row."""
 
 
 class Percentile(NamedTuple):
@@ -73,35 +72,42 @@ class Percentile(NamedTuple):
         of the field `row`. `suffix` is a FILTER clause or an empty string.
         """
         order = "DESC" if self.is_descending else "ASC"
-        template = "list(struct_pack(v := ({0}), n := {1}) ORDER BY ({0}) {2} NULLS LAST){3}"
-        pairs = Sql(template, value, count, order, suffix)
+        # The two lists can order the counts of equal values differently, which has no effect.
+        template = "list(({0}) ORDER BY ({1}) {2} NULLS LAST){3}"
+        values, weights = (Sql(template, one, value, order, suffix) for one in (value, count))
+
+        def value_at(row: str) -> str:
+            i, k = identifier("rollup:i"), identifier("rollup:k")  # They must not hide a column.
+            return Sql(
+                _SEARCH, values=Sql("({})", values), counts=Sql("({})", weights), row=row, i=i, k=k
+            )
+
         if row:  # The list includes NULLs, and a negative position counts from its end.
             total = Sql(TOTAL_COUNT.formula, count, filter=suffix)
             row = Sql("CASE WHEN {0} < 0 THEN {1} + {0} + 1 ELSE {0} END", row, total)
-            return Sql("{}[1]", Sql(_SEARCH, pairs, row))
+            return Sql("CASE WHEN {} > 0 THEN {} END", row, value_at(row))
         counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, count)
         total = Sql(TOTAL_COUNT.formula, counts, filter=suffix)
         fractions = map(compose.number, self.fractions)
         if self.is_continuous:
-            results = [_interpolated(pairs, total, fraction, kind) for fraction in fractions]
+            results = [_interpolated(value_at, total, fraction, kind) for fraction in fractions]
         else:
             template = "greatest(1, CAST(ceil({} * CAST({} AS DECIMAL(19, 0))) AS BIGINT))"
-            rows = (Sql(template, fraction, total) for fraction in fractions)
-            results = [Sql("{}[1]", Sql(_SEARCH, pairs, one)) for one in rows]
+            results = [value_at(Sql(template, fraction, total)) for fraction in fractions]
         if self.is_list:
             return Sql("CASE WHEN {} > 0 THEN [{}] END", total, listed(results))
         return results[0]
 
 
-def _interpolated(pairs: str, total: str, fraction: str, kind: Type) -> str:
+def _interpolated(value_at: Callable[[str], str], total: str, fraction: str, kind: Type) -> str:
     """Return SQL for `quantile_cont`.
 
     DuckDB's build fuses the multiplication and the addition, which rounds only once. The operators
     of SQL round twice, but `list_inner_product` is fused in the same way.
     """
     at = Sql("(({} - 1) * CAST({} AS DOUBLE))", total, fraction)
-    rows = Sql("CAST(floor({0}) AS BIGINT) + 1, CAST(ceil({0}) AS BIGINT) + 1", at)
-    ends, result = ("p['v'][1]", "p['v'][2]"), kind if kind.kind is Kind.DECIMAL else DOUBLE
+    rows = [Sql("CAST({}({}) AS BIGINT) + 1", name, at) for name in ("floor", "ceil")]
+    ends, result = ("p['lo']", "p['hi']"), kind if kind.kind is Kind.DECIMAL else DOUBLE
     if kind.kind is Kind.DECIMAL:
         unscaled = "CAST(CAST(CAST({} AS DECIMAL(38, {})) * {} AS BIGINT) AS DOUBLE)"
         low, high = (unscaled.format(end, kind.scale, 10**kind.scale) for end in ends)
@@ -112,10 +118,17 @@ def _interpolated(pairs: str, total: str, fraction: str, kind: Type) -> str:
         low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
         between = f"list_inner_product([{high}, {low}], [p['d'], 1 - p['d']])"
     template = (
-        "list_transform([struct_pack(v := {0}, d := {1} - floor({1}))], lambda p: "
+        "list_transform([struct_pack(lo := {0}, hi := {5}, d := {1} - floor({1}))], lambda p: "
         "CASE WHEN p['d'] = 0 OR {2} IS NULL THEN CAST({2} AS {4}) ELSE CAST({3} AS {4}) END)[1]"
     )
-    return Sql(template, Sql(_SEARCH, pairs, rows), at, ends[0], between, result)
+    return Sql(template, value_at(rows[0]), at, ends[0], between, result, value_at(rows[1]))
+
+
+def row_cost(calls: Iterable[exp.Expr]) -> int:
+    """Return the cost of one rollup row for the aggregates `calls`, in rows of the dataset."""
+    found = filter(None, map(percentile_of, calls))
+    searches = sum((1 + one.is_continuous) * max(1, len(one.fractions)) for one in found)
+    return _SORT_COST + _SEARCH_COST * searches if searches else 1
 
 
 def percentile_of(call: exp.Expr) -> Percentile | None:

@@ -105,14 +105,14 @@ def test_interpolation_agrees_to_the_last_bit(value: str) -> None:
     rng = random.Random(value)
     with plain_database() as plain:
         plain.execute(
-            f"CREATE TABLE visits AS SELECT * FROM ({VISITS.replace('i % 13', 'i')} LIMIT 600) v, "
-            "range(20) copies"
+            f"CREATE TABLE visits AS SELECT * FROM ({VISITS.replace('i % 13', 'i')} LIMIT 400) v, "
+            "range(50) copies"
         )
         cuts = {"visits": [plain.sql("FROM visits").to_arrow_table()]}
         rollups = {"visits": (f"counts: ts, {VALUES}; count(*)",)}
         world = world_of(rng, plain, cuts, set(), 1, set(), rollups, is_regular=True)
-        # Each value occurs 20 times, so these fractions fall between two of 2, 3 or 4 values.
-        fractions = [round(at + rng.uniform(-0.005, 0.005), 7) for at in (0.5, 0.25, 1 / 3, 0.75)]
+        # Each value occurs 50 times, so these fractions fall between two of 2, 3 or 4 values.
+        fractions = [round(at + rng.uniform(-0.001, 0.001), 7) for at in (0.5, 0.25, 1 / 3, 0.75)]
         sql = (
             f"SELECT time_bucket(INTERVAL 1 MINUTE, ts) m, quantile_cont({value}, {fractions}) a, "
             f"percentile_cont({fractions[2]}) WITHIN GROUP (ORDER BY {value} DESC) c, "
