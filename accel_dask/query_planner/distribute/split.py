@@ -52,6 +52,8 @@ class Printer:
         self._names, self._edits, self._rollups = names, edits, rollups
         self._local = Memo[Hashable, Template](1)
         self._spread: SpreadQuery | None = None
+        self._rejection = ""
+        """Why the gate has rejected the rewritten statement, which is then not parsed again."""
 
     def fragment(
         self,
@@ -105,10 +107,13 @@ class Printer:
         """
         if not self._rollups:
             return self._names
+        if self._rejection:
+            raise RewriteRejected(self._rejection)
         try:
             parsed = rewritten(self._names.parsed, self._edits, context.tenant, context.quota)
         except QueryError as error:
-            raise RewriteRejected(str(error)) from error
+            self._rejection = str(error)
+            raise RewriteRejected(self._rejection) from error
         if len(parsed.series) != len(self._names.parsed.series):
             raise RewriteRejected("it repeats a series")
         routes = (scan.route for scan in scans)

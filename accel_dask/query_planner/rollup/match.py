@@ -424,8 +424,8 @@ class RollupMatch:
         """Return the edit that computes a percentile of dimensions from the stored row counts."""
         kind, function = self._bound.type_of(percentile.value), without_filter(call)
         if not percentile.accepts(kind):
-            remedy = "cast its argument to DOUBLE"
-            raise NoMatch(f"the query has a percentile of the type {kind.abbreviated}", remedy)
+            what = f"the type {kind.abbreviated}" if kind.name else "an unknown type"
+            raise NoMatch(f"the query has a percentile of {what}", "cast its argument to DOUBLE")
         self._check_inside(call, fact)
         self.measures.add(COUNT)
         edits, row = self.computed.edits(), ""

@@ -73,6 +73,7 @@ sites | select site from visits group by 1 having median(ms) > -1e9 order by med
 sites | select percentile_cont(0.3) within group (order by price desc) filter (where site = 1) a, percentile_disc(0.5) within group (order by ms desc) b from visits
 sites | select median(ms), quantile_disc(ms, 0.5), quantile_cont(price, [0.5]) a from visits where site > 9
 sites | select ms, median(price), quantile_disc(big, [0.9]) a from visits group by 1 order by 1
+sites | select k, quantile_disc((ms * i * k)::bigint, 0.4) a from visits, (values (1, 1), (2, -1)) t(k, i) group by 1 order by 1
 sites | select sum(median(ms)) over (order by site) s from visits group by site order by site
 sites | select list_extract(array_agg(ms order by ms desc nulls last), cast(ceil(0.77 * count(ms)) as bigint)) a from visits
 sites | select n, list_extract(array_agg(ms order by ms), cast(n as bigint)) a from visits, (values (0), (1), (-1), (-9000), (39999), (50000)) t(n) group by 1 order by 1

@@ -56,6 +56,8 @@ DETERMINED = {
     "SELECT odd, span, ts, count(*), max(odd), sum(odd) FROM t GROUP BY ALL": (3,),
     "SELECT k, first(i), list(i), string_agg(g), approx_quantile(f, 0.5) FROM t GROUP BY k": (0,),
     "SELECT k, any_value(i), arg_max(i, n), mode(n), count(DISTINCT g) FROM t GROUP BY k": (0, 4),
+    "SELECT median(n), quantile_cont(i, 0.9), quantile_disc(i, 0.1) FROM t": (0, 1, 2),
+    "SELECT list(i ORDER BY i)[9], list(i ORDER BY k)[9] FROM t": (0,),
     "SELECT g, sum(amount) > 0, sum(f) / sum(amount), sum(amount)::FLOAT FROM t GROUP BY g": (0,),
     "SELECT i, row_number() OVER (ORDER BY k), rank() OVER (ORDER BY k) FROM t": (0, 2),
     "SELECT g, sum(sum(amount)) OVER (ORDER BY g) FROM t GROUP BY g": (0,),
