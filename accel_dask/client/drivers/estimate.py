@@ -11,7 +11,7 @@ _STATISTICS: Final = {
     "Rows scanned, at most": (r"^bound: .* scans at most ([\d,]+) rows", r"\1"),
     "Bytes of source files": (r"^bound: .* ([\d,]+) bytes of source files", r"\1"),
     "Rows returned, at most": (r"^bound: .* returns at most ([\d,]+) rows", r"\1"),
-    "Rollups": (r"^rollup: (.*)", r"\1"),
+    "Rollups": (r"^rollup: (\w+ of .*)", r"\1"),
 }
 
 
