@@ -187,7 +187,7 @@ def test_rollup_gets_the_filters_of_other_tiles_if_they_cost_little() -> None:
     ("measure", "dimensions"),
     [
         ("bitstring_agg(product, 0, 1279)", ("store",)),
-        ("bitstring_agg(channel, 0, 255)", ("channel", "store")),
+        ("bitstring_agg(c30, 0, 255)", ("c30", "store")),
         ("bitstring_agg(product, 0, 9999999)", ("product", "store")),
     ],
 )

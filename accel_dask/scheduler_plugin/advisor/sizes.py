@@ -29,7 +29,8 @@ _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
 _DIMENSION_BYTES: Final = 2
 _MEASURE_BYTES: Final = 8
-_FEW_VALUES: Final = 16
+_FEW_VALUES: Final = 100
+"""Such a column is counted as a dimension, so that its rollup can serve other queries too."""
 _SPARSE_BITS: Final = 100
 """A bitmap that has this many bits for each value is larger than a row for each value."""
 _MIN_KEY_FRACTION: Final = 0.01
