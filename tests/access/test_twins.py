@@ -51,6 +51,8 @@ REWRITES = {
     "rewrites/enum_order: casts to an ENUM": r"CAST\('\w+' AS ENUM",
     "prune: pruned shards": r"reads [123] of [234] shards",
     "rollup/match: a rollup": r"plan: rollup daily",
+    "rollup/stars: the attributes of a joined table": r'"wards\[ward = ward\]"',
+    "filters: a filter on an attribute": r'"wards\[ward = ward\]\.name" <> ',
     "rollup/periods: partial time buckets": r"partial time bucket",
     "rewrites/duckdb_workarounds: date_trunc": r"date_trunc is hidden",
     "rewrites/duckdb_workarounds: date_part": r"date_part is replaced",
@@ -224,6 +226,17 @@ def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:
     assert not findings.differences, "\n".join(findings.differences)
     applied = {name.partition(":")[0] for name, _ in findings.rewrites}
     assert applied >= {"rewrites/inlining", "rewrites/pull_up"}
+
+
+def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:
+    sql = (
+        "SELECT {} AS k, count(*) AS n FROM visits t JOIN wards w USING (ward) WHERE {} GROUP BY 1"
+    )
+    keys = ("w.name", "t.diagnosis", '"wards[ward = ward].name"')
+    conditions = ("w.name <> 'US' AND clinic > 0", "CAST(w.name AS INTEGER) > 0")
+    findings = compare(twins, requests_for(sql.format(k, c) for k in keys for c in conditions))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert {name.partition(":")[0] for name, _ in findings.rewrites} >= {"rollup/stars", "filters"}
 
 
 def test_every_module_that_edits_sql_is_listed() -> None:

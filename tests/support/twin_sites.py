@@ -42,7 +42,10 @@ _BILLING: Final = (
     "SELECT v.id, v.clinic, v.ward, w.name AS region, v.code, left(v.email, 1) AS email, v.fee, "
     "v.day, v.seen, v.stage FROM visits v JOIN wards w ON v.ward = w.ward"
 )
-_ROLLUP: Final = "daily: clinic, region, date_trunc('day', seen); count(*), sum(fee), max(fee)"
+_ROLLUPS: Final = (
+    "daily: clinic, region, date_trunc('day', seen); count(*), sum(fee), max(fee)",
+    "wards: clinic, wards[ward = ward].name, date_trunc('day', seen); sum(fee), max(fee)",
+)
 
 
 def _enum(*labels: str) -> str:
@@ -119,7 +122,9 @@ def _populate(site: AccessSite, database: duckdb.DuckDBPyConnection, side: int) 
     site.serve("shared", _shards(database, _SHARED, 4), spread=Spread.SPREAD)
     site.serve("members", _shards(database, members), spread=Spread.EVERYWHERE)
     site.serve("notes", _shards(database, _stored(side, _VISIBLE)), spread=Spread.EVERYWHERE)
-    site.serve("visits", shards, spread=Spread.EVERYWHERE, rollups=(parse_rollup(_ROLLUP),))
+    site.serve(
+        "visits", shards, spread=Spread.EVERYWHERE, rollups=tuple(map(parse_rollup, _ROLLUPS))
+    )
     site.serve("ledger", ledger, spread=Spread.EVERYWHERE)
     site.serve("spread", shards, spread=Spread.SPREAD)
     site.serve("cold", shards, cold=ColdPolicy.ALLOW, hot_shards=1)
