@@ -1,8 +1,9 @@
-"""Cached results and rollups never change a result, whatever happens to the data or the cluster.
+"""No cached result, rollup or shared scan changes a result, whatever happens to the cluster.
 
 Viewers run dashboard queries during and after each step of a random history. Each result must
 equal plain DuckDB's on the rows of the epochs in its receipt, with the same types. These epochs
-must also be current: after a step, they are the epochs that the step left behind.
+must also be current: after a step, they are the epochs that the step left behind. One viewer has
+row policies on both tables.
 """
 
 from __future__ import annotations
@@ -29,13 +30,15 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_actions import GatewayActions
 from query_results import QueryResult, difference, result_of, to_result, without_rewrites
-from reuse_lake import ShopLake, Tile, by_store, favorites, novel
+from reuse_lake import PAGE_ROLLUPS, ShopLake, Tile, by_store, favorites, novel, page
 from waiting import wait_until
 from whole_cluster import Lakehouse, adbc
 
 from accel_dask import admin
-from accel_dask.errors import AccelError
+from accel_dask.client import connect
+from accel_dask.errors import AccelError, EpochRetired
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.model.access.roles import Grant
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId, TenantId
@@ -55,6 +58,11 @@ ROLLUPS = [
         "date_trunc('hour', ts), channel; count(*), sum(price), max(quantity), min(price)",
     )
 ]
+OTHER_ROLLUPS = [
+    parse_rollup(f"{name}: date_trunc('day', ts), channel, {rest}")
+    for name, rest in PAGE_ROLLUPS.items()
+]
+POLICIES = {"sales": "channel <> 'c3'", "stores": "region <> 'r0'"}
 ALL_IN_MEMORY = {"cold": ColdPolicy.REFUSE, "hot_shards": None, "retain_epochs": 1}
 CLIENT_ERRORS = (dbapi.Error, psycopg.Error, pymysql.Error, AccelError, OSError)
 
@@ -95,6 +103,20 @@ class Viewer:
         is_same_day = today == dt.datetime.now(dt.UTC).date()
         return Seen(tile, result, receipts[0], today) if is_same_day else self.run(tile)
 
+    def receipt(self, query_id: str) -> dict[str, Any]:
+        found: list[Any] = [None]
+
+        def is_found() -> bool:
+            found[0] = self._connection("actions").receipt(query_id)
+            return found[0] is not None
+
+        try:
+            wait_until(is_found, 5)
+        except (AssertionError, *CLIENT_ERRORS) as error:  # The gateway may have been killed.
+            self.close()
+            raise ConnectionError(f"no receipt for {query_id}") from error
+        return dict(found[0])
+
     def close(self) -> None:
         self._connections.clear()
         with suppress(*CLIENT_ERRORS):
@@ -126,6 +148,13 @@ class Viewer:
         )
 
 
+def _epochs_of(receipt: dict[str, Any]) -> list[tuple[str, int]]:
+    return [
+        (used["dataset"].rpartition(".")[2], used["same_rows_as"] or used["epoch"])
+        for used in receipt["datasets"]
+    ]
+
+
 class History:
     """One tenant's datasets, the steps that change them, and the rows of every epoch."""
 
@@ -148,10 +177,14 @@ class History:
         self.oracle.execute("SET TimeZone = 'UTC'")
         without_rewrites(self.oracle)
         self._expected: dict[str, QueryResult] = {}
-        self._declare_sales()
-        cluster.create_dataset(lakehouse.dataset(self.tenant, "stores"))
-        self._publish("sales")
+        cluster.create_dataset(lakehouse.dataset(self.tenant, "stores", retain_epochs=1))
         self._publish("stores")
+        self._declare_sales()
+        self._publish("sales")
+        self._user = f"clerk{seed}"
+        grants = (Grant(table=table, where=where) for table, where in POLICIES.items())
+        cluster.create_role(self.tenant, "clerk", *grants)
+        self._tokens = token, cluster.create_user(self.tenant, self._user, ["clerk"])
 
     def close(self) -> None:
         self.viewer.close()
@@ -170,6 +203,9 @@ class History:
             while not running.done():
                 with suppress(*CLIENT_ERRORS if may_fail else ()):
                     during.append(self.viewer.run(self._any_tile()))
+                    if self.query_rng.random() < 0.15:
+                        with suppress(EpochRetired):
+                            during += self._page(is_restricted=self.query_rng.random() < 0.5)
                 with suppress(TimeoutError):  # Leave most of the CPU time to the step.
                     running.exception(timeout=0.1)
             running.result()
@@ -187,20 +223,38 @@ class History:
         self.query_rng.shuffle(tiles)
         for tile in tiles:
             self.check(self.viewer.run(tile), set(self.current.items()))
+        for seen in (*self._page(is_restricted=False), *self._page(is_restricted=True)):
+            self.check(seen, set(self.current.items()))
+
+    def _page(self, *, is_restricted: bool) -> list[Seen]:
+        """Run a page as a batch, and check that all of its tiles read the same epochs."""
+        tiles, today = page(self.query_rng), dt.datetime.now(dt.UTC).date()
+        user, token = (self._user if is_restricted else self.tenant), self._tokens[is_restricted]
+        with connect(self.cluster.gateway_urls[0], user=user, token=token) as session:
+            results = dict(session.batch({str(n): tile.sql for n, tile in enumerate(tiles)}))
+        seen = []
+        for number, tile in enumerate(tiles):
+            result = results[str(number)]
+            rows = to_result(result.to_arrow())
+            seen.append(Seen(tile, rows, self.viewer.receipt(result.provenance.query_id), today))
+        read = {pair for one in seen for pair in _epochs_of(one.receipt)}
+        assert len(read) == 2, read
+        return seen
 
     def check(self, seen: Seen, allowed: set[tuple[str, int]]) -> None:
         tile, receipt = seen.tile, seen.receipt
-        read = [
-            (used["dataset"].rpartition(".")[2], used["same_rows_as"] or used["epoch"])
-            for used in receipt["datasets"]
-        ]
+        read, is_restricted = _epochs_of(receipt), receipt["user"] == self._user
         assert read, receipt
         assert set(read) <= allowed, f"stale epochs: {receipt}"
         sql = tile.sql.replace("current_date", f"DATE '{seen.today}'")
-        key = repr((sql, tile.parameters, read))
+        key = repr((sql, tile.parameters, read, is_restricted))
         if key not in self._expected:
             for name, epoch in read:
-                self.oracle.register(name, self.rows[name, epoch])
+                self.oracle.register(f"all_{name}", self.rows[name, epoch])
+                where = POLICIES[name] if is_restricted else "true"
+                self.oracle.execute(
+                    f"CREATE OR REPLACE VIEW {name} AS FROM all_{name} WHERE {where}"
+                )
             self._expected[key] = result_of(self.oracle.sql(sql, params=tile.parameters or None))
         expected = self._expected[key]
         if tile.protocol != "flight":  # The types of the Python values are still compared.
@@ -219,7 +273,10 @@ class History:
             seen = seen._replace(result=replace(seen.result, rows=rows))
         assert expected.names == seen.result.names, receipt
         assert expected.types == seen.result.types, receipt
-        assert not (wrong := difference(expected, seen.result)), f"{wrong}\n{tile}\n{receipt}"
+        order = range(len(expected.names)) if "ORDER BY" in sql else None
+        assert not (wrong := difference(expected, seen.result, order)), (
+            f"{wrong}\n{tile}\n{receipt}"
+        )
         self._count(seen)
 
     def _count(self, seen: Seen) -> None:
@@ -228,8 +285,11 @@ class History:
         self.counts[f"{seen.tile.protocol} hit"] += reuse == "hit"
         self.counts["merged"] += any(used["same_rows_as"] for used in datasets)
         self.counts["cold"] += any(used["cold_shards"] for used in datasets)
-        for kind in ("declared", "auto"):
-            self.counts[kind] += reuse == "rollup" and any(kind in d["rollup"] for d in datasets)
+        user = "restricted " * (seen.receipt["user"] == self._user)
+        self.counts[f"{user}shared"] += seen.receipt["shared_by"] > 0
+        for kind in ("declared", "auto", *PAGE_ROLLUPS):
+            is_read = any(used["rollup"].startswith(kind) for used in datasets)
+            self.counts[user + kind] += reuse == "rollup" and is_read
 
     def _any_tile(self) -> Tile:
         rng = self.query_rng
@@ -268,6 +328,18 @@ class History:
         self.lake.move_stores()
         self._publish("stores")
 
+    def repeat_store(self) -> None:
+        """Publish a duplicate key, with which no rollup can store the join."""
+        self.lake.move_stores(duplicates=1)
+        self._publish("stores")
+
+    def roll_back_stores(self) -> None:
+        (restored,) = admin.roll_back(self.cluster.store, DatasetId(self.tenant, "stores"))
+        previous = restored.same_rows_as or restored.number
+        assert previous < self.current["stores"]
+        self.current["stores"] = previous
+        self.cluster.wait_routed()
+
     def change_schema(self) -> None:
         self.lake.change_schema()
         self._publish("sales")
@@ -299,7 +371,7 @@ class History:
     def redefine_rollup(self) -> None:
         """Give the declared rollup another definition under the same name."""
         declared = admin.find_dataset(self.cluster.view, self.sales).rollups
-        other = ROLLUPS["'day'" in str(declared)]
+        other = ROLLUPS[ROLLUPS[0] in declared]
         admin.change_rollups(self.cluster.store, self.sales, [other])
         self.cluster.wait_routed()
 
@@ -311,6 +383,7 @@ class History:
         self.hidden_store = (self.hidden_store + 2) % 12
         self._declare_sales()
         self._publish("sales")
+        self.cluster.grant(self.tenant, "clerk", Grant(table="sales", where=POLICIES["sales"]))
 
     def evict_shards(self) -> None:
         self._change(cold=ColdPolicy.ALLOW, hot_shards=1, retain_epochs=0)
@@ -369,7 +442,7 @@ class History:
             shard_target_bytes=512 * 1024,
             merged_shard_bytes=0,
             retain_epochs=1,
-            rollups=(ROLLUPS[0],),
+            rollups=(ROLLUPS[0], *OTHER_ROLLUPS),
         )
         self.cluster.create_dataset(dataset)
 
@@ -405,11 +478,17 @@ def run_history(
             # Dropping the dataset also drops its automatic rollups, so it ends the round.
             for step in (*steps, history.recreate, history.evict_results):
                 history.take(step)
+                if step == history.move_stores:
+                    history.take(history.repeat_store)
+                    history.take(history.roll_back_stores)
                 assert not any(gateway.mismatches for gateway in cluster.view.records(Gateway))
         counts = history.counts
         print(counts)
         for kind in ("flight hit", "postgres hit", "mysql hit", "declared", "auto", "merged"):
             assert counts[kind] > rounds, kind
+        for kind in ("shared", *PAGE_ROLLUPS):
+            assert counts[kind] > rounds, kind
+            assert counts[f"restricted {kind}"] > rounds, kind
         assert counts["cold"]
         assert counts["scan"]
 
@@ -424,7 +503,7 @@ def start_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[int], L
         )
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_short_history(
     start_cluster: Callable[[int], LocalAccelCluster], lakehouse: Lakehouse
 ) -> None:

@@ -25,12 +25,18 @@ SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
     ts::TIMESTAMPTZ AS tz, (hash(i, {salt}) % 12)::INT AS store,
     nullif('c' || hash({salt}, i) % 4, 'c0') AS channel,
     ((hash(i + {salt}) % 9973)::INT * 0.01)::DECIMAL(9, 2) AS price,
-    nullif(hash(i, i, {salt}) % 7, 0)::INT AS quantity
+    nullif(hash(i, i, {salt}) % 7, 0)::INT AS quantity,
+    nullif(hash(i, {salt}, 1) % 500, 7)::INT AS customer,
+    '{{"kind": ' || ['"view"', '"buy"', 'null'][1 + (hash(i, {salt}, 2) % 3)::INT] || '}}'
+        AS payload
 FROM range({rows}) t(i)
 """
 _STORES: Final = """
 SELECT i::INT AS store, 'r' || hash(i, {salt}) % 3 AS region FROM range(11) t(i)
+UNION ALL SELECT NULL, 'r1' FROM range(2)
+UNION ALL SELECT 3, 'r2' FROM range({duplicates})
 """
+"""Store 11 is missing, and two stores have no key."""
 
 
 class ShopLake:
@@ -41,7 +47,10 @@ class ShopLake:
         self._rng = rng
         self._parts = PARTS
         sales = [self._sales(part) for part in range(PARTS)]
-        self.rows = {"sales": pa.concat_tables(sales), "stores": self._generate(_STORES)}
+        self.rows = {
+            "sales": pa.concat_tables(sales),
+            "stores": self._generate(_STORES, duplicates=0),
+        }
         for name, files in (("sales", sales), ("stores", [self.rows["stores"]])):
             table = lakehouse.catalog.create_table(f"ns.{name}", schema=files[0].schema)
             for rows in files:
@@ -62,9 +71,9 @@ class ShopLake:
         kept = self.rows["sales"].filter(pc.field("part") != part)
         self.rows["sales"] = pa.concat_tables([kept, rows])
 
-    def move_stores(self) -> None:
-        """Assign the stores to other regions."""
-        rows = self.rows["stores"] = self._generate(_STORES)
+    def move_stores(self, duplicates: int = 0) -> None:
+        """Assign the stores to other regions, and repeat one key `duplicates` times."""
+        rows = self.rows["stores"] = self._generate(_STORES, duplicates=duplicates)
         self._commit("stores", lambda table: table.overwrite(rows))
 
     def change_schema(self) -> None:
@@ -156,6 +165,30 @@ _TILES: Final = (
 )
 _PORTABLE: Final = _TILES[:2]
 """The tiles that mean the same in all three dialects."""
+_PAGE: Final = (
+    *_TILES[:3],
+    "SELECT payload->>'kind' AS kind, count(*) AS n FROM sales WHERE {when} GROUP BY 1 ORDER BY 1",
+    "SELECT count(*) FILTER (WHERE payload->>'kind' = 'buy') AS n FROM sales WHERE {when}",
+    "SELECT count(DISTINCT customer) AS n FROM sales WHERE {when}",
+    "SELECT median(quantity) AS m, quantile_disc(quantity, 0.9) AS q FROM sales WHERE {when}",
+    (
+        "SELECT region, sum(price) AS total FROM sales JOIN stores ON sales.store = stores.store "
+        "WHERE {when} GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 2"
+    ),
+    "SELECT count(*) AS n FROM sales JOIN stores ON sales.store = stores.store WHERE {when}",
+    _TILES[7],
+    (
+        "SELECT max(total) AS best FROM (SELECT date_trunc('day', ts), sum(price) AS total "
+        "FROM sales WHERE {when} GROUP BY 1)"
+    ),
+)
+PAGE_ROLLUPS: Final = {
+    "kinds": "payload->>'kind'; count(*)",
+    "customers": "; bitstring_agg(customer, 0, 499)",
+    "quantities": "quantity; count(*)",
+    "regions": "stores[store = store].region; sum(price)",
+}
+"""For each kind of rollup that a `page` reads, its definition apart from the day and channel."""
 NO_SHARD: Final = "SELECT * FROM sales WHERE ts < '1999-01-01'"
 """A query for which pruning rules out every shard, but whose result changes with the columns."""
 
@@ -179,6 +212,14 @@ def novel(rng: random.Random) -> Tile:
     """Return a query that has probably never been run."""
     protocol = rng.choices(["flight", "postgres", "mysql"], [6, 1, 1])[0]
     return _tile(rng, rng.choice(_TILES if protocol == "flight" else _PORTABLE), protocol)
+
+
+def page(rng: random.Random) -> list[Tile]:
+    """Return tiles that have one new period, in which whole days are the majority."""
+    start = _FIRST_DAY + dt.timedelta(days=rng.randrange(15))
+    time = f"{rng.randrange(24):02}:{rng.randrange(60):02}" if rng.random() < 0.3 else "00:00"
+    when = f"ts >= '{start} {time}' AND ts < '{start + dt.timedelta(days=rng.randint(25, 900))}'"
+    return [Tile(sql.format(when=when, t="ts")) for sql in _PAGE]
 
 
 def by_store(rng: random.Random) -> Tile:
