@@ -5,6 +5,7 @@ The fake executors verify tickets like real executors and support fault injectio
 
 from __future__ import annotations
 
+import atexit
 import hashlib
 import threading
 import time
@@ -158,11 +159,28 @@ class FakeExecutor:
         self.has_left = True
         self.ticket_server.close()
         # A test may still be blocking a query.
-        threading.Thread(target=self._end, daemon=True).start()
+        _close_in_background(self._end)
 
     def _end(self) -> None:
         self.threads.close()
         self.database.close()
+
+
+_closing: list[threading.Thread] = []
+
+
+def _close_in_background(close: Callable[[], None]) -> None:
+    thread = threading.Thread(target=close, daemon=True)
+    thread.start()
+    _closing.append(thread)
+
+
+@atexit.register
+def _wait_until_closed() -> None:
+    """Wait for the executors, because Python aborts if it exits while a thread is in DuckDB."""
+    deadline = time.monotonic() + 5
+    for thread in _closing:  # The list can grow during the loop.
+        thread.join(max(deadline - time.monotonic(), 0))
 
 
 @dataclass
@@ -214,7 +232,7 @@ class World:
     def close(self) -> None:
         self.app.close(5)
         for executor in self.executors:
-            threading.Thread(target=executor.leave, daemon=True).start()
+            _close_in_background(executor.leave)
         self.store.close()
 
     def tenant(self, name: str, quota: Quota | None = None) -> str:
