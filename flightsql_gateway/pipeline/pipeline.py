@@ -51,7 +51,7 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.result import QueryResult
-from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
+from flightsql_gateway.pipeline.result_cache.lookup import NOT_CACHED, Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.result_cache.versions import result_version
 from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
@@ -128,7 +128,7 @@ class Pipeline:
             routing, parts.observations, tenants, is_enabled=parts.caches_results
         )
         self.sharing: Final = SharedScans(
-            parts.execution, parts.monitor, self.compile_locks, tenants
+            self.access, parts.execution, parts.monitor, self.compile_locks, tenants
         )
         background = BackgroundQueries(
             self.planner, parts.admission, parts.execution, parts.monitor
@@ -421,10 +421,14 @@ class Pipeline:
     def _compute(
         self, running: RunningQuery, plan: QueryPlan | None, cached: Lookup | Bypass
     ) -> BatchStream:
-        """Compute a result that is not cached. A query that bypasses the cache shares no scan."""
+        """Compute a result that is not cached.
+
+        A query shares no scan if it bypasses the cache or must not use its cached result, because
+        that result can have come from the same scan.
+        """
         admit = partial(self._admit, running, cached.stop_sharing)
         execute = partial(self._execute, running, plan)
-        if plan is None or isinstance(cached, Bypass):
+        if plan is None or cached.reason != NOT_CACHED:
             admit()
             stream = execute()
         else:

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from sqlglot import exp
@@ -38,7 +38,7 @@ from accel_dask.query_planner.plan import Assignment, PlanContext
 from accel_dask.query_planner.rollup.grains import BucketProof
 from accel_dask.query_planner.rollup.periods import era
 from accel_dask.sql.bind.columns import UsedColumns
-from accel_dask.sql.bind.nodes import bare, count_of, opaque_part, unparenthesized
+from accel_dask.sql.bind.nodes import bare, clauses_of, count_of, opaque_part, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.cache import LockProvider, Memo
@@ -49,6 +49,9 @@ from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_ed
 from accel_dask.sql.templates import SqlTemplate
 
 log = logging.getLogger(__name__)
+
+_MAX_COUNT: Final = 2**63 - 1
+"""DuckDB rejects a larger LIMIT or OFFSET."""
 
 
 class KeyColumn(NamedTuple):
@@ -288,6 +291,8 @@ def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
             raise NotMergeable("a function returns several rows")
         if not all((row := row_of(call)) and row.ignores_order for call in calls_in(part)):
             raise NotMergeable("an aggregate depends on the order of the rows")
+    if any((count_of(one) or 0) > _MAX_COUNT for one in clauses_of(select, "limit", "offset")):
+        raise NotMergeable("LIMIT or OFFSET is out of range")
     if "grouping" in parsed.calls or "grouping_id" in parsed.calls:
         raise NotMergeable("the query calls GROUPING")
 

@@ -136,10 +136,10 @@ class Pages:
             page.members.append(member := Member(candidate, page))
             return member
 
-    def analyze(self, member: Member, roles: Hashable, compile_lock: LockProvider) -> None:
+    def analyze(self, member: Member, rights: Hashable, compile_lock: LockProvider) -> None:
         """Find the tile and the source of each statement on the page of `member`.
 
-        Only pages of users with the same `roles` predict each other's tiles.
+        Only pages with the same `rights` predict each other's tiles.
         """
         page = member.page
         for one in page.members.copy():
@@ -148,7 +148,7 @@ class Pages:
             run, template = one.candidate.run, one.candidate.template(compile_lock)
             with self._lock:
                 if template is not None and not one.is_analyzed:
-                    one.identity = hash((roles, template.identity(run)))
+                    one.identity = hash((rights, template.identity(run)))
                     one.tile = template.fill(run)
                     one.source = page.sources.setdefault(template.source_key(run), _Source())
                     self._remember(one, one.source, template)

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final, NoReturn
 
+from accel_dask.access.claims import only_claims
 from accel_dask.errors import AccelError, QueryCancelled, QueryError, ResourceExhausted
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.sharing.tiles import Candidate
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
@@ -39,11 +41,13 @@ class SharedScans:
 
     def __init__(
         self,
+        access: AuthorizationStage,
         execution: Execution,
         monitor: CancelMonitor,
         compile_locks: CompileLocks,
         tenants: TenantStates,
     ) -> None:
+        self._access = access
         self._execution = execution
         self._monitor = monitor
         self._compile_locks = compile_locks
@@ -67,15 +71,15 @@ class SharedScans:
         if not isinstance(candidate, Candidate) or len(query.sql) > MAX_LENGTH:
             admit()
             return run_alone()
-        pages, roles = self.pages[plan.tenant], (principal.roles, query.is_rewritten)
-        page = roles, principal.claims, candidate.condition, query.parameters
+        pages, rights = self.pages[plan.tenant], self._rights(running)
+        page = rights, principal.claims, candidate.condition, query.parameters
         member = pages.join(page, candidate)
         try:
             if len(member.page.members) > 1:
                 is_cancelled, length = running.raise_if_ended, len(query.sql)
                 lock = self._compile_locks.of(plan.tenant, is_cancelled, length, principal.user)
                 with suppress(ResourceExhausted):  # The statement can run without compiling more.
-                    pages.analyze(member, roles, lock)
+                    pages.analyze(member, rights, lock)
             if (stream := self._shared(running, plan, pages, member, admit)) is not None:
                 return stream
             if running.slot is None:
@@ -87,6 +91,18 @@ class SharedScans:
                 raise
         finally:
             pages.leave(member)
+
+    def _rights(self, running: RunningQuery) -> Hashable:
+        """Return a value that is equal for statements that can predict each other.
+
+        A predicted tile runs on the rows of another statement. Its author could observe whether it
+        fails there, so the two users must be allowed to see the same rows. The limits must be equal
+        too, or a client with low limits would suspend the shared scans of the others.
+        """
+        query, principal, claims = running.query, running.query.principal, None
+        if principal.is_restricted:
+            claims = only_claims(principal, self._access.claims_used(principal, running.table))
+        return principal.roles, claims, query.is_rewritten, query.options.limits
 
     def _shared(
         self,

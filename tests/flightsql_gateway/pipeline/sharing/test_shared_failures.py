@@ -12,7 +12,13 @@ import pytest
 from gateway_world import FakeExecutor, World, _shard_id, flights
 from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
 
-from accel_dask.errors import ExecutorUnavailable, InvalidQuery, MemoryLimit, QueryCancelled
+from accel_dask.errors import (
+    CpuLimit,
+    ExecutorUnavailable,
+    InvalidQuery,
+    MemoryLimit,
+    QueryCancelled,
+)
 from accel_dask.metastore.records import put_record
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.principal import Principal
@@ -75,11 +81,13 @@ class Site:
     def start(self, tile: str, end: int, **options: Any) -> Future[list[tuple[Any, ...]]]:
         return self._pool.submit(self.rows, tile, end, **options)
 
-    def show(self, end: int, tiles: Sequence[str] = PAGE) -> list[bool]:
+    def show(
+        self, end: int, tiles: Sequence[str] = PAGE, options: Options = DEFAULTS
+    ) -> list[bool]:
         """Check the results of a page, and return which of its tickets were shared scans."""
         before, self.now = len(self.executor.tickets), self.now + pages.GAP_SECONDS / 10
         for tile in tiles:
-            assert self.rows(tile, end) == expected(tile, end)
+            assert self.rows(tile, end, options) == expected(tile, end)
         return [*map(is_shared, self.executor.tickets[before:])]
 
     def block(self, test: Callable[[Ticket], bool]) -> None:
@@ -186,11 +194,32 @@ def test_scan_that_exceeds_a_limit_is_not_repeated(site: Site) -> None:
 
 
 def test_tile_beyond_its_own_limit_gets_its_own_ticket(site: Site) -> None:
-    site.show(10)
-    assert site.show(11, [COUNT, TOTAL]) == [False, True]
-    site.rows(TOP, 11, Options(limits=(("max_result_rows", 2),)))
+    low = Options(limits=(("max_result_rows", 2),))
+    site.show(10, PAGE, low)
+    assert site.show(11, [COUNT, TOTAL], low) == [False, True]
+    assert site.show(11, [TOP], low) == [False]
     assert site.executor.tickets[-1].max_result_rows == 2
-    assert site.show(11, [LAST]) == []
+    assert site.show(11, [LAST], low) == []
+
+
+def test_client_with_low_limits_does_not_suspend_the_scans_of_others(site: Site) -> None:
+    def refuse(ticket: Ticket) -> None:
+        if is_shared(ticket) and ticket.max_cpu_ms == 1:
+            raise CpuLimit("The query exceeded the CPU limit.")
+
+    site.executor.before, low = refuse, Options(limits=(("max_cpu_ms", 1),))
+    site.show(10)
+    site.show(11, PAGE, low)
+    assert site.show(12, PAGE, low)[:3] == [False, True, False]
+    assert site.show(13) == [False, True]
+
+
+def test_result_that_failed_verification_is_not_taken_from_its_scan_again(site: Site) -> None:
+    site.show(10)
+    assert site.show(11) == [False, True]
+    for entry in site.pipeline.results.popular(ACME, 100):
+        site.pipeline.results.disable(entry)
+    assert site.show(11, [TOTAL]) == [False]
 
 
 def test_canceled_leader_does_not_affect_the_others(site: Site) -> None:

@@ -147,6 +147,24 @@ def test_restricted_users_share_only_their_own_rows(site: AccessSite, protocol: 
     assert [len(own[4][1]) for own in results] == [7, 5, 3]
 
 
+def test_tiles_are_predicted_only_from_users_who_see_the_same_rows(site: AccessSite) -> None:
+    site.role("agent", Grant(table="sales", where="channel = claim('channel')"))
+    channels = {"ann": "web", "ben": "app", "cy": "web"}
+    shared = []
+    for name, channel in channels.items():
+        show(site, PORTABLE, new_period(), site.user(name, "agent", channel=channel, nick=name))
+        shared.append(any(shared_by(site, len(PORTABLE))))
+    assert shared == [False, False, True]
+
+
+def test_limit_that_is_out_of_range_fails(site: AccessSite) -> None:
+    tile = PORTABLE[3].replace("LIMIT 3", f"LIMIT {2**63}")
+    for where in (new_period(), new_period()):
+        show(site, PORTABLE, where)
+        with pytest.raises(QueryError):
+            show(site, [tile], where)
+
+
 def _respelled(where: str) -> Iterator[tuple[str, str]]:
     """Yield each tile with an equivalent condition that no other statement has."""
     return ((tile, f"{where} AND store > -{next(_numbers)}") for tile in PORTABLE)
