@@ -47,6 +47,7 @@ from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
+    is_window_part_of_name,
     last_name,
 )
 from accel_dask.sql.frontends.duckdb.names import derived_name
@@ -209,6 +210,8 @@ class RollupMatch:
         if select.args.get("windows") and not select.args.get("group"):
             # An aggregate in an unused window would not make the query return groups.
             raise NoMatch("the query uses WINDOW without GROUP BY")
+        if is_window_part_of_name(select):
+            raise NoMatch("a result column is named after a window's definition", _ALIAS)
         is_random = not RANDOM_FUNCTIONS.isdisjoint(parsed.calls)
         if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")

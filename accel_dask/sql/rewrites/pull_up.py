@@ -27,7 +27,7 @@ from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
-from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
@@ -160,6 +160,7 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     group = select.args.get("group")
     # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
     require(not (edits and group and group.find(exp.Rollup, exp.Cube, exp.GroupingSets)))
+    require(not (edits and is_window_part_of_name(select)))
     edits += list(name_edits(select, edits, text, names))
     if isinstance(first, exp.Table):
         table = text.cut(required_span(first.parts[0])[0], required_span(first.parts[-1])[1])

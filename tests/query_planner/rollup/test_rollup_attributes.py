@@ -94,6 +94,8 @@ daily, star | sales | select region, count(*) from sales join stores on store = 
  | sales | select 'r1' as "stores[id = store].region", count(*) from sales where "stores[id = store].region" = 'r1' and ts >= '2024-01-02'
  | sales | select 1 as "rollup:count(*)", count(*) from sales where "rollup:count(*)" = 1
  | sales stores | select name, s.name, count(*) from sales join stores s on store = id group by rollup (name, s.name)
+ | sales stores | select region, rank() over w from sales join stores on store = id group by 1 window w as (order by sum(price), region) order by 2
+ | sales | select rank() over w from (select channel, price * 2 as p from sales) group by channel window w as (order by sum(p)) order by 1
  | sales stores | select id, count(*) from sales join stores on store = id group by 1
  | sales stores | select region, count(*) from sales join stores s on store = id where exists (from stores o where o.id = s.nation * 20) group by 1
  | sales stores | select region as "stores[id = store].region", count(*) from sales join stores on store = id group by 1

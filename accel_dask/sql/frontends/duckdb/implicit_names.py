@@ -54,6 +54,15 @@ def is_part_of_name(node: exp.Expr) -> bool:
     return False
 
 
+def is_window_part_of_name(select: exp.Select) -> bool:
+    """Return whether DuckDB names a result column of `select` after a window of its WINDOW clause.
+
+    For `rank() OVER w`, the name contains the definition of `w`.
+    """
+    items = filter(_is_named_by_text, select.expressions) if select.args.get("windows") else ()
+    return any(window.alias for item in items for window in item.find_all(exp.Window))
+
+
 def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
     """Yield edits that keep the names of result columns unchanged when `edits` are applied.
 
@@ -144,7 +153,8 @@ def _is_named_by_text(item: exp.Expr) -> bool:
         owner.unpivot or (owner.fields and len(owner.expressions) == 1)
     ):
         return False
-    return not (item.alias or item.is_star or isinstance(item, exp.Aliases))
+    has_alias = item.alias and not isinstance(item, exp.Window)  # In `f() OVER w`, it is `w`.
+    return not (has_alias or item.is_star or isinstance(item, exp.Aliases))
 
 
 def _may_use_names(owner: exp.Expr) -> bool:
