@@ -117,6 +117,8 @@ def _interpolated(value_at: Callable[[str], str], total: str, fraction: str, kin
     else:
         low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
         between = f"list_inner_product([{high}, {low}], [p['d'], 1 - p['d']])"
+        if kind == DOUBLE:  # The inner product starts from 0.0, so it never returns -0.0.
+            between = f"CASE WHEN {low} = 0 AND {high} = 0 THEN {low} + {high} ELSE {between} END"
     template = (
         "list_transform([struct_pack(lo := {0}, hi := {5}, d := {1} - floor({1}))], lambda p: "
         "CASE WHEN p['d'] = 0 OR {2} IS NULL THEN CAST({2} AS {4}) ELSE CAST({3} AS {4}) END)[1]"

@@ -72,6 +72,7 @@ sites | select site, quantile_cont(ms, [0, 0.31, 1]) a, quantile(due, [0.5, 0.07
 sites | select site from visits group by 1 having median(ms) > -1e9 order by median(ms * site), 1
 sites | select percentile_cont(0.3) within group (order by price desc) filter (where site = 1) a, percentile_disc(0.5) within group (order by ms desc) b from visits
 sites | select median(ms), quantile_disc(ms, 0.5), quantile_cont(price, [0.5]) a from visits where site > 9
+sites | select median(ratio * 0) from visits where ms < 0 and site < 2
 sites | select ms, median(price), quantile_disc(big, [0.9]) a from visits group by 1 order by 1
 sites | select k, quantile_disc((ms * i * k)::bigint, 0.4) a from visits, (values (1, 1), (2, -1)) t(k, i) group by 1 order by 1
 sites | select sum(median(ms)) over (order by site) s from visits group by site order by site
