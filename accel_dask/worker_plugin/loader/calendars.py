@@ -40,9 +40,10 @@ def period_bounds(
     """
     days = filter(None, map(_day_sql, columns, stats)) if rows in _ROWS else ()
     for day in days:
+        # `date_trunc` would fail for a date outside the range of timestamps.
+        month = f"year({day}) * 12 + month({day}) - 1"
         ((count, months),) = connection.execute(
-            f"SELECT count(DISTINCT {day}), count(DISTINCT date_trunc('month', {day})) "
-            "FROM main.data"
+            f"SELECT count(DISTINCT {day}), count(DISTINCT {month}) FROM main.data"
         ).fetchall()
         if count < rows - _MAX_OTHER_ROWS:
             continue
@@ -50,7 +51,7 @@ def period_bounds(
         if (length := next(lengths, None)) is None:
             continue
         usable = [column for column in columns if Type.of(column.type).kind in _KINDS]
-        period = f"(year({day}) * 12 + month({day}) - 1) // {length}"
+        period = f"({month}) // {length}"
         found = measure(connection, "FROM main.data", column_values(usable), [period])
         found.sort(key=lambda one: (one.extra[0] is None, one.extra[0]))
         if len(found) <= _MAX_PERIODS:

@@ -11,11 +11,12 @@ import pytest
 from planner_spread_world import SpreadWorld, world_of
 from simulated_world import World, make_dataset, shard_task
 
-from accel_dask.model.datasets.snapshot import ColumnStats, PeriodBounds
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds
 from accel_dask.model.serving.replica import Replica
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.scheduler_plugin.shard_stats import with_measurements
 from accel_dask.sql.cache import StatementCache
+from accel_dask.worker_plugin.loader.calendars import period_bounds
 
 DATES = """
 SELECT strftime(d, '%Y%m%d')::INTEGER AS key, d::DATE AS day, year(d) + {shift} AS year,
@@ -86,6 +87,17 @@ def test_a_new_calendar_selects_other_shards() -> None:
             assert plan.datasets[1].shards == 4
             assert other.run(plan) == other.expected(sql)
             other.sharded.close()
+
+
+def test_a_date_outside_the_range_of_timestamps_does_not_fail_the_load() -> None:
+    with duckdb.connect() as connection:
+        connection.execute(
+            "CREATE TABLE data AS SELECT DATE '2020-01-01' + i::INT AS day FROM range(152) t(i) "
+            "UNION ALL SELECT DATE '5000000-01-01'"
+        )
+        columns, stats = [Column(name="day", type="DATE")], [ColumnStats(name="day")]
+        (bounds,) = period_bounds(connection, columns, stats, 153)
+    assert bounds.lowers[-2:] == ("2020-05-01", "5000000-01-01")
 
 
 @pytest.mark.parametrize("names", ["a", "ab"])
