@@ -287,6 +287,21 @@ def test_rollup_is_rebuilt_from_each_epoch_of_its_dimension_table() -> None:
     assert world.serving_number(dataset) == 1
 
 
+def test_changes_of_a_dimension_table_do_not_extend_the_wait_of_a_publish() -> None:
+    dataset, days = make_dataset(rollups=(JOINED,)), make_dataset(name="days")
+    world = served(days, "x")
+    world.declare(dataset)
+    world.builds_rollups = False
+    world.publish(dataset, "ab")
+    world.settle()
+    for sequence, shards in enumerate("yz", 2):
+        assert world.view.serving(dataset.dataset_id) is None
+        wait(world, 40)
+        world.publish(days, shards, sequence)
+        world.settle()
+    assert world.serving_number(dataset) == 1
+
+
 def test_rollup_files_need_the_dimension_table_on_their_host() -> None:
     dataset, days = make_dataset(spread=Spread.SPREAD), make_dataset(name="days")
     world = served(dataset, "abcd", hosts=2)

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.ids import DatasetId
 from accel_dask.model.rollup_files import awaited_shards
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.rollups import StoredRollup
 from accel_dask.scheduler_plugin.round import Round, attachments_of, is_up
 
 _AUTOMATIC_SECONDS: Final = 10.0
@@ -48,7 +51,16 @@ def waits_for_files(round_: Round, epoch: Epoch, placement: Placement) -> bool:
     seconds = min(round_.settings.validate_seconds, dataset.max_staleness_seconds / 2)
     if epoch.same_rows_as is None and all(stored.is_automatic for stored in unfinished):
         seconds = min(_AUTOMATIC_SECONDS, dataset.max_staleness_seconds / 10)
-    return not (record.is_loaded and round_.ages.exceeds(record.path, seconds))
+    # Each change of a dimension table rewrites the record, which must not extend the wait.
+    is_restarted = any(_has_newer_table(view, epoch, stored) for stored in unfinished)
+    path = epoch.path if is_restarted else record.path
+    return not (record.is_loaded and round_.ages.exceeds(path, seconds))
+
+
+def _has_newer_table(view: ClusterView, epoch: Epoch, stored: StoredRollup) -> bool:
+    """Return whether a dimension table of a rollup has changed since `epoch` began to load."""
+    tables = (view.serving_epoch(DatasetId(epoch.tenant, one.name)) for one in stored.rollup.tables)
+    return any(one and one.since_ns > epoch.since_ns for one in tables)
 
 
 def waits_for_executors(round_: Round, epoch: Epoch) -> bool:
