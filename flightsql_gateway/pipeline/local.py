@@ -63,7 +63,8 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache, advice: Rol
     The output has the plan and a `reuse` line. That line predicts how the result would be produced
     now: `hit`, `rollup` or `scan`. If no rollup is used, the plan explains why.
     """
-    if query.is_protected and query.authorization is not None:
+    is_hidden = query.is_protected or (query.principal.is_restricted and _joins_others(plan))
+    if is_hidden and query.authorization is not None:
         return (
             f"tenant {plan.tenant}\ntables: {', '.join(query.authorization.tables)}\n"
             "plan: not shown, because it depends on data that this user's roles do not include"
@@ -78,6 +79,15 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache, advice: Rol
         reuse = [f"reuse: {source}", f"result cache: {cache}"]
     tenant, _, passes = explain(plan, advice.sentence(query, plan)).partition("\n")
     return "\n".join([tenant, *reuse, passes])
+
+
+def _joins_others(plan: QueryPlan) -> bool:
+    """Return whether a rollup of the plan's datasets is built from a dataset outside the plan.
+
+    The size and the state of such a rollup depend on that dataset's rows.
+    """
+    joined = {t.name for route in plan.routes for one in route.rollups for t in one.tables}
+    return not joined <= {route.dataset_id.name for route in plan.routes}
 
 
 def explained(sql: str) -> str | None:
