@@ -250,8 +250,12 @@ class _Run:
         The plan of a distributed query names only one coordinating executor. To find more
         candidates, this method makes a new plan that avoids the executors already tried.
         """
-        plan = self._order.plan
-        if plan is None or table is not self._order.planned_on or self._avoid:
+        plan, planned_on = self._order.plan, self._order.planned_on
+        if (
+            plan is None
+            or self._avoid
+            or not (table is planned_on or table.is_same_for(plan.tenant, planned_on))
+        ):
             plan = self._order.replan(table, self._avoid)
         seen: set[str] = set()
         while True:

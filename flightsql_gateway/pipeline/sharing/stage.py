@@ -11,7 +11,6 @@ from typing import Final, NoReturn
 
 from accel_dask.access.claims import only_claims
 from accel_dask.errors import AccelError, QueryCancelled, QueryError, ResourceExhausted
-from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.sharing.tiles import Candidate
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
@@ -147,13 +146,10 @@ class SharedScans:
         query, rows = running.query, None
         memory = plan.limits.result_cache_bytes // _MEMORY_PARTS
 
-        def give_up() -> NoReturn:
+        def give_up(*_: object) -> NoReturn:
             """Leave retries to the statements themselves, which can be planned again."""
             running.mark_untypical()
             raise QueryCancelled("The executors or epochs of a shared scan have changed.")
-
-        def replan(table: RoutingTable, _avoid: frozenset[str]) -> QueryPlan:
-            return shared if table.is_same_for(plan.tenant, running.table) else give_up()
 
         try:
             limits = replace(
@@ -167,7 +163,7 @@ class SharedScans:
                 describe_only=False,
                 plan=shared,
                 planned_on=running.table,
-                replan=replan,
+                replan=give_up,
                 on_trouble=give_up,
             )
             deadline = time.monotonic() + TIME_SHARE * running.scope.remaining()
