@@ -90,7 +90,12 @@ class Database:
                 "old_parts_lifetime = 0"
             )
             session.query(f"INSERT INTO {table} SELECT * FROM file('{self._files(table)}')")
-            session.query(f"OPTIMIZE TABLE {table} FINAL")
+            # OPTIMIZE can return without an error before the table is merged.
+            parts = f"SELECT count() FROM system.parts WHERE active AND table = '{table}'"
+            while True:
+                session.query(f"OPTIMIZE TABLE {table} FINAL")
+                if int(session.query(parts, "TSV").bytes()) <= 1:
+                    break
         session.close()
 
     def _clickhouse_columns(self, table: str) -> str:
