@@ -53,6 +53,7 @@ REWRITES = {
     "rollup/match: a rollup": r"plan: rollup daily",
     "rollup/stars: the attributes of a joined table": r'"wards\[ward = ward\]"',
     "filters: a filter on an attribute": r'"wards\[ward = ward\]\.name" <> ',
+    "rollup/computed: an expression as a dimension": r'\."rollup:#',
     "rollup/periods: partial time buckets": r"partial time bucket",
     "rewrites/duckdb_workarounds: date_trunc": r"date_trunc is hidden",
     "rewrites/duckdb_workarounds: date_part": r"date_part is replaced",
@@ -238,6 +239,14 @@ def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:
     findings = compare(twins, requests_for(sql.format(k, c) for k in keys for c in conditions))
     assert not findings.differences, "\n".join(findings.differences)
     assert {name.partition(":")[0] for name, _ in findings.rewrites} >= {"rollup/stars", "filters"}
+
+
+def test_twins_agree_on_expressions_that_a_rollup_stores(twins: Twins) -> None:
+    sql = "SELECT {} AS k, count(*) AS n FROM visits t GROUP BY 1"
+    keys = ("fee > 50", "length(email)", "length(diagnosis::TEXT)")
+    findings = compare(twins, requests_for(map(sql.format, keys)))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert "rollup/computed" in {name.partition(":")[0] for name, _ in findings.rewrites}
 
 
 def test_every_module_that_edits_sql_is_listed() -> None:
