@@ -170,7 +170,7 @@ def page(options: argparse.Namespace) -> Iterator[Measurement]:
     label = "CPU ms for a tile / DuckDB's"
     yield ratio(label, cpu.total() * ms, plain_cpu * ms, 0.12 if is_large else 0.5)
     for role, seconds in cpu.items():
-        yield ratio(f"  {role}", seconds * ms, plain_cpu * ms)
+        yield ratio(f"  {role}", seconds * ms, plain_cpu * ms, 0.15 if role == "gateway" else None)
     yield ratio("  with the cluster's CPU time in DuckDB's turns", with_idle * ms, plain_cpu * ms)
     medians = (1000 * statistics.median(one) for one in (latencies, plain_latencies))
     yield ratio("median ms for a page / DuckDB's", *medians, 0.25 if is_large else 0.7)

@@ -39,7 +39,7 @@ from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
-from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.local import explained, joins_others
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.options import DEFAULTS
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
@@ -144,6 +144,9 @@ class AuthorizationStage:
         lock = self._compile_locks.of(tenant, is_cancelled, len(source.text), principal.user)
         known = self._tables(schema, source, quota, lock)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
+        if principal.is_restricted and options.limits and _depends_on_hidden(known, pinned):
+            limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
+            options = replace(options, limits=tuple(limits))
         if known.is_plain:
             authorization = Authorization(statement=query.sql, tables=known.names)
             return query.with_statement(
@@ -154,9 +157,6 @@ class AuthorizationStage:
         if principal.is_restricted:
             _check_current(known.controlling, wanted, query.transaction, pinned, table)
         _check_view_versions(known.relations, pins, pinned)
-        if principal.is_restricted and options.limits:
-            limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
-            options = replace(options, limits=tuple(limits))
         claims = {use: sql for use in known.claims if (sql := claim_sql(use, principal))}
         rewritten, result = self._rewritten(query, schema, known, claims, source, quota, lock)
         return query.with_statement(
@@ -347,6 +347,12 @@ class AuthorizationStage:
 def _may_name_view(query: Query, table: RoutingTable) -> bool:
     views = table.access_of(query.principal.tenant).views
     return bool(views) and query.statement().fingerprint.mentions(map(folded, views))
+
+
+def _depends_on_hidden(tables: _Tables, table: RoutingTable) -> bool:
+    """Return whether the number of rows that a statement scans can depend on hidden data."""
+    routes = (table.datasets.get(relation.id) for relation in tables.relations)
+    return not tables.is_plain or joins_others([*filter(None, routes)])
 
 
 def shards_denied(tables: Sequence[str]) -> PermissionDenied:

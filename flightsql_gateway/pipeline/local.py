@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,6 +11,7 @@ import pyarrow as pa
 from msgspec import structs
 
 from accel_dask.errors import UnsupportedQuery
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
@@ -63,7 +64,7 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache, advice: Rol
     The output has the plan and a `reuse` line. That line predicts how the result would be produced
     now: `hit`, `rollup` or `scan`. If no rollup is used, the plan explains why.
     """
-    is_hidden = query.is_protected or (query.principal.is_restricted and _joins_others(plan))
+    is_hidden = query.is_protected or (query.principal.is_restricted and joins_others(plan.routes))
     if is_hidden and query.authorization is not None:
         return (
             f"tenant {plan.tenant}\ntables: {', '.join(query.authorization.tables)}\n"
@@ -81,13 +82,13 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache, advice: Rol
     return "\n".join([tenant, *reuse, passes])
 
 
-def _joins_others(plan: QueryPlan) -> bool:
-    """Return whether a rollup of the plan's datasets is built from a dataset outside the plan.
+def joins_others(routes: Sequence[DatasetRoute]) -> bool:
+    """Return whether a rollup of one of `routes` is built from a dataset outside them.
 
     The size and the state of such a rollup depend on that dataset's rows.
     """
-    joined = {t.name for route in plan.routes for one in route.rollups for t in one.tables}
-    return not joined <= {route.dataset_id.name for route in plan.routes}
+    joined = {t.name for route in routes for one in route.rollups for t in one.tables}
+    return not joined <= {route.dataset_id.name for route in routes}
 
 
 def explained(sql: str) -> str | None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pyarrow as pa
+import pytest
 from access_site import access_site
 
+from accel_dask.errors import ScanLimit
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.rollup import parse_rollup
@@ -29,5 +31,9 @@ def test_grants_on_a_dimension_table_apply_to_its_attributes(tmp_path: Path) -> 
         explain = "EXPLAIN SELECT count(*) FROM sales"
         assert "regions" in str(site.rows("root", explain))
         assert "regions" not in str(site.rows(user, explain))
+        count, low = "SELECT count(*) FROM sales", {"x-accel-max-scan-rows": "1"}
+        assert site.rows(user, count, headers=low) == [(200,)]
+        with pytest.raises(ScanLimit):
+            site.rows("root", count, headers=low)
         full = site.grantee(Grant(table="sales"), Grant(table="stores"))
         assert "regions" in str(site.rows(full, f"EXPLAIN {JOIN.format('')}"))
