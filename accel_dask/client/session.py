@@ -346,10 +346,11 @@ class Session:
             AccelError: If the gateway rejects the whole batch, for example because it is too large.
 
         Examples:
-            >>> results = dict(session.batch({
+            >>> statements = {
             ...     "total": "SELECT sum(amount) AS total FROM orders",
             ...     "oslo": ("SELECT count(*) AS n FROM orders WHERE city = ?", ["Oslo"]),
-            ... }))
+            ... }
+            >>> results = dict(session.batch(statements))
             >>> results["oslo"].to_pandas()
                n
             0  3
