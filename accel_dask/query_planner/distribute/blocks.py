@@ -240,6 +240,9 @@ class BlockReader:
             raise NotMergeable("the query uses syntax that cannot be rewritten")
         if not scope.is_plain:
             raise NotMergeable("the FROM clause is not a simple join of tables and subqueries")
+        group = select.args.get("group")
+        if group is not None and has_sets(group) and _repeats_key(group, scope):
+            raise NotMergeable("the grouping sets have two spellings of one key")
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
         """Yield a scan for each table that the clauses in `parts` read. Omit the scan `spread`."""
@@ -319,6 +322,12 @@ def _keys_of(scope: SelectScope) -> list[exp.Expr] | None:
     if any(key.find(exp.Placeholder) for key in keys):
         raise NotMergeable("the query groups by a parameter")
     return keys
+
+
+def _repeats_key(group: exp.Expr, scope: SelectScope) -> bool:
+    """Return whether GROUP BY spells a key in two ways, which DuckDB takes for two keys."""
+    elements = set(group_elements(group))
+    return len({identity(element, scope) for element in elements}) < len(elements)
 
 
 def _limit(select: exp.Select) -> int | None:
