@@ -269,7 +269,7 @@ def test_every_field_is_in_the_format_and_in_the_property_test() -> None:
     )
     assert declared == DATASET_FIELDS.keys()
     assert names(Quota) == file_settings.QUOTA.keys() == QUOTA_FIELDS.keys()
-    assert names(Rollup) == {"name", *file_settings.ROLLUP}
+    assert names(Rollup) == {"name", "tables", *file_settings.ROLLUP}  # The master sets `tables`.
     assert names(FallbackSpec) == {"options", *file_settings.FALLBACK}
     assert names(SourceSpec) == {"connector", "options"}
     assert names(Tenant) == {"tenant", "quota"}

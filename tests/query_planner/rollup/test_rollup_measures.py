@@ -234,9 +234,10 @@ def test_rollup_derived_from_a_query_serves_it(
     (requirement,) = (
         n.requirement for n in requirements_of(sql, worlds[0].context) if n.dataset.name == "sales"
     )
-    assert {dimension.column for dimension in requirement.dimensions} <= {"store", "status", "web"}
-    dimensions = ", ".join(map(str, requirement.dimensions))
-    rollup = f"r: {dimensions}; {', '.join(requirement.measures)}"
+    # `stores` has a duplicate key, so the advisor would store the foreign key, not attributes.
+    names = {"store" if "stores[" in one.column else one.column for one in requirement.dimensions}
+    assert names <= {"store", "status", "web"}
+    rollup = f"r: {', '.join(sorted(names))}; {', '.join(requirement.measures)}"
     world = world_with(plain, [rollup], hosts=1)
     with world.sharded:
         assert check(world, sql), world.plan(sql).rollups
