@@ -100,14 +100,19 @@ class Accel(Server):
     def reuse_summary(self, since: float) -> str:
         """Describe how the results since a Unix time were produced, from at most 1,000 receipts."""
         queries, reasons, shared = Counter[str](), Counter[str](), 0
+        cpu_ms = Counter[str]()
         with self.actions() as actions:
             for receipt in actions.receipts(1000):
                 if receipt["reuse"] and receipt["started_at_ms"] >= 1000 * since:
                     queries[receipt["reuse"]] += receipt["repeats"]
                     shared += receipt["shared_by"] > 0
+                    cpu_ms[receipt["reuse"]] += receipt["cpu_ms"]
                     why = receipt["not_reused"].rpartition("rollup: none")[2].lstrip()
                     reasons[why] += receipt["reuse"] == "scan"
-        shares = [f"{kind} {count / queries.total():.0%}" for kind, count in queries.most_common()]
+        shares = [
+            f"{kind} {count / queries.total():.0%} ({cpu_ms[kind] / count:.1f} CPU ms each)"
+            for kind, count in queries.most_common()
+        ]
         shares.append(f"in shared scans {shared / max(queries.total(), 1):.0%}")
         lines = [f"Of the last {queries.total()} queries: {', '.join(shares)}"]
         lines += [f"{count} scans: {why[:200]}" for why, count in (+reasons).most_common(3)]
@@ -138,10 +143,10 @@ class Accel(Server):
         """Call `step` with increasing numbers until the automatic rollups stop changing.
 
         The load pauses while rollups are built, which gives the builds all cores. After
-        `limit_seconds`, the warm-up only waits for the builds in progress.
+        `limit_seconds`, the warm-up only lets the cluster settle on the rollups that it has.
         """
         started = changed_at = time.monotonic()
-        for number in itertools.count():
+        for number in (numbers := itertools.count()):
             step(number)
             if self.rollups().keys() != self._reported:
                 self.settle()
@@ -150,6 +155,10 @@ class Accel(Server):
             is_stable = bool(self._reported) and time.monotonic() - changed_at > _STABLE_SECONDS
             if is_stable or time.monotonic() - started > limit_seconds:
                 break
+        # New rollups come with a new executor, which starts with empty buffers.
+        while time.monotonic() - changed_at < _STABLE_SECONDS:
+            step(next(numbers))
+        self.settle()
         outcome = "the rollups were stable" if is_stable else "it reached --learn-seconds"
         note(f"The warm-up ended after {time.monotonic() - started:.0f} s, when {outcome}.")
 
