@@ -32,6 +32,7 @@ from accel_dask.wire.frames import (
     FrameReader,
     Payload,
     batch_frame,
+    end,
     end_frame,
     error_frame,
     frame,
@@ -265,7 +266,9 @@ class TicketConnection:
             logged_query.set(None)
 
     def _has_ended(self) -> bool:
-        return has_ended(self._connection)
+        if is_gone := has_ended(self._connection):
+            end(self._connection)  # A send that waits for a full buffer would not notice.
+        return is_gone
 
     def _finish(self, reply: _Reply) -> None:
         """Compute and send the rest of `reply`. This blocks if the caller reads slowly."""
