@@ -17,7 +17,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
-from accel_dask.model.datasets.snapshot import Column, SnapshotId
+from accel_dask.model.datasets.snapshot import Column, PeriodBounds, SnapshotId
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -87,6 +87,8 @@ class DatasetRoute:
     shards: tuple[ShardSummary, ...]
     executors: tuple[ExecutorRoute, ...]
     """The executors that have attached at least one shard of the epoch."""
+    periods: tuple[PeriodBounds, ...] = ()
+    """See `Epoch.periods`."""
     sort_by: tuple[str, ...] = ()
     """The dataset's declared sort order."""
     rollups: tuple[Rollup, ...] = ()
@@ -490,6 +492,7 @@ class Router:
             snapshot_id=epoch.snapshot_id,
             columns=epoch.columns,
             shards=epoch.shards,
+            periods=epoch.periods,
             executors=tuple(executor for executor, _ in newest),
             sort_by=_sort_by(dataset, epoch),
             rollups=tuple(stored.rollup for stored in rollups),

@@ -79,9 +79,11 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     trusted = [shard.stats for shard in shards]
     outdated = contradiction_notices(epoch.contradictions)
     notices = (notice for notice in epoch.notices if notice not in outdated)
+    only = view.ready_replicas(shards[0].shard_id) if len(shards) == 1 else ()
     bare = replace(
         epoch,
-        shards=tuple(replace(s, stats=(), periods=() if shards[1:] else s.periods) for s in shards),
+        shards=tuple(replace(shard, stats=()) for shard in shards),
+        periods=next((replica.periods for replica in only if replica.stats), ()),
         contradictions=contradictions,
         notices=(*notices, *contradiction_notices(contradictions)),
     )
@@ -115,8 +117,7 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
     replica = next((one for one in replicas if one.stats), None)
     if replica is None:
         return None
-    stats = (*replica.stats, *replica.fields)
-    return replace(shard, rows=replica.rows, stats=stats, periods=replica.periods)
+    return replace(shard, rows=replica.rows, stats=(*replica.stats, *replica.fields))
 
 
 def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:

@@ -270,7 +270,6 @@ def world_of(
                     )
                     if is_regular or rng.random() < 0.9
                     else (),
-                    periods=_periods(sharded, shard, columns) if len(parts) == 1 else (),
                 )
             )
             copies = min(hosts, rng.choice([1, 1, 1, 2]))
@@ -287,6 +286,7 @@ def world_of(
             snapshot_id=None,
             columns=columns,
             shards=tuple(shards),
+            periods=_periods(sharded, shards[0].shard_id, columns) if len(shards) == 1 else (),
             executors=(),
             rollups=declared,
             rollup_rows=tuple(counts) if declared else (),

@@ -83,8 +83,6 @@ class ShardSummary:
 
     To save space, statistics may be stored only for the most selective columns.
     """
-    periods: tuple[PeriodBounds, ...] = ()
-    """Finer bounds of some columns, if this is the only shard of a calendar table."""
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
 
@@ -115,6 +113,8 @@ class Epoch:
     replicas: int
     columns: tuple[Column, ...] = ()
     shards: tuple[ShardSummary, ...] = ()
+    periods: tuple[PeriodBounds, ...] = ()
+    """Finer bounds of some columns, if the epoch is a calendar table with a single shard."""
     has_uncounted_shards: bool = False
     """Whether the source gave no row count for some shard, for example because of a row filter."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()

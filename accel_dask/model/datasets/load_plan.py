@@ -154,7 +154,7 @@ class ShardManifest:
     fields: tuple[ColumnStats, ...] = ()
     """Exact statistics of the first few struct fields."""
     periods: tuple[PeriodBounds, ...] = ()
-    """See `ShardSummary.periods`."""
+    """See `Epoch.periods`."""
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
     dependencies: tuple[tuple[int, int], ...] = ()

@@ -66,7 +66,7 @@ class Replica:
     fields: tuple[ColumnStats, ...] = ()
     """The exact statistics of the first few struct fields, copied from the `ShardManifest`."""
     periods: tuple[PeriodBounds, ...] = ()
-    """See `ShardSummary.periods`."""
+    """See `Epoch.periods`."""
     distinct_values: tuple[int, ...] = ()
     """The estimated number of distinct values in each column, or 0 if the number is unknown.
 

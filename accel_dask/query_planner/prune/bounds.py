@@ -42,18 +42,18 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
 
 def by_period(route: DatasetRoute) -> DatasetRoute:
     """Return `route` with a shard for each period, if it is a calendar table. Otherwise `route`."""
-    if len(route.shards) != 1 or not (whole := route.shards[0]).periods:
+    if len(route.shards) != 1 or not route.periods:
         return route
-    shards = []
-    for number in range(len(whole.periods[0].lowers)):
+    whole, shards = route.shards[0], []
+    for number in range(len(route.periods[0].lowers)):
         stats = []
-        for one in whole.periods:
+        for one in route.periods:
             lower, upper = one.lowers[number], one.uppers[number]
             nulls = whole.rows if lower is None else None
             stats.append(ColumnStats(name=one.name, null_count=nulls, lower=lower, upper=upper))
-        stats += [one for one in whole.stats if all(one.name != own.name for own in whole.periods)]
-        shards.append(replace(whole, stats=tuple(stats), periods=()))
-    return replace(route, shards=tuple(shards))
+        stats += [one for one in whole.stats if all(one.name != own.name for own in route.periods)]
+        shards.append(replace(whole, stats=tuple(stats)))
+    return replace(route, shards=tuple(shards), periods=())
 
 
 def value_range(

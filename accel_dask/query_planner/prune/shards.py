@@ -112,7 +112,7 @@ def _remaining(
     routes = [*map(of_tables.__getitem__, statement.instances)]
     # A calendar table is pruned period by period, which narrows the range of its join keys.
     for instance in statement.joined:
-        if len(routes[instance].shards) == 1 and routes[instance].shards[0].periods:
+        if routes[instance].periods:
             routes[instance] = routes[instance].derive(by_period)
     matching = [route.derive(_with_rows) for route in routes]
     columns = [_NO_COLUMNS] * len(routes)

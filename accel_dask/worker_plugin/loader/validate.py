@@ -39,7 +39,7 @@ class Loaded:
     fields: tuple[ColumnStats, ...] = ()
     """The statistics of struct fields."""
     periods: tuple[PeriodBounds, ...] = ()
-    """See `ShardSummary.periods`."""
+    """See `Epoch.periods`."""
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
     dependencies: tuple[tuple[int, int], ...] = ()

@@ -114,4 +114,4 @@ def test_an_epoch_has_the_periods_of_its_only_shard(names: str) -> None:
     placement = cluster.view.placement(dataset.dataset_id, epoch.number)
     assert placement is not None
     measured = with_measurements(cluster.view, epoch, placement)
-    assert measured.shards[0].periods == (periods if names == "a" else ())
+    assert measured.periods == (periods if names == "a" else ())
