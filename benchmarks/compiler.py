@@ -248,8 +248,8 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
                 list(publishers.map(Checkout.publish, setup.clusters.values()))
         pages = workload.realistic_load(setup.options.rate, seconds, step, time.time())
         for at, page in enumerate(pages):
-            texts = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
-            pages[at] = replace(page, queries=tuple(map(Statement, texts)))
+            spelled = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
+            pages[at] = replace(page, queries=tuple(map(Statement, spelled)))
         tiles += sum(len(page.queries) for page in pages) * bool(step)
         for name, cluster in setup.clusters.items():
             requests, before = pools[name].prepare(pages), cluster.gateway_cpu_seconds()

@@ -357,21 +357,21 @@ class Session:
             >>> results["total"].provenance.epochs == results["oslo"].provenance.epochs
             True
         """
-        texts = {
+        queries = {
             name: _bound(one, None) if isinstance(one, str) else _bound(*one)
             for name, one in statements.items()
         }
-        query = self._start(partial(self._transport.batch, texts), self._snapshots.current())
-        return self._batch_results(query, texts)
+        query = self._start(partial(self._transport.batch, queries), self._snapshots.current())
+        return self._batch_results(query, queries)
 
     def _batch_results(
-        self, query: InterruptibleQuery, texts: Mapping[str, str]
+        self, query: InterruptibleQuery, queries: Mapping[str, str]
     ) -> Generator[tuple[str, BatchResult]]:
         started = time.perf_counter()
         with closing(query.batches()) as batches:
             for row in (row for batch in batches for row in batch.to_pylist()):
                 milliseconds = (time.perf_counter() - started) * 1000
-                yield row["name"], self._batch_result(row, texts[row["name"]], milliseconds)
+                yield row["name"], self._batch_result(row, queries[row["name"]], milliseconds)
 
     def _batch_result(self, row: Mapping[str, Any], sql: str, milliseconds: float) -> BatchResult:
         receipt = json.loads(row["receipt"])

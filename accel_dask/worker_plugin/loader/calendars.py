@@ -76,13 +76,13 @@ def _selective(
     ranked = []
     for column, stats in zip(columns, zip(*periods, strict=True), strict=True):
         lowers, uppers = tuple(one.lower for one in stats), tuple(one.upper for one in stats)
-        texts = [pair for pair in zip(lowers, uppers, strict=True) if None not in pair]
-        keys: list[Any] = [[bound_key(column.type, text or "") for text in pair] for pair in texts]
+        pairs = [pair for pair in zip(lowers, uppers, strict=True) if None not in pair]
+        keys: list[Any] = [[bound_key(column.type, text or "") for text in pair] for pair in pairs]
         keys = [pair for pair in keys if None not in pair]
         rising = sum(one[1] <= following[0] for one, following in pairwise(keys))
         constant = sum(lower == upper for lower, upper in keys)
-        is_short = all(len(text or "") <= _MAX_CHARACTERS for pair in texts for text in pair)
-        if is_short and len(set(texts)) > 1 and 2 * max(rising, constant) > len(periods):
-            ranked.append((-rising, -len(set(texts)), PeriodBounds(column.name, lowers, uppers)))
+        is_short = all(len(text or "") <= _MAX_CHARACTERS for pair in pairs for text in pair)
+        if is_short and len(set(pairs)) > 1 and 2 * max(rising, constant) > len(periods):
+            ranked.append((-rising, -len(set(pairs)), PeriodBounds(column.name, lowers, uppers)))
     ranked.sort(key=lambda one: one[:2])
     return tuple(bounds for _, _, bounds in ranked[:_MAX_COLUMNS])
