@@ -38,6 +38,9 @@ from accel_dask.sql.tree import Edit, Values
 logger = logging.getLogger(__name__)
 
 _MAX_EDGES: Final = 8
+_NEGLIGIBLE_ROWS: Final = 50_000
+"""Reading this many more rows costs a fraction of what a separate statement costs."""
+_COST: Final = attrgetter("cost")
 _CLOSENESS: Final = attrgetter("closeness")
 MATCHES: Final = 3
 """The `Miss.closeness` of a rollup that has the dimensions and measures for a SELECT."""
@@ -64,6 +67,13 @@ class _Match(NamedTuple):
     """See `RollupMatch.row_cost`."""
     bitmap_cost: float
     """The additional cost of the bitmaps in one row of the rollup."""
+
+
+class _Usable(NamedTuple):
+    cost: float
+    rows: int
+    files: RollupFiles
+    match: _Match
 
 
 class Choice(Struct, frozen=True):
@@ -189,7 +199,7 @@ def _cheapest(
 ) -> Choice | Miss:
     """Return the cheapest of the `rollups` of `scan`, or why the closest one is not read."""
     periods: dict[int, Period] = {}
-    best: tuple[float, int, RollupFiles, _Match] | None = None
+    usable: list[_Usable] = []
     reasons, table_rows = list(matches), math.inf if (n := scan.rows) is None else n
     for number, (files, match) in enumerate(zip(rollups.files, matches, strict=True)):
         name = files.table.name
@@ -217,13 +227,27 @@ def _cheapest(
             if isinstance(cost, str):
                 remedy = "select a period of whole buckets, or declare a rollup with smaller ones"
                 reasons[number] = Miss(cost, name, MATCHES, remedy)
-            elif best is None or cost < best[0]:
-                best = cost, rows, files, match
-    if best is None:
+            else:
+                usable.append(_Usable(cost, rows, files, match))
+    if not usable:
         return max([one for one in reasons if isinstance(one, Miss)], key=_CLOSENESS)
-    _, rows, files, match = best
+    _, rows, files, match = _preferred(usable)
     edges = _edges(scan, files, match, periods) if match.times else None
     return Choice(files, match, Scan(scan.reference, files.route, scan.shards, edges), rows)
+
+
+def _preferred(usable: list[_Usable]) -> _Usable:
+    """Return the cheapest rollup, or an automatic one with more dimensions that is about as cheap.
+
+    The tiles of a page share a scan only if they read the same rollup. They are most likely to
+    agree on the rollup that can serve the most tiles.
+    """
+    best, *others = sorted(usable, key=_COST)
+    limit = best.cost + _NEGLIGIBLE_ROWS
+    for one in others:
+        if one.cost <= limit and 0 < best.files.breadth < one.files.breadth:
+            best = one
+    return best
 
 
 def _edges(

@@ -7,9 +7,10 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from accel_dask.model.datasets.attributes import attribute_of
+from accel_dask.model.datasets.attributes import attribute_of, joins_of
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.rollup import RollupTable, rollup_key, rollup_table
+from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
@@ -37,6 +38,11 @@ class RollupFiles(NamedTuple):
     """The names of the columns that are dimensions without a time grain."""
     counts: Sequence[int]
     """The number of rows in each file."""
+    breadth: int
+    """For an automatic rollup, the number of its dimensions in the tables that a statement joins.
+
+    It is 0 for a declared rollup.
+    """
 
     def is_resident(self, shards: Sequence[int], avoid: Set[str]) -> bool:
         """Return whether the files of `shards` are in memory on executors outside `avoid`."""
@@ -91,7 +97,16 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
     row_sql |= {column.name: f"CAST(NULL AS {column.type})" for column in unread}
     plain = frozenset(column.name for one, column in table.dimensions if not one.grain)
     loaded = _loaded(route, frozenset())
-    return RollupFiles(table, key, route, loaded, row_sql, plain, [n or 0 for n in counts])
+    rows = [n or 0 for n in counts]
+    return RollupFiles(table, key, route, loaded, row_sql, plain, rows, _breadth(table, base))
+
+
+def _breadth(table: RollupTable, base: DatasetRoute) -> int:
+    if not table.name.startswith(AUTOMATIC_PREFIX):
+        return 0
+    joins = joins_of([column.name for column in base.columns])
+    attributes = [attribute_of(column.name) for _, column in table.dimensions]
+    return sum(one is None or one.join in joins for one in attributes)
 
 
 def _loaded(route: DatasetRoute, avoid: Set[str]) -> frozenset[int]:

@@ -1,9 +1,9 @@
 """Combines tiles that have the same source into one statement.
 
-The statement groups the source once, by the keys of all tiles. It then merges those groups with one
-grouping set for each tile. Applying the grouping sets to the rows themselves would be slower than
-separate statements. DuckDB computes every value, including a key for sorting, so the gateway only
-has to select a tile's rows and compare bytes.
+The statement groups the source once, by the keys of all tiles. It then merges those groups for each
+tile's set of keys. Doing so for the rows themselves would be slower than separate statements.
+DuckDB computes every value, including a key for sorting, so the gateway only has to select a tile's
+rows and compare bytes.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.constants import SECOND
 from accel_dask.sql.printers.duckdb import restore_parameters
 
+_SET: Final = "accel_set"
 _MAX_TILES: Final = 32
 _MAX_KEYS: Final = 16
 _FEW_GROUPS: Final = 30_000
@@ -98,13 +99,7 @@ def shared_scan(tiles: Sequence[Tile], run: Run, alone: Fragment) -> SharedScan:
     """
     keys = {name: sql for tile in tiles for name, sql in tile.keys.items()}
     partials = {name: sql for tile in tiles for name, sql in tile.partials.items()}
-    grouped = [name for name in keys if any(name in tile.grouping for tile in tiles)]
-    sets = {
-        tile.grouping: sum(
-            [1 << n for n, key in enumerate(grouped[::-1]) if key not in tile.grouping]
-        )
-        for tile in tiles
-    }
+    sets = {one: n for n, one in enumerate(dict.fromkeys([tile.grouping for tile in tiles]))}
     outputs = dict.fromkeys([sql for tile in tiles for sql in tile.outputs])
     read = {table: [*names] for table, names in run.filtered.items()}
     for table, names in (both for tile in tiles for both in tile.template.columns.items()):
@@ -112,13 +107,35 @@ def shared_scan(tiles: Sequence[Tile], run: Run, alone: Fragment) -> SharedScan:
     source = tiles[0].template.source.fill(replace(run, filtered=read))
     inner = ", ".join([f"{sql} AS {name}" for name, sql in (keys | partials).items()])
     by_keys = f" GROUP BY {', '.join([str(n + 1) for n in range(len(keys))])}" if keys else ""
-    set_number = f"grouping({', '.join(grouped)})" if grouped else "0"
-    outer = ", ".join([f"{sql} AS accel_{n}" for n, sql in enumerate([set_number, *outputs])])
-    by_sets = ", ".join([f"({', '.join(filter(one.__contains__, grouped))})" for one in sets])
-    sql = (
-        f"SELECT {outer} FROM (SELECT {inner} {source}{by_keys}) AS accel_groups "  # noqa: S608 - the users' SQL
-        f"GROUP BY GROUPING SETS ({by_sets})"
-    )
+    sql = _merged(f"SELECT {inner} {source}{by_keys}", [*keys, *partials], [*sets], outputs)
     hot = tuple([executor for executor in alone.candidates if not executor.is_cold])
     fragment = replace(alone, sql=restore_parameters(sql), candidates=hot)
     return SharedScan(fragment, len(tiles), sets, {sql: n for n, sql in enumerate(outputs, 1)})
+
+
+def _merged(
+    groups: str, columns: Sequence[str], sets: Sequence[frozenset[str]], outputs: Iterable[str]
+) -> str:
+    """Return the statement that merges the rows of `groups` for each of the `sets` of keys.
+
+    It repeats each row for each set, with NULL for the other keys, and aggregates once. GROUPING
+    SETS would give each set a hash table and a pipeline, which costs more than the scan of a
+    rollup.
+    """
+    repeated, grouped = [_SET], [_SET]
+    for name in columns:
+        numbers = [str(n) for n, keys in enumerate(sets) if name in keys]
+        is_masked = 0 < len(numbers) < len(sets)
+        masked = f"CASE WHEN {_SET} IN ({', '.join(numbers)}) THEN {name} END AS {name}"
+        repeated.append(masked if is_masked else name)
+        if numbers:
+            grouped.append(name)
+    selected = ", ".join([_SET, *[f"{sql} AS accel_{n}" for n, sql in enumerate(outputs)]])
+    rows = (
+        f"SELECT {', '.join(repeated)} FROM ({groups}) AS accel_groups, "  # noqa: S608 - the users' SQL
+        f"range({len(sets)}) AS accel_sets({_SET})"
+    )
+    if frozenset() in sets:
+        # A tile without keys has a row even if there are no groups. Merging ignores the NULLs.
+        rows += f" UNION ALL BY NAME SELECT {sets.index(frozenset())} AS {_SET}"
+    return f"SELECT {selected} FROM ({rows}) AS accel_rows GROUP BY {', '.join(grouped)}"  # noqa: S608

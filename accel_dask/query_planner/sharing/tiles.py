@@ -33,7 +33,7 @@ from accel_dask.query_planner.distribute.ranges import zone_edits
 from accel_dask.query_planner.distribute.split import Printer, RewriteRejected
 from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
 from accel_dask.query_planner.distribute.ties import tie_breakers
-from accel_dask.query_planner.distribute.two_phase import TwoPhaseAggregation
+from accel_dask.query_planner.distribute.two_phase import KEY, TwoPhaseAggregation
 from accel_dask.query_planner.plan import Assignment, PlanContext
 from accel_dask.query_planner.rollup.grains import BucketProof
 from accel_dask.query_planner.rollup.periods import era
@@ -69,7 +69,10 @@ class Tile(Struct, frozen=True, kw_only=True):
 
     template: TileTemplate
     keys: Mapping[str, str]
-    """The SQL of each key by its name. The argument of a DISTINCT aggregate is a key too."""
+    """The SQL of each key by its name. The argument of a DISTINCT aggregate is a key too.
+
+    Such an argument has another name than an equal grouping key, which is NULL in other tiles.
+    """
     partials: Mapping[str, str]
     """The SQL of each partial aggregate by its name."""
     grouping: frozenset[str]
@@ -129,7 +132,7 @@ class TileTemplate:
         items, sorted_by = [item.fill(run) for item in self.items], [by for by, _ in order]
         tile = Tile(
             template=self,
-            keys={_name(sql): sql for sql in keys},
+            keys={_name(sql, n >= self.grouped): sql for n, sql in enumerate(keys)},
             partials={_name(sql): sql for sql in partials},
             grouping=frozenset(map(_name, keys[: self.grouped])),
             items=tuple(items),
@@ -169,8 +172,9 @@ class Candidate(Struct, frozen=True):
 
 
 @lru_cache(maxsize=1024)
-def _name(sql: str) -> str:
-    return "accel_" + hashlib.blake2b(sql.encode(), digest_size=16).hexdigest()
+def _name(sql: str, is_argument: bool = False) -> str:  # noqa: FBT001, FBT002
+    prefix = "accel_distinct_" if is_argument else "accel_"
+    return prefix + hashlib.blake2b(sql.encode(), digest_size=16).hexdigest()
 
 
 class TileCompiler:
@@ -241,9 +245,10 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
     physical.edits.extend(table_edit(s.reference, placeholders.table(s, own)) for s, own in columns)
     physical.edits.extend(zone_edits(physical, names, placeholders))
 
-    def name_of(_default: str, sql: str) -> str:
+    def name_of(default: str, sql: str) -> str:
         template = placeholders.template(sql)
-        return placeholders.add(lambda later: _name(template.fill(later)))
+        is_argument = default.startswith(KEY) and int(default[len(KEY) :]) >= len(grouping)
+        return placeholders.add(lambda later: _name(template.fill(later), is_argument))
 
     phases = TwoPhaseAggregation(scope, grouping, physical, names, name_of)
     if phases.reads_aliases:

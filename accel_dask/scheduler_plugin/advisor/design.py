@@ -17,6 +17,7 @@ from itertools import pairwise
 from operator import or_
 from typing import Final, NamedTuple
 
+from accel_dask.model.datasets.attributes import attribute_of, joins_of
 from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bits_of
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension, without_implied
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
@@ -191,7 +192,7 @@ def propose(
         found = max(filter(is_acceptable, map(fill, candidates)), key=value, default=None)
         if found is None:
             continue
-        for dimension in _likely_filters(demands, sizes):
+        for dimension in _likely_filters(demands, found.content, sizes):
             wider = found.content.dimensions | {dimension}
             if _is_as_fast(found, wider, sizes, limits) and is_acceptable(widened := fill(wider)):
                 is_small = widened.bytes <= max(found.bytes, limits.slot_bytes)
@@ -200,13 +201,22 @@ def propose(
     return max(best, key=value, default=None)
 
 
-def _likely_filters(demands: Sequence[Demand], sizes: Sizes) -> list[Dimension]:
+def _likely_filters(
+    demands: Sequence[Demand], content: RollupRequirement, sizes: Sizes
+) -> list[Dimension]:
     """Return the columns that any query groups or filters by, those with fewest values first.
 
-    On a dashboard, such a column can soon become a filter of every tile.
+    On a dashboard, such a column can soon become a filter of every tile. The columns include the
+    attributes of the tables that `content` joins anyway.
     """
     plain = {Dimension(column.name) for column in sizes.columns if not is_time(column)}
-    used = plain.intersection(one for demand in demands for one in demand.requirement.dimensions)
+    joins = joins_of(one.column for one in content.dimensions)
+    used = {
+        one
+        for demand in demands
+        for one in demand.requirement.dimensions
+        if one in plain or (not one.grain and (a := attribute_of(one.column)) and a.join in joins)
+    }
     return sorted(used, key=lambda one: (sizes.fraction(frozenset([one])), one.column))
 
 
@@ -219,7 +229,8 @@ def _is_as_fast(
     fraction = sizes.fraction(wider)
     full_ms = sum(one.full_ms * one.row_cost for one in map(_unserved, proposal.helped))
     is_fast = full_ms * (fraction - proposal.fraction) < proposal.queries * _MIN_SAVED_MS
-    return is_fast and fraction <= min(limits.fraction, _MAX_WIDENED_FRACTION)
+    largest = max(proposal.fraction, _MAX_WIDENED_FRACTION)
+    return is_fast and fraction <= min(limits.fraction, largest)
 
 
 def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:

@@ -50,7 +50,7 @@ def expected(tile: str, end: int) -> list[tuple[Any, ...]]:
 
 
 def is_shared(ticket: Ticket) -> bool:
-    return "GROUPING SETS" in ticket.sql
+    return "accel_sets" in ticket.sql
 
 
 class Site:
