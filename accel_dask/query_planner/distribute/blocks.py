@@ -24,12 +24,21 @@ from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.aggregates import (
     aggregates_in_subquery,
 )
+from accel_dask.query_planner.distribute.clauses import (
+    NotMergeable,
+    group_elements,
+    group_keys,
+    has_sets,
+    partitioning_columns,
+    source_parts,
+    span_of,
+    value_parts,
+)
 from accel_dask.sql.bind.identity import identity
 from accel_dask.sql.bind.nodes import (
     bare,
     clauses_of,
     count_of,
-    has_only,
     is_joined_list,
     limit_of,
     own_nodes,
@@ -38,7 +47,6 @@ from accel_dask.sql.bind.nodes import (
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in, row_of
-from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -55,11 +63,6 @@ _NOT_DISTRIBUTABLE: Final = (
     exp.WithinGroup,
     exp.RespectNulls,
 )
-_SETS: Final = (exp.Cube, exp.Rollup, exp.GroupingSets, exp.Tuple)
-
-
-class NotMergeable(Exception):
-    """Raised if a SELECT cannot be split across executors. The message gives the reason."""
 
 
 class BlockKind(Enum):
@@ -310,7 +313,7 @@ def _keys_of(scope: SelectScope) -> list[exp.Expr] | None:
     select, keys = scope.select, []
     values, group = value_parts(select), select.args.get("group")
     if group is not None:
-        keys = _group_keys(group, scope)
+        keys = group_keys(group, scope)
     elif not any(map(calls_in, values)) and not select.args.get("having"):
         if any(isinstance(node, exp.Window) for part in values for node in own_nodes(part)):
             raise NotMergeable("a window function needs all rows at once")
@@ -337,77 +340,6 @@ def _limit(select: exp.Select) -> int | None:
     return limit_of(select)
 
 
-def span_of(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
-    """Return the start and end of `node` in the SQL text.
-
-    Raises:
-        NotMergeable: If the parser did not record them.
-    """
-    span = text.span(node)
-    if span is None:
-        raise NotMergeable("the query uses syntax that cannot be rewritten")
-    return span
-
-
-def partitioning_columns(table: exp.Table, scope: SelectScope) -> list[set[str]]:
-    """Return the lowercase columns of `table` in the GROUP BY and in each window of a SELECT.
-
-    If each set has a column in which no value occurs on two executors, then each group and each
-    window partition lies entirely on one executor. An empty list means that this is not known.
-    """
-    group = scope.select.args.get("group")
-    keys = [
-        node.args.get("partition_by") or []
-        for part in value_parts(scope.select)
-        for node in own_nodes(part)
-        if isinstance(node, exp.Window)
-    ]
-    try:
-        keys += [] if group is None else [_group_keys(group, scope)]
-    except NotMergeable:
-        return []
-    name = folded(table.alias_or_name)
-    resolved = (filter(None, (scope.resolve(unparenthesized(key)) for key in one)) for one in keys)
-    columns = [{column for source, column in one if source == name} for one in resolved]
-    return columns if all(columns) and not has_sets(group) else []
-
-
-def has_sets(group: exp.Expr | None) -> bool:
-    """Return whether the GROUP BY clause `group` uses GROUPING SETS, ROLLUP or CUBE."""
-    return group is not None and any(map(_is_set, group.expressions))
-
-
-def _group_keys(group: exp.Expr, scope: SelectScope) -> list[exp.Expr]:
-    """Return the distinct grouping keys, including those of all grouping sets."""
-    if not has_only(group, "expressions", "all"):
-        raise NotMergeable("the GROUP BY clause uses syntax that cannot be rewritten")
-    if group.args.get("all"):
-        if group.expressions or scope.select.args.get("qualify"):
-            raise NotMergeable("GROUP BY ALL is combined with other keys or with QUALIFY")
-        keys = [bare(item) for item in scope.select.expressions if not any(calls_in(item))]
-        if not all(key.find(exp.Column) for key in keys):
-            raise NotMergeable("the query groups by a constant")
-    else:
-        keys = [group_key(element, scope) for element in group_elements(group)]
-    return [*{identity(key, scope): key for key in keys}.values()]
-
-
-def group_key(element: exp.Expr, scope: SelectScope) -> exp.Expr:
-    """Return the expression for a GROUP BY element, resolving positions and aliases."""
-    items = scope.select.expressions
-    position = position_of(element)
-    if position is not None or isinstance(element, exp.Literal):
-        if position is None or not 1 <= position <= len(items):
-            raise NotMergeable("the query groups by a constant")
-        return bare(items[position - 1])
-    if isinstance(element, exp.Column) and scope.resolve(element) is None:
-        named = [i for i in items if folded(i.alias) == folded(element.name)]
-        if element.table or len(named) != 1:
-            raise NotMergeable(f"{element.name} is not a column of the query's tables")
-        return bare(named[0])
-    return element
-
-
 def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
     """Return whether `join` is an equi-join. Such a join usually has few matches per row."""
     if join.args.get("using") or join.method or join.kind.upper() in {"SEMI", "ANTI"}:
@@ -423,45 +355,3 @@ def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
             if len(names) == 2 and name in names:
                 return True
     return False
-
-
-def from_clauses(select: exp.Select) -> list[exp.Expr]:
-    """Return the FROM and JOIN clauses of `select`."""
-    return clauses_of(select, "from_", "joins")
-
-
-def from_span(select: exp.Select, text: SplicedText) -> tuple[int, int]:
-    """Return the start and end of the FROM clause of `select`, including its joins."""
-    spans = [span_of(clause, text) for clause in from_clauses(select)]
-    return spans[0][0], max(end for _, end in spans)
-
-
-def sort_elements(select: exp.Select) -> list[exp.Expr]:
-    """Return the elements of the ORDER BY clause of `select`."""
-    return [ordered for order in clauses_of(select, "order") for ordered in order.expressions]
-
-
-def source_parts(select: exp.Select) -> list[exp.Expr]:
-    """Return the FROM, JOIN and WHERE clauses of `select`."""
-    return clauses_of(select, "from_", "joins", "where")
-
-
-def value_parts(select: exp.Select) -> list[exp.Expr]:
-    """Return the select-list items and the clauses of `select` in which aggregates can occur."""
-    return clauses_of(select, "expressions", "having", "qualify", "order")
-
-
-def _is_set(element: exp.Expr) -> bool:
-    """Return whether a GROUP BY element lists keys. DuckDB reads `row(a, b)` as `(a, b)`."""
-    return isinstance(element, _SETS) or called(element) == "row"
-
-
-def group_elements(group: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the elements of GROUP BY, including those inside grouping sets."""
-    pending = list(group.expressions)
-    while pending:
-        element = unparenthesized(pending.pop(0))
-        if _is_set(element):
-            pending = [*element.expressions, *pending]
-        else:
-            yield element

@@ -25,14 +25,8 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
-from accel_dask.query_planner.distribute.blocks import (
-    Block,
-    BlockKind,
-    BlockReader,
-    NotMergeable,
-    from_clauses,
-    source_parts,
-)
+from accel_dask.query_planner.distribute.blocks import Block, BlockKind, BlockReader
+from accel_dask.query_planner.distribute.clauses import NotMergeable, from_clauses, source_parts
 from accel_dask.query_planner.distribute.gathering import (
     Condition,
     Conditions,

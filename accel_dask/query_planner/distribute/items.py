@@ -8,11 +8,8 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.blocks import (
-    Block,
-    NotMergeable,
-    span_of,
-)
+from accel_dask.query_planner.distribute.blocks import Block
+from accel_dask.query_planner.distribute.clauses import NotMergeable, span_of
 from accel_dask.sql.bind.columns import least_width
 from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.nodes import own_nodes, unparenthesized

@@ -11,9 +11,8 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.distribute.blocks import (
-    Block,
-    BlockKind,
+from accel_dask.query_planner.distribute.blocks import Block, BlockKind
+from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     from_span,
     sort_elements,

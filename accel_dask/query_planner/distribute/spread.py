@@ -16,7 +16,7 @@ from accel_dask.errors import ScanLimit
 from accel_dask.model.counted import counted
 from accel_dask.model.ids import ShardId
 from accel_dask.model.routing import ExecutorRoute
-from accel_dask.query_planner.distribute.blocks import partitioning_columns
+from accel_dask.query_planner.distribute.clauses import partitioning_columns
 from accel_dask.query_planner.distribute.disjoint import disjoint_columns
 from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange, Layout, distribute
 from accel_dask.query_planner.distribute.templates import Run, Template

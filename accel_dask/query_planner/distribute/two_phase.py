@@ -9,7 +9,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import aggregate_of
-from accel_dask.query_planner.distribute.blocks import (
+from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     group_elements,
     group_key,

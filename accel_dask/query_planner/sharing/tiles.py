@@ -20,8 +20,8 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.ids import TenantId
-from accel_dask.query_planner.distribute.blocks import (
-    BlockReader,
+from accel_dask.query_planner.distribute.blocks import BlockReader
+from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     from_span,
     sort_elements,
@@ -172,7 +172,7 @@ class Candidate(Struct, frozen=True):
 
 
 @lru_cache(maxsize=1024)
-def _name(sql: str, is_argument: bool = False) -> str:  # noqa: FBT001, FBT002
+def _name(sql: str, is_argument: bool = False) -> str:
     prefix = "accel_distinct_" if is_argument else "accel_"
     return prefix + hashlib.blake2b(sql.encode(), digest_size=16).hexdigest()
 
