@@ -15,6 +15,7 @@ from accel_dask.model.access.providers import NO_PROVIDERS, IdentityProvider, Pr
 from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
+from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column, PeriodBounds, SnapshotId
@@ -87,6 +88,8 @@ class DatasetRoute:
     shards: tuple[ShardSummary, ...]
     executors: tuple[ExecutorRoute, ...]
     """The executors that have attached at least one shard of the epoch."""
+    distribution: Distribution | None = None
+    """See `Epoch.distribution`."""
     periods: tuple[PeriodBounds, ...] = ()
     """See `Epoch.periods`."""
     sort_by: tuple[str, ...] = ()
@@ -492,6 +495,7 @@ class Router:
             snapshot_id=epoch.snapshot_id,
             columns=epoch.columns,
             shards=epoch.shards,
+            distribution=epoch.distribution,
             periods=epoch.periods,
             executors=tuple(executor for executor, _ in newest),
             sort_by=_sort_by(dataset, epoch),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Sequence, Sized
+from collections.abc import Callable, Hashable, Iterable, Sequence, Sized
 from itertools import islice
 from operator import attrgetter
 from typing import Final
@@ -79,7 +79,7 @@ def route(
     # a coordinator that is not one of them.
     failed = context.avoid | _unreachable(placement.hot)
     avoid = failed if failed and may_skip_parts() else frozenset()
-    spread = _spread(placement, missing, avoid)
+    spread = _spread(_with_whole_buckets(placement, scans), missing, avoid)
     notes = Notes(lambda: [*reasons, _coordinated(scans, spread, context)])
     return Assignment(spread=spread, cold=missing, reasons=notes)
 
@@ -301,6 +301,26 @@ def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
             f"cold: {len(cold)} of the {len(required)} shards of {dataset}@{dataset_route.epoch}, "
             f"{placement.bytes_of(cold):,} bytes of files ({'; '.join(why)})"
         )
+
+
+def _with_whole_buckets(placement: _Placement, scans: Sequence[Scan]) -> _Placement:
+    """Return `placement` without the shards of buckets that their executors have only in part.
+
+    One executor then reads each bucket of all colocated tables, even while the bucket moves to
+    another host. A bucket that no executor has in full stays as it is.
+    """
+    attached, hot = dict(placement.attached), [one.address for one in placement.hot]
+    buckets: dict[Hashable, set[Attachment]] = {}
+    for scan in scans:
+        by_key, needed = scan.route.distribution, placement.needed[scan.route.dataset_id]
+        if by_key is not None and not all(needed <= attached[address] for address in hot):
+            for file, shard in scan.attachments.items():
+                buckets.setdefault((by_key.colocation_group, shard.bucket), set()).add(file)
+    for files in buckets.values():
+        partial = [address for address in hot if not files <= attached[address]]
+        for address in partial if len(partial) < len(hot) else ():
+            attached[address] -= files
+    return replace(placement, attached=attached)
 
 
 def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:

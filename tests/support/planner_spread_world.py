@@ -15,12 +15,15 @@ from types import MappingProxyType
 
 import duckdb
 import pyarrow as pa
+from pyiceberg.transforms import BucketTransform
+from pyiceberg.types import LongType, StringType
 from query_results import without_rewrites
 from routes import executor_route
 
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast, with_types
 from accel_dask.model.datasets.attributes import joins_of
 from accel_dask.model.datasets.dataset import ColdPolicy, DimensionTable, Rollup
+from accel_dask.model.datasets.distribution import NULL_BUCKET, Distribution
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.rollup import (
     RollupTable,
@@ -52,6 +55,7 @@ DuckDB fails to bind some meaningful queries, and it is unspecified whether expr
 evaluated for rows that a filter removes.
 """
 EPOCH = EpochNumber(7)
+BUCKETS = 4
 _SHARD = re.compile(r"\bs_([0-9a-f]{32})\b")
 _INPUT = re.compile(r'"(input_\d+)"')
 
@@ -229,12 +233,21 @@ def world_of(
     rollups: Mapping[str, tuple[str, ...]] = MappingProxyType({}),
     *,
     is_regular: bool = False,
+    keys: Mapping[str, str] = MappingProxyType({}),
 ) -> SpreadWorld:
     """Return a world in which the tables of `plain` are split into the shards `cuts`.
 
     The tables in `whole` are on every executor. The columns in `known` have statistics. If
     `is_regular` is set, no shard lacks statistics, and the executors get the shards in rotation.
+
+    `keys` has the distribution key of some tables, which must be integers or strings. Their cuts
+    are divided into buckets. An executor can have part of a bucket, as it does during a move.
     """
+    by_key, buckets, cuts = _divided(cuts, keys)
+    homes = [
+        rng.sample(range(hosts), min(hosts, rng.choice([1, 1, 2])))
+        for _ in range(BUCKETS * bool(keys))
+    ]
     seed = rng.randrange(2**32)
     sharded = duckdb.connect(config={"threads": "1"})
     attached: list[set[Attachment]] = [set() for _ in range(hosts)]
@@ -264,6 +277,7 @@ def world_of(
                     shard_id=shard,
                     rows=part.num_rows if is_counted else None,
                     source_bytes=100,
+                    bucket=buckets[name][index] if name in keys else None,
                     stats=(
                         *_stats(part, known),
                         *field_stats(sharded, f"s_{shard}.main.data", columns),
@@ -275,6 +289,10 @@ def world_of(
             copies = min(hosts, rng.choice([1, 1, 1, 2]))
             if name in whole:
                 owners = list(range(hosts))
+            elif name in keys and is_regular:
+                owners = [buckets[name][index] % hosts]
+            elif name in keys:
+                owners = homes[buckets[name][index]] + rng.sample(range(hosts), copies - 1)
             else:
                 owners = [index % hosts] if is_regular else rng.sample(range(hosts), copies)
             for host in owners:
@@ -286,6 +304,7 @@ def world_of(
             snapshot_id=None,
             columns=columns,
             shards=tuple(shards),
+            distribution=by_key.get(name),
             periods=_periods(sharded, shards[0].shard_id, columns) if len(shards) == 1 else (),
             executors=(),
             rollups=declared,
@@ -299,6 +318,25 @@ def world_of(
         tenant=ACME, routing=RoutingTable(1, datasets, {}, {}, b""), quota=Quota()
     )
     return SpreadWorld(plain, sharded, context, seed)
+
+
+def _divided(
+    cuts: Mapping[str, Sequence[pa.Table]], keys: Mapping[str, str]
+) -> tuple[dict[str, Distribution], dict[str, list[int]], dict[str, Sequence[pa.Table]]]:
+    """Return the distributions, the bucket of each shard, and the shards of all tables."""
+    by_key, buckets, shards = {}, {}, dict(cuts)
+    for name, key in keys.items():
+        is_integer = pa.types.is_integer(cuts[name][0][key].type)
+        bucket_of = BucketTransform(BUCKETS).transform(LongType() if is_integer else StringType())
+        family = "integer" if is_integer else "string"
+        by_key[name] = Distribution(column=key, buckets=BUCKETS, family=family)
+        buckets[name], shards[name] = [], []
+        for part in cuts[name]:
+            own = [NULL_BUCKET if one is None else bucket_of(one) for one in part[key].to_pylist()]
+            for bucket in sorted({*own}) or [NULL_BUCKET]:
+                buckets[name].append(bucket)
+                shards[name].append(part.filter(pa.array([b == bucket for b in own], pa.bool_())))
+    return by_key, buckets, shards
 
 
 def _with_tables(rollup: Rollup, tables: Mapping[str, DimensionTable]) -> Rollup:

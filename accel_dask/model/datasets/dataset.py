@@ -120,6 +120,10 @@ class Dataset:
     """
     spread: Spread = Spread.TOGETHER
     """How the shards are distributed across hosts."""
+    distribute_by: str = ""
+    """The column whose hash decides which host stores a row. Joins, groupings, distinct counts and
+    windows on this column then run on each host. It requires `spread=spread`.
+    """
     shard_target_bytes: int = SHARD_TARGET_BYTES
     """The target size of a new shard, in bytes of source files. Actual sizes can differ by a factor
     of about two. With `cold=allow`, the default is normally limited to one eighth of the tenant's

@@ -8,6 +8,7 @@ from typing import ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.measurements import Contradiction, Watermark
 from accel_dask.model.datasets.snapshot import (
     Column,
@@ -85,6 +86,8 @@ class ShardSummary:
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
+    bucket: int | None = None
+    """The bucket of all of the shard's rows, if its epoch has a `Distribution`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,6 +116,8 @@ class Epoch:
     replicas: int
     columns: tuple[Column, ...] = ()
     shards: tuple[ShardSummary, ...] = ()
+    distribution: Distribution | None = None
+    """How the rows are divided into buckets, or None if the dataset has no distribution key."""
     periods: tuple[PeriodBounds, ...] = ()
     """Finer bounds of some columns, if the epoch is a calendar table with a single shard."""
     has_uncounted_shards: bool = False

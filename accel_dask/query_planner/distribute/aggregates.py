@@ -7,16 +7,29 @@ threads.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.sql.bind.nodes import own_nodes
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import calls_in, plain_arguments, row_of, without_filter
+from accel_dask.sql.calls import (
+    calls_in,
+    distinct_argument,
+    plain_arguments,
+    row_of,
+    without_filter,
+)
+from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.tree import called
-from accel_dask.sql.types import UNKNOWN, Type
+from accel_dask.sql.types import UNKNOWN, Kind, Type
+
+_LISTED: Final = frozenset(
+    [Kind.INTEGER, Kind.DECIMAL, Kind.TEXT, Kind.BOOLEAN, Kind.DATE, Kind.TIMESTAMP]
+)
+"""The kinds of type whose values are equal only if they are identical."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,9 +54,7 @@ def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggrega
     row, arguments = row_of(call), plain_arguments(call)
     if row is None or arguments is None:
         return None
-    nodes, suffix = {"call": without_filter(call)}, ""
-    if isinstance(call, exp.Filter):
-        nodes["condition"], suffix = call.expression.this, " FILTER (WHERE {condition})"
+    nodes, suffix = _filtered(call)
     kind = type_of(arguments[0]) if arguments else UNKNOWN
     if row.state is not None and (state := row.state(kind)):
         signature = ", ".join([f"'{state}'"] * row.arity)
@@ -55,6 +66,44 @@ def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggrega
     nodes |= zip("xy", arguments, strict=False)
     parts = tuple(part + suffix for part in row.partial.parts)
     return Aggregate(parts, nodes, row.partial.formula.format("{0}", "{1}", filter=""))
+
+
+def distinct_counts(
+    calls: Sequence[exp.Expr],
+    type_of: Callable[[exp.Expr], Type],
+    has_values_apart: Callable[[exp.Expr], bool],
+) -> dict[int, Aggregate]:
+    """Split the calls of `count(DISTINCT x)` among `calls`, if some of them can be added up.
+
+    Executors count the values that no other executor has, and send a list of the other values.
+    Return the splits by node ID, or nothing if executors must group by all the arguments instead.
+    """
+    found, has_sum = {}, False
+    for call in calls:
+        counted = without_filter(call)
+        if (argument := distinct_argument(counted)) is None:
+            continue
+        nodes, suffix = _filtered(call)
+        if called(counted) != "count":
+            return {}
+        if has_values_apart(argument):
+            has_sum, final = True, TOTAL_COUNT.formula.format("{0}", filter="")
+            found[id(call)] = Aggregate((f"{{call}}{suffix}",), nodes, final)
+        elif type_of(argument).kind in _LISTED:
+            final = "CAST(coalesce(list_unique(flatten(list({0}))), 0) AS BIGINT)"
+            part = f"list(DISTINCT {{x}}){suffix}"
+            found[id(call)] = Aggregate((part,), nodes | {"x": argument}, final)
+        else:
+            return {}
+    return found if has_sum else {}
+
+
+def _filtered(call: exp.Expr) -> tuple[dict[str, exp.Expr], str]:
+    """Return the `Aggregate.nodes` of `call`, and the template of its FILTER clause."""
+    nodes = {"call": without_filter(call)}
+    if isinstance(call, exp.Filter):
+        return nodes | {"condition": call.expression.this}, " FILTER (WHERE {condition})"
+    return nodes, ""
 
 
 def aggregates_in_subquery(select: exp.Select, names: Names) -> bool:

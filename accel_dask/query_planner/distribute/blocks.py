@@ -3,16 +3,14 @@
 A spread table is a table whose shards are spread over several executors. A part is the query that
 one executor runs on its shards, and the coordinator is the executor that merges the parts.
 
-A block is a SELECT that reads exactly one spread table. The block's other tables must be present on
-every executor. Each row that passes FROM and WHERE derives from exactly one row of the spread
-table. Each executor can therefore evaluate FROM and WHERE on its own shards, and the union of their
-results is the complete set of rows.
+A block is a SELECT whose FROM and WHERE clauses are partitioned; see `partitioning`. Each executor
+can evaluate these clauses on its own shards, and the union of their results is the complete set of
+rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from collections.abc import Set as AbstractSet
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from types import MappingProxyType
@@ -29,10 +27,16 @@ from accel_dask.query_planner.distribute.clauses import (
     group_elements,
     group_keys,
     has_sets,
-    partitioning_columns,
     source_parts,
     span_of,
     value_parts,
+)
+from accel_dask.query_planner.distribute.partitioning import (
+    Columns,
+    Partitioning,
+    Placed,
+    Reads,
+    check_repeatable,
 )
 from accel_dask.sql.bind.identity import identity
 from accel_dask.sql.bind.nodes import (
@@ -41,13 +45,15 @@ from accel_dask.sql.bind.nodes import (
     count_of,
     is_joined_list,
     limit_of,
+    opaque_part,
     own_nodes,
+    own_select,
     unparenthesized,
 )
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import calls_in, row_of
-from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.calls import calls_in
+from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import called
@@ -56,7 +62,8 @@ _CLAUSE_LIST: Final = """
 distinct expressions from_ group having joins limit offset order qualify where
 """
 _CLAUSES: Final = frozenset(_CLAUSE_LIST.split())
-_SOURCE_CLAUSES: Final = _CLAUSES | {"windows"}
+_BLOCK_CLAUSES: Final = _CLAUSES | {"with_"}
+_SOURCE_CLAUSES: Final = _BLOCK_CLAUSES | {"windows"}
 _NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
     exp.Explode,
@@ -83,18 +90,29 @@ class BlockKind(Enum):
 
 @dataclass(slots=True)
 class Block:
-    """A SELECT that is split across executors. Each executor reads its own shards of one table."""
+    """A SELECT that is split across executors, each of which reads its own shards."""
 
     select: exp.Select
     scope: SelectScope
-    spread: Scan
-    others: tuple[Scan, ...]
+    partitioned: tuple[Scan, ...]
+    """The tables of which each executor reads its own shards."""
+    replicated: tuple[Scan, ...]
     """The other tables that the SELECT reads. Every executor has all of their shards."""
+    ctes: tuple[exp.CTE, ...]
+    """The CTEs that the executors evaluate, in the order of the text."""
+    has_values_apart: Callable[[exp.Expr], bool]
+    """Returns whether no value of an expression, except NULL, occurs on two executors."""
     kind: BlockKind = BlockKind.ROWS
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
     limit: int | None = None
     """The maximum number of rows needed from each executor: the sum of LIMIT and OFFSET."""
+
+    @property
+    def table(self) -> Scan | None:
+        """The partitioned table, if there is only one and the SELECT's own FROM clause names it."""
+        first, *others = self.partitioned
+        return None if others or own_select(first.reference.node) is not self.select else first
 
     @property
     def has_sets(self) -> bool:
@@ -109,26 +127,12 @@ class BlockReader:
         self,
         text: SplicedText,
         names: Names,
-        spread: AbstractSet[int] = frozenset(),
-        everywhere: AbstractSet[int] = frozenset(),
-        disjoint: Mapping[int, frozenset[str]] = MappingProxyType({}),
+        partitioned: Mapping[int, Mapping[str, Placed]] = MappingProxyType({}),
     ) -> None:
-        """Create a reader for one statement.
-
-        Args:
-            text: The statement's SQL text.
-            names: The statement's resolved names.
-            spread: The node IDs of the tables that have shards on executors other than the
-                coordinator.
-            everywhere: The node IDs of the tables whose shards are all on every executor.
-            disjoint: Maps a table's node ID to those of its `partitioning_columns` in which no
-                value occurs on two executors.
-        """
+        """Create a reader for one statement. See `Partitioning` for `partitioned`."""
         self._text = text
         self._names = names
-        self._spread = spread
-        self._everywhere = everywhere
-        self._disjoint = disjoint
+        self._partitioning = Partitioning(names, partitioned)
 
     def read(self, select: exp.Select) -> Block:
         """Split `select` so that each executor returns rows or partial aggregates.
@@ -137,7 +141,8 @@ class BlockReader:
             NotMergeable: If `select` cannot be computed in this way.
         """
         parts = [*source_parts(select), *select.expressions]
-        block = self._rows_of(select, _CLAUSES, parts)
+        block, columns = self._rows_of(select, _BLOCK_CLAUSES, parts)
+        self._partitioning.check_subqueries(select.expressions, columns)
         self._check_whole(block.scope, parts)
         if (keys := _keys_of(block.scope)) is not None:
             block.kind, block.keys = BlockKind.GROUPS, keys
@@ -154,7 +159,8 @@ class BlockReader:
         """
         select = scope.select
         self._check_clauses(scope, _CLAUSES - {"qualify"})
-        self._check_whole(scope, [*source_parts(select), *select.expressions])
+        self._check_whole(scope, parts := [*source_parts(select), *select.expressions])
+        check_repeatable(parts)
         _limit(select)
         keys, group = _keys_of(scope), select.args.get("group")
         is_grouped = group or select.args.get("having") or any(map(calls_in, value_parts(select)))
@@ -164,9 +170,8 @@ class BlockReader:
 
     def _check_whole(self, scope: SelectScope, parts: list[exp.Expr]) -> None:
         select = scope.select
-        self._check_deterministic([*select.iter_expressions()])
-        self._check_functions(select)
-        self._check_subqueries(parts)
+        self._check_deterministic(_without_with(select))
+        self._check_functions(*_without_with(select))
         self._check_columns(scope, parts)
         if aggregates_in_subquery(select, self._names):
             raise NotMergeable("a subquery aggregates rows of the outer query")
@@ -179,21 +184,13 @@ class BlockReader:
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
         """
-        parts: list[exp.Expr] = [*select.iter_expressions()]
-        block = self._rows_of(select, _CLAUSES, parts)
-        table = block.spread.reference.node
-        partitions = partitioning_columns(table, block.scope)
-        if not partitions or not all(one & self._disjoint[id(table)] for one in partitions):
-            raise NotMergeable("the rows of one group or window can be on several executors")
+        parts = _without_with(select)
+        block, columns = self._rows_of(select, _BLOCK_CLAUSES | {"windows"}, parts)
+        if not self._partitioning.check_groups(block.scope, columns):
+            raise NotMergeable("the query has neither groups nor windows")
+        self._partitioning.check_values(select, columns)
         self._check_deterministic(parts)
-        self._check_subqueries(parts)
-        if not self._names.is_closed(select):
-            raise NotMergeable("the table that a column belongs to cannot be determined")
-        if not select.args.get("group") and (
-            any(call for part in value_parts(select) for call in calls_in(part))
-            or aggregates_in_subquery(select, self._names)
-        ):
-            raise NotMergeable("the query aggregates all rows")
+        self._check_columns(block.scope, [])
         block.kind = BlockKind.COMPLETE
         block.limit = _limit(select)
         return block
@@ -205,31 +202,56 @@ class BlockReader:
             NotMergeable: If `select` cannot be computed in this way.
         """
         parts = source_parts(select)
-        block = self._rows_of(select, _SOURCE_CLAUSES, parts)
+        block, _ = self._rows_of(select, _SOURCE_CLAUSES, parts)
         self._check_deterministic(parts)
         self._check_functions(*parts)
-        self._check_subqueries(parts)
         self._check_columns(block.scope, parts)
         if any(not _is_equi_join(join, block.scope) for join in select.args.get("joins") or ()):
             raise NotMergeable("a join has no equality condition, so its result can be very large")
         block.kind = BlockKind.SOURCE
         return block
 
-    def _rows_of(self, select: exp.Select, clauses: frozenset[str], parts: list[exp.Expr]) -> Block:
+    def _rows_of(
+        self, select: exp.Select, clauses: frozenset[str], parts: list[exp.Expr]
+    ) -> tuple[Block, Columns]:
         """Check that `select` can be split across executors at all, and return its `Block`.
 
         `clauses` names the clauses that the SELECT can have. `parts` are the syntax nodes that the
-        executors will evaluate.
+        executors will evaluate. The second result has the partitioning columns of the rows.
         """
         scope = SelectScope(select, self._names)
         self._check_clauses(scope, clauses)
-        spread = [scan for scan in scope.scans.values() if id(scan.reference.node) in self._spread]
-        if len(spread) != 1:
-            raise NotMergeable("the query joins several tables that are spread over executors")
-        scan = spread[0]
-        if not self._names.bindings.keeps_rows(scan.reference.node, select):
-            raise NotMergeable("a join needs all rows of a table that is spread over executors")
-        return Block(select, scope, scan, tuple(self._others(parts, scan)))
+        partitioning = self._partitioning
+        columns, reads = partitioning.rows(scope), partitioning.reads(parts)
+        block = Block(
+            select,
+            scope,
+            partitioning.scans(reads, are_partitioned=True),
+            partitioning.scans(reads, are_partitioned=False),
+            self._ctes(reads),
+            lambda node: partitioning.has_values_apart(node, scope, columns),
+        )
+        return block, columns
+
+    def _ctes(self, reads: Reads) -> tuple[exp.CTE, ...]:
+        """Check that the executors can evaluate the CTEs of `reads`, and return those CTEs."""
+        ctes = sorted(reads.ctes.values(), key=lambda cte: span_of(cte, self._text))
+        if len({folded(cte.alias) for cte in ctes}) < len(ctes):
+            raise NotMergeable("the query has two CTEs with the same name")
+        for cte in ctes:
+            if not self._names.is_closed(cte.this):
+                raise NotMergeable("the table that a column belongs to cannot be determined")
+            selects = cte.find_all(exp.Select)
+            if part := next(filter(None, map(opaque_part, selects)), ""):
+                raise NotMergeable(f"the query uses {part}")
+        self._check_deterministic([*ctes])
+        # A CTE that is also read elsewhere is evaluated twice, and must give the same rows.
+        others = (t for t in self._names.parsed.find_all(exp.Table) if id(t) not in reads.tables)
+        shared = {id(cte): cte for cte in map(cte_of, others) if cte and id(cte) in reads.ctes}
+        check_repeatable(
+            [*shared.values(), *self._partitioning.reads(shared.values()).ctes.values()]
+        )
+        return tuple(ctes)
 
     def _check_clauses(self, scope: SelectScope, clauses: frozenset[str]) -> None:
         select = scope.select
@@ -237,7 +259,7 @@ class BlockReader:
             if value and clause not in clauses:
                 raise NotMergeable(f"the query uses {clause.rstrip('_').upper()}")
         distinct = select.args.get("distinct")
-        if distinct is not None and distinct.args.get("on") and "windows" not in clauses:
+        if distinct is not None and distinct.args.get("on") and clauses is not _SOURCE_CLAUSES:
             raise NotMergeable("the query uses DISTINCT ON")
         if self._text.start_of(select) is None or select.args.get("from_") is None:
             raise NotMergeable("the query uses syntax that cannot be rewritten")
@@ -246,19 +268,6 @@ class BlockReader:
         group = select.args.get("group")
         if group is not None and has_sets(group) and _repeats_key(group, scope):
             raise NotMergeable("the grouping sets have two spellings of one key")
-
-    def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """Yield a scan for each table that the clauses in `parts` read. Omit the scan `spread`."""
-        for table in (table for part in parts for table in part.find_all(exp.Table)):
-            if is_generated(table):
-                continue
-            scan = self._names.scans.get(id(table))
-            if scan is None:
-                raise NotMergeable(f"the query reads the CTE {table.name}")
-            if scan is not spread and id(table) not in self._everywhere:
-                raise NotMergeable(f"a second table, {table.name}, is spread over executors")
-            if scan is not spread:
-                yield scan
 
     def _check_deterministic(self, parts: list[exp.Expr]) -> None:
         """Check that every clause is deterministic and has a known position in the SQL text."""
@@ -278,34 +287,22 @@ class BlockReader:
             if isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
                 raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
 
-    def _check_subqueries(self, parts: list[exp.Expr]) -> None:
-        """Check that the subqueries are deterministic. Every executor must get the same results."""
-        for part in parts:
-            for query in part.find_all(exp.Query):
-                distinct = query.args.get("distinct")
-                if (
-                    query.args.get("limit")
-                    or query.args.get("offset")
-                    or query.find(exp.Window)
-                    or (isinstance(distinct, exp.Distinct) and distinct.args.get("on"))
-                ):
-                    raise NotMergeable("the result of a subquery depends on the row order")
-                for row in filter(None, map(row_of, query.find_all(exp.Func))):
-                    if row.is_aggregate and not row.ignores_order:
-                        raise NotMergeable(f"{row.name} depends on the row order")
-
     def _check_columns(self, scope: SelectScope, parts: list[exp.Expr]) -> None:
         """Check that the SELECT uses only the columns of its own tables.
 
         `parts` lists the clauses to check. They must not refer to aliases of the select list.
         """
-        if not self._names.is_closed(scope.select):
+        if not self._names.is_closed(scope.select, ignores_with=True):
             raise NotMergeable("the table that a column belongs to cannot be determined")
         for part in parts:
             for node in own_nodes(part):
                 is_column = isinstance(node, exp.Column) and not isinstance(node.this, exp.Star)
                 if is_column and scope.resolve(node) is None:
                     raise NotMergeable(f"{node.name} is not a column of the query's tables")
+
+
+def _without_with(select: exp.Select) -> list[exp.Expr]:
+    return [part for part in select.iter_expressions() if part.arg_key != "with_"]
 
 
 def _keys_of(scope: SelectScope) -> list[exp.Expr] | None:

@@ -48,12 +48,7 @@ def partitioning_columns(table: exp.Table, scope: SelectScope) -> list[set[str]]
     window partition lies entirely on one executor. An empty list means that this is not known.
     """
     group = scope.select.args.get("group")
-    keys = [
-        node.args.get("partition_by") or []
-        for part in value_parts(scope.select)
-        for node in own_nodes(part)
-        if isinstance(node, exp.Window)
-    ]
+    keys = window_keys(scope.select)
     try:
         keys += [] if group is None else [group_keys(group, scope)]
     except NotMergeable:
@@ -62,6 +57,20 @@ def partitioning_columns(table: exp.Table, scope: SelectScope) -> list[set[str]]
     resolved = (filter(None, (scope.resolve(unparenthesized(key)) for key in one)) for one in keys)
     columns = [{column for source, column in one if source == name} for one in resolved]
     return columns if all(columns) and not has_sets(group) else []
+
+
+def window_keys(select: exp.Select) -> list[list[exp.Expr]]:
+    """Return the PARTITION BY expressions of each window function in `select`."""
+    named = {folded(window.name): window for window in clauses_of(select, "windows")}
+
+    def keys(window: exp.Expr | None, depth: int = 0) -> list[exp.Expr]:
+        if window is None or depth > len(named):
+            return []
+        own: list[exp.Expr] | None = window.args.get("partition_by")
+        return own or keys(named.get(folded(window.alias)), depth + 1)
+
+    parts = clauses_of(select, "expressions", "having", "qualify", "order", "distinct")
+    return [keys(one) for part in parts for one in own_nodes(part) if isinstance(one, exp.Window)]
 
 
 def has_sets(group: exp.Expr | None) -> bool:

@@ -14,7 +14,7 @@ The result depends on no literal, shard or executor. `spread` supplies those for
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import compress
 from typing import NamedTuple
@@ -35,6 +35,7 @@ from accel_dask.query_planner.distribute.gathering import (
 )
 from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
 from accel_dask.query_planner.distribute.merge import Merge
+from accel_dask.query_planner.distribute.partitioning import Placed
 from accel_dask.query_planner.distribute.samples import sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.distribute.templates import Placeholders, Template
@@ -45,6 +46,7 @@ from accel_dask.sql.bind.columns import UsedColumns, least_width
 from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of, opaque_part, own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits, table_edit
 from accel_dask.sql.tree import Edit
@@ -62,14 +64,19 @@ class Layout(NamedTuple):
     """Whether every executor has all of the table's shards."""
     disjoint: tuple[frozenset[str], ...]
     """The table's `partitioning_columns` in which no value occurs on two executors."""
+    keys: tuple[tuple[str, int] | None, ...]
+    """The table's lowercase distribution key and its `Placed.colocation`.
+
+    The element is None if the table has no key, or if one of its buckets is on two executors.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exchange:
-    """A transfer of rows or partial results of one table to the coordinator."""
+    """A transfer of rows or partial results to the coordinator."""
 
-    table: int
-    """The index of the table's scan."""
+    tables: tuple[int, ...]
+    """The indexes of the scans of which each executor reads its own shards."""
     part: Template
     """The query that each of the other executors runs on its shards."""
     local: Template
@@ -122,7 +129,13 @@ class _Splitter:
         tables = list(names.scans)
         self._spread = frozenset(compress(tables, layout.is_spread))
         self._everywhere = frozenset(compress(tables, layout.is_everywhere))
-        self._disjoint = dict(zip(tables, layout.disjoint, strict=True))
+        self._partitioned = {
+            table: dict.fromkeys(disjoint, Placed(None)) | ({key[0]: Placed(key[1])} if key else {})
+            for table, disjoint, key in zip(tables, layout.disjoint, layout.keys, strict=True)
+            if table not in self._everywhere
+        }
+        self._evaluated: set[int] = set()
+        """The node IDs of the tables and CTEs that the coordinator evaluates outside any block."""
         self._columns = UsedColumns(names)
         self._placeholders = Placeholders(names.scans.values())
         self._gather_reasons: dict[int, str] = {}
@@ -132,8 +145,8 @@ class _Splitter:
     def split(self) -> Distribution:
         merges = self._find_merges()
         blocks = [merge.block for merge, _ in merges]
-        merged = {id(scan) for block in blocks for scan in (block.spread, *block.others)}
-        self._add_tables([scan for scan in self._names.scans.values() if id(scan) not in merged])
+        self._add_tables([s for node, s in self._names.scans.items() if node in self._evaluated])
+        self._text.edits.extend(self._unused_ctes())
         # Inner blocks are found after their enclosing blocks but must be rewritten first.
         for merge, reason in reversed(merges):
             self._add_merge(merge, reason)
@@ -142,9 +155,7 @@ class _Splitter:
         return Distribution(self._placeholders.template(self._text.all()), tuple(self._exchanges))
 
     def _find_merges(self) -> list[tuple[Merge, str]]:
-        reader = BlockReader(
-            self._text, self._names, self._spread, self._everywhere, self._disjoint
-        )
+        reader = BlockReader(self._text, self._names, self._partitioned)
         merges = []
         pending: list[exp.Expr] = [self._names.parsed.tree]
         while pending:
@@ -155,20 +166,42 @@ class _Splitter:
                     "executors, because their rows have no defined order. Join on a key "
                     "instead."
                 )
-            if isinstance(node, exp.Select) and any(
-                id(clause.this) in self._spread for clause in from_clauses(node)
-            ):
-                try:
-                    merges.append(self._merge(reader, node))
-                except NotMergeable as reason:
-                    for clause in from_clauses(node):
-                        for table in clause.find_all(exp.Table):
-                            self._gather_reasons.setdefault(id(table), str(reason))
-                else:
-                    pending += _coordinator_clauses(merges[-1][0].block)
-                    continue
-            pending += node.iter_expressions()
+            if isinstance(node, exp.Table):
+                cte = cte_of(node)
+                pending += [cte] if cte is not None and id(cte) not in self._evaluated else []
+                self._evaluated |= {id(node), id(cte or node)}
+            if isinstance(node, exp.Select) and (merge := self._try_merge(reader, node)):
+                merges.append(merge)
+                children: Iterable[exp.Expr] = _coordinator_clauses(merge[0].block)
+            else:
+                children = node.iter_expressions()
+            pending += [child for child in children if not isinstance(child, exp.With)]
         return merges
+
+    def _try_merge(self, reader: BlockReader, select: exp.Select) -> tuple[Merge, str] | None:
+        """Return the result of `_merge`, or None if the coordinator must evaluate `select`."""
+        clauses = from_clauses(select)
+        items = [clause.this for clause in clauses]
+        is_direct = any(id(item) in self._spread for item in items)
+        if not is_direct and all(id(item) in self._names.scans for item in items):
+            return None
+        try:
+            merge, reason = self._merge(reader, select)
+        except NotMergeable as error:
+            for clause in clauses if is_direct else ():
+                for table in clause.find_all(exp.Table):
+                    self._gather_reasons.setdefault(id(table), str(error))
+            return None
+        is_spread = any(id(scan.reference.node) in self._spread for scan in merge.block.partitioned)
+        return (merge, reason) if is_spread else None
+
+    def _unused_ctes(self) -> Iterator[Edit]:
+        """Yield edits that empty the CTEs that only blocks read, because those have own copies."""
+        for cte in self._names.parsed.find_all(exp.CTE):
+            if id(cte) not in self._evaluated and (span := self._text.span(cte)):
+                yield Edit(
+                    start=span[0], end=span[1], replacement=f"{quoted(cte.alias)} AS (SELECT 1)"
+                )
 
     def _merge(self, reader: BlockReader, select: exp.Select) -> tuple[Merge, str]:
         """Return the cheapest way to split `select`, and the `Exchange.reason` for it.
@@ -210,12 +243,14 @@ class _Splitter:
     def _add_merge(self, merge: Merge, reason: str) -> None:
         """Rewrite a SELECT so that it merges the partial results of the executors."""
         block, sql, template = merge.block, merge.part_sql, self._placeholders.template
-        is_whole = block.kind is BlockKind.SOURCE and len(source_parts(block.select)) == 1
+        is_whole = (
+            block.kind is BlockKind.SOURCE and len(source_parts(block.select)) == 1 and block.table
+        )
         rows = self._add_exchange(
             Exchange(
-                table=self._placeholders.index(block.spread),
+                tables=tuple(map(self._placeholders.index, block.partitioned)),
                 part=template(sql),
-                local=template(sql if merge.part_limit is None else f"({sql})"),
+                local=template(f"({sql})" if merge.part_limit is not None or block.ctes else sql),
                 columns=merge.received,
                 kind=block.kind.value,
                 reason=reason,
@@ -265,7 +300,7 @@ class _Splitter:
             self._text.edits.append(sample.removal)
         rows = self._add_exchange(
             Exchange(
-                table=self._placeholders.index(scan),
+                tables=(self._placeholders.index(scan),),
                 part=self._placeholders.template(
                     part if enough is None else f"{part} LIMIT {enough}"
                 ),

@@ -38,7 +38,12 @@ def star_names(block: Block) -> list[str]:
         raise NotMergeable(
             "the select list has a * that covers several tables or uses EXCLUDE, REPLACE or RENAME"
         )
-    return [quoted(column.name) for column in block.spread.route.columns]
+    if (table := next(iter(block.scope.scans.values()), None)) is not None:
+        return [quoted(column.name) for column in table.route.columns]
+    output = block.scope.sources[0].output
+    if not output.is_complete or not all(column.spelling for column in output.columns):
+        raise NotMergeable("the name of a result column is unknown (add an alias with AS)")
+    return [quoted(column.spelling) for column in output.columns]
 
 
 def item_name(item: exp.Expr, scope: SelectScope, text: SplicedText) -> str:
@@ -130,7 +135,8 @@ class SourceWriter:
 
         Only the columns of the table that is spread over several executors are counted.
         """
-        spread = self._block.spread
+        if (spread := self._block.table) is None:
+            return 0
         name = folded(spread.reference.node.alias_or_name)
         names = {column for source, column in self._known if source == name}
         used = [column for column in spread.route.columns if folded(column.name) in names]

@@ -37,7 +37,6 @@ from accel_dask.query_planner.distribute.two_phase import (
     KEY,
     PARTIAL,
     TwoPhaseAggregation,
-    names_other_item,
 )
 from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.identity import same_expression
@@ -71,7 +70,7 @@ class Merge:
         self.block, self._text, self._names = block, text, names
         tables = [
             table_edit(scan.reference, placeholders.table(scan, columns.of(scan)))
-            for scan in (block.spread, *block.others)
+            for scan in (*block.partitioned, *block.replicated)
         ]
         self._part_text = SplicedText(text.parsed, [*text.edits, *tables])
         self._columns: dict[str, str] = {}
@@ -98,7 +97,9 @@ class Merge:
             if word.partition(":")[0].rstrip("0123456789_") in _RESERVED:
                 raise NotMergeable(f"the query uses the name {word}, which is reserved")
         is_unordered = block.kind is BlockKind.ROWS and not self._order
-        self._is_distinct = is_unordered and is_for_existence(block.spread, names)
+        self._is_distinct = bool(
+            is_unordered and (one := block.table) and is_for_existence(one, names)
+        )
         self.enough_rows = None if self._is_distinct else _enough_rows(block)
         """See `PartInput.enough_rows`."""
         has_result_rows = block.kind in {BlockKind.ROWS, BlockKind.COMPLETE}
@@ -111,6 +112,8 @@ class Merge:
 
     def _part_clauses(self, placeholders: Placeholders) -> Iterator[str]:
         block, select, text = self.block, self.block.select, self._part_text
+        if block.ctes:
+            yield f"WITH {', '.join(map(self._part_sql, block.ctes))}"
         if block.kind is BlockKind.COMPLETE:
             body = text.cut(*_select_span(select, text, without=("order", "limit", "offset")))
             yield f"SELECT * FROM ({body}) AS accel_t({', '.join(self._columns)})"  # noqa: S608 - the user's text
@@ -181,7 +184,9 @@ class Merge:
         block, items = self.block, self.block.select.expressions
         if is_star(items[0]) and len(items) == 1:
             # EXISTS (SELECT * ...) reads no columns.
-            is_whole = id(block.spread.reference.node) in self._names.bindings.whole
+            is_whole = (
+                not block.table or id(block.table.reference.node) in self._names.bindings.whole
+            )
             names = star_names(block) if is_whole else ['"1"']
             expressions = names if is_whole else ["1"]
         elif any(item.find(exp.Star) for item in items):
@@ -247,7 +252,7 @@ class Merge:
             raise NotMergeable("ORDER BY contains a subquery or *")
         for node in own_nodes(by):
             is_unknown = isinstance(node, exp.Column) and self.block.scope.resolve(node) is None
-            if is_unknown or names_other_item(node, self.block.scope):
+            if is_unknown or self.block.scope.names_other_item(node):
                 raise NotMergeable("an ORDER BY expression refers to select-list aliases")
         name = f"{_ORDER}{len(self._columns)}"
         self._columns[name] = self._part_sql(by)
@@ -255,7 +260,13 @@ class Merge:
 
     def _write_groups(self) -> list[str]:
         block = self.block
-        phases = TwoPhaseAggregation(block.scope, block.keys, self._part_text, self._names)
+        phases = TwoPhaseAggregation(
+            block.scope,
+            block.keys,
+            self._part_text,
+            self._names,
+            has_values_apart=block.has_values_apart,
+        )
         self._columns = phases.keys | phases.partials
         self._key_count, self._states, self._edits = len(phases.keys), phases.states, phases.edits
         return [item_name(item, block.scope, self._text) for item in block.select.expressions]

@@ -6,8 +6,8 @@ limits on gathered data, and fills in the compiled templates.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
-from itertools import count
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, count
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -15,7 +15,9 @@ from msgspec.structs import replace
 from accel_dask.errors import ScanLimit
 from accel_dask.model.counted import counted
 from accel_dask.model.ids import ShardId
+from accel_dask.model.names import folded
 from accel_dask.model.routing import ExecutorRoute
+from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.query_planner.distribute.clauses import partitioning_columns
 from accel_dask.query_planner.distribute.disjoint import disjoint_columns
 from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange, Layout, distribute
@@ -46,16 +48,18 @@ If its own shards are a part too, they may supply all the rows, and the statemen
 waiting for other executors.
 """
 
-_Remote = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
+_Shards = tuple[ShardId, ...]
+_Remote = list[tuple[tuple[ExecutorRoute, ...], Mapping[int, _Shards]]]
+"""For each part, the executors that can run it and its shards by the index of their scan."""
 
 
 class _Assignment(NamedTuple):
     """The executors that read the shards of one scan."""
 
-    local: tuple[ShardId, ...]
+    local: _Shards
     """The shards that the coordinator's query reads."""
-    remote: _Remote
-    """The shards of each part, with the executors that can run the part."""
+    remote: tuple[_Shards, ...]
+    """The shards in each of `SpreadRoute.groups`."""
 
 
 class SpreadQuery:
@@ -90,7 +94,7 @@ class SpreadQuery:
             with compile_lock():
                 compiled = distribute(self._names, context.tenant, layout, series)
             self._compiled.put(compiled_key, compiled)
-        _check_gather_limits(compiled.exchanges, scans, assignments, context)
+        _check_gather_limits(compiled.exchanges, scans, assignments, route, context)
         run = replace(run, shards=[one.local for one in assignments])
         free_names = (
             name for n in count() if not self._names.parsed.mentions(name := f"input_{n}")
@@ -98,19 +102,21 @@ class SpreadQuery:
         inputs: dict[Hashable, PartInput] = {}
         unions, tables = [], set(compiled.sql.tables)
         for exchange in compiled.exchanges:
-            (local, remote), enough = assignments[exchange.table], exchange.enough_rows
+            remote, enough = _remote(exchange, assignments, route), exchange.enough_rows
+            own = {table: assignments[table].local for table in exchange.tables}
+            local = any(own.values())
             max_rows = min(_MAX_LOCAL_PART_ROWS, quota.max_gather_rows // (len(remote) + 1))
             if local and enough is not None and enough <= max_rows:
-                local, remote = (), [((route.coordinator,), local), *remote]
+                local, remote = False, [((route.coordinator,), own), *remote]
             parts = tuple(
-                _part(exchange.part, _reading(run, exchange.table, shards), executors)
+                _part(exchange.part, _reading(run, shards), executors)
                 for executors, shards in remote
             )
             # Identical queries run only once.
             key = (enough, *((part.sql, part.parameters) for part in parts))
             if key not in inputs:
                 name = next(free_names)
-                inputs[key] = _input(name, exchange, scans[exchange.table], remote, parts, context)
+                inputs[key] = _input(name, exchange, scans, remote, parts, context)
             union = f'SELECT {exchange.columns} FROM "{inputs[key].name}"'  # noqa: S608 - generated names
             if local:
                 union = f"{exchange.local.fill(run)} UNION ALL {union}"
@@ -120,7 +126,7 @@ class SpreadQuery:
         return Fragment(
             kind=kind_at((route.coordinator,)),
             sql=sql,
-            tokens=run.tokens(tables),
+            tokens=_tokens(run, tables),
             candidates=(route.coordinator,),
             inputs=tuple(inputs.values()),
             parameters=parameters,
@@ -130,17 +136,53 @@ class SpreadQuery:
         self, scans: Sequence[Scan], assignments: list[_Assignment], route: SpreadRoute
     ) -> Layout:
         return Layout(
-            is_spread=tuple(bool(one.remote) for one in assignments),
+            is_spread=tuple(any(one.remote) for one in assignments),
             is_everywhere=tuple(scan.route.dataset_id in route.everywhere for scan in scans),
             disjoint=tuple(
-                disjoint_columns(scan.route, [local, *(shards for _, shards in remote)], columns)
-                if remote and columns
+                disjoint_columns(scan.route, [local, *remote], columns)
+                if any(remote) and columns
                 else frozenset()
                 for scan, (local, remote), columns in zip(
                     scans, assignments, self._partitioning, strict=True
                 )
             ),
+            keys=tuple(_keys(scans, assignments, route)),
         )
+
+
+def _keys(
+    scans: Sequence[Scan], assignments: Sequence[_Assignment], route: SpreadRoute
+) -> Iterator[tuple[str, int] | None]:
+    """Yield the elements of `Layout.keys`.
+
+    The result relies on this run's assignment, not on the placement, in which buckets can be
+    incomplete while hosts fail or shards move.
+    """
+    known: list[tuple[Hashable, dict[int | None, int]]] = []
+    for scan, assignment in zip(scans, assignments, strict=True):
+        by_key = scan.route.distribution
+        if by_key is None or scan.route.dataset_id in route.everywhere:
+            yield None
+            continue
+        bucket_of = {shard.shard_id: shard.bucket for shard in scan.attachments.values()}
+        pairs = {
+            (bucket_of[shard], place)
+            for place, shards in enumerate((assignment.local, *assignment.remote))
+            for shard in shards
+        }
+        places, group = dict(pairs), by_key.colocation_group
+        if len(places) < len(pairs) or None in places:
+            yield None
+            continue
+        agreeing = (
+            number
+            for number, (other, theirs) in enumerate(known)
+            if other == group and all(theirs.get(bucket, at) == at for bucket, at in pairs)
+        )
+        if (number := next(agreeing, len(known))) == len(known):
+            known.append((group, {}))
+        known[number][1].update(places)
+        yield folded(by_key.column), number
 
 
 def _partitioning(scan: Scan, names: Names) -> set[str]:
@@ -152,17 +194,29 @@ def _partitioning(scan: Scan, names: Names) -> set[str]:
 
 
 def _assign(scan: Scan, route: SpreadRoute) -> _Assignment:
-    attached, shards = route.coordinator.attachments, scan.attachments
-    remote: _Remote = []
-    for group in route.groups:
-        if found := tuple([shard.shard_id for shard in shards if shard in group.shards]):
-            remote.append((group.executors, found))
-    return _Assignment(tuple([shard.shard_id for shard in shards if shard in attached]), remote)
+    shards = scan.attachments
+    remote = [tuple([one.shard_id for one in shards if one in g.shards]) for g in route.groups]
+    elsewhere = {*chain(*remote)}
+    local = [one.shard_id for one in shards if one.shard_id not in elsewhere]
+    return _Assignment(tuple(local), tuple(remote))
 
 
-def _reading(run: Run, table: int, shards: Sequence[ShardId]) -> Run:
-    """Return `run` for an executor that reads the given shards of one table."""
-    return replace(run, shards=[*run.shards[:table], shards, *run.shards[table + 1 :]])
+def _remote(exchange: Exchange, assignments: Sequence[_Assignment], route: SpreadRoute) -> _Remote:
+    parts: _Remote = [
+        (group.executors, {table: assignments[table].remote[n] for table in exchange.tables})
+        for n, group in enumerate(route.groups)
+    ]
+    return [part for part in parts if any(part[1].values())]
+
+
+def _reading(run: Run, shards: Mapping[int, _Shards]) -> Run:
+    """Return `run` for an executor that reads the given shards of some tables."""
+    return replace(run, shards=[shards.get(n, own) for n, own in enumerate(run.shards)])
+
+
+def _tokens(run: Run, tables: Iterable[int]) -> tuple[EpochToken, ...]:
+    """Omit the tables of which the executor reads nothing, because it may lack their epochs."""
+    return run.tokens([table for table in tables if run.shards[table]])
 
 
 def _part(template: Template, run: Run, executors: tuple[ExecutorRoute, ...]) -> Part:
@@ -170,7 +224,7 @@ def _part(template: Template, run: Run, executors: tuple[ExecutorRoute, ...]) ->
     return Part(
         kind=kind_at(executors),
         sql=sql,
-        tokens=run.tokens(template.tables),
+        tokens=_tokens(run, template.tables),
         parameters=parameters,
         candidates=executors,
     )
@@ -179,28 +233,34 @@ def _part(template: Template, run: Run, executors: tuple[ExecutorRoute, ...]) ->
 def _input(
     name: str,
     exchange: Exchange,
-    scan: Scan,
+    scans: Sequence[Scan],
     remote: _Remote,
     parts: tuple[Part, ...],
     context: PlanContext,
 ) -> PartInput:
     senders = counted(len({executors[0].address for executors, _ in remote}), "executor")
     reason = exchange.reason and f", because {exchange.reason}"
+    datasets = ", ".join(dict.fromkeys(str(scans[n].route.dataset_id) for n in exchange.tables))
     return PartInput(
         name=name,
         parts=parts,
         max_rows=context.quota.max_gather_rows,
         max_bytes=context.quota.max_gather_bytes,
-        rows=_row_count(scan, remote) if exchange.has_table_rows else None,
-        because=f"{name}: {exchange.kind} of {scan.route.dataset_id}{reason} from {senders}",
+        rows=_row_count(scans, remote) if exchange.has_table_rows else None,
+        because=f"{name}: {exchange.kind} of {datasets}{reason} from {senders}",
         enough_rows=exchange.enough_rows,
     )
 
 
-def _row_count(scan: Scan, remote: _Remote) -> int | None:
+def _row_count(scans: Sequence[Scan], remote: _Remote) -> int | None:
     """Return the number of rows in the shards of all parts, or None if it is unknown."""
-    rows = {shard.shard_id: shard.rows for shard in scan.attachments.values()}
-    counts = [rows[shard] for _, shards in remote for shard in shards]
+    counts = [
+        shard.rows
+        for _, tables in remote
+        for table, shards in tables.items()
+        for shard in scans[table].attachments.values()
+        if shard.shard_id in shards
+    ]
     return None if None in counts else sum(filter(None, counts))
 
 
@@ -208,17 +268,21 @@ def _check_gather_limits(
     exchanges: Iterable[Exchange],
     scans: Sequence[Scan],
     assignments: Sequence[_Assignment],
+    route: SpreadRoute,
     context: PlanContext,
 ) -> None:
     """Reject the query if it is certain to exceed `max_gather_rows` or `max_gather_bytes`."""
     limits = context.quota
     gathered: dict[Hashable, tuple[int, int]] = {}
     for exchange in exchanges:
-        scan, remote = scans[exchange.table], assignments[exchange.table].remote
-        if exchange.row_bytes is None or (rows := _row_count(scan, remote)) is None:
+        if exchange.row_bytes is None:
+            continue
+        (table,) = exchange.tables
+        scan, rows = scans[table], _row_count(scans, _remote(exchange, assignments, route))
+        if rows is None:
             continue
         # Two references to the same table may share one input, so count its rows only once.
-        key = (scan.route.dataset_id, *(shards for _, shards in remote))
+        key = (scan.route.dataset_id, *assignments[table].remote)
         gathered[key] = max(gathered.get(key, (0, 0)), (rows, rows * exchange.row_bytes))
         rows, size = map(sum, zip(*gathered.values(), strict=True))
         if rows > limits.max_gather_rows or size > limits.max_gather_bytes:

@@ -8,7 +8,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import aggregate_of
+from accel_dask.query_planner.distribute.aggregates import Aggregate, aggregate_of, distinct_counts
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     group_elements,
@@ -32,12 +32,6 @@ PARTIAL: Final = "accel_p"
 _MAX_DISTINCT: Final = 2
 
 
-def names_other_item(node: exp.Expr, scope: SelectScope) -> bool:
-    """Return whether `node` is a name that the select list gives to another expression."""
-    is_name = isinstance(node, exp.Column) and not node.table
-    return is_name and folded(node.name) in scope.aliases and not scope.is_own_alias(node)
-
-
 class TwoPhaseAggregation:
     """The columns of a SELECT's partial query, and the edits that make the SELECT read them.
 
@@ -51,11 +45,14 @@ class TwoPhaseAggregation:
         text: SplicedText,
         names: Names,
         name_of: Callable[[str, str], str] = lambda name, _: name,
+        *,
+        has_values_apart: Callable[[exp.Expr], bool] = lambda _: False,
     ) -> None:
         """Split the SELECT of `scope`, whose grouping keys are `grouping`.
 
         `text` prints the expressions of the partial query. `name_of` returns the name of a column,
-        given a default name and the column's SQL.
+        given a default name and the column's SQL. `has_values_apart` returns whether no value of an
+        expression occurs in two of the subsets.
 
         Raises:
             NotMergeable: If an expression cannot be computed from partial results.
@@ -76,8 +73,10 @@ class TwoPhaseAggregation:
         for key in grouping:
             self._add_key(key)
         calls = [call for part in value_parts(select) for call in calls_in(part)]
+        # Distinct counts can be added only if the partial query has exactly the user's groups.
+        counts = {} if self._has_sets else distinct_counts(calls, names.type_of, has_values_apart)
         for number, call in enumerate(calls):
-            self._add_call(call, f"{PARTIAL}{number}")
+            self._add_call(call, f"{PARTIAL}{number}", counts.get(id(call)))
         if any(
             part.find(exp.Query) for part in (*select.expressions, *clauses_of(select, "group"))
         ):
@@ -106,11 +105,14 @@ class TwoPhaseAggregation:
         self.keys[self._name_of(f"{KEY}{len(self.keys)}", sql)] = sql
         self.key_nodes.append(node)
 
-    def _add_call(self, call: exp.Expr, name: str) -> None:
-        """Add the partial results of an aggregate as columns that start with `name`."""
+    def _add_call(self, call: exp.Expr, name: str, phases: Aggregate | None) -> None:
+        """Add the partial results of an aggregate as columns that start with `name`.
+
+        `phases` replaces the decomposition from the function table.
+        """
         if call.find(exp.Query):
             raise NotMergeable("an aggregate contains a subquery")
-        if (argument := distinct_argument(call)) is not None:
+        if phases is None and (argument := distinct_argument(call)) is not None:
             # The first phase groups by the argument, and the second one aggregates its values.
             first = len(self._grouping)
             if not self._key_column(argument, slice(first, None)):
@@ -119,7 +121,7 @@ class TwoPhaseAggregation:
                 raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
             self._replace_node(argument, self._key_column(argument, slice(first, None)))
             return
-        phases = aggregate_of(call, self._names.type_of)
+        phases = phases or aggregate_of(call, self._names.type_of)
         if phases is None:
             raise NotMergeable(f"{called(function_of(call))} needs all rows at once")
         pieces, columns = {key: self._sql(node) for key, node in phases.nodes.items()}, []
@@ -175,7 +177,7 @@ class TwoPhaseAggregation:
                 pending += below(node, is_windowed)
 
     def _is_alias(self, node: exp.Expr) -> bool:
-        return names_other_item(node, self._scope)
+        return self._scope.names_other_item(node)
 
     def _check_alias(self, name: exp.Expr, clause: str) -> None:
         """Check that DuckDB reads `name` as an alias, even if a column has the same name.

@@ -86,16 +86,20 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
             shard_id=rollup_shard_id(shard.shard_id, key),
             rows=rows,
             source_bytes=min(shard.source_bytes, width * (rows or 0)),
+            bucket=shard.bucket,
         )
         for shard, rows in zip(base.shards, counts, strict=True)
     )
-    route = replace(base, columns=table.columns, shards=shards, table=table.table)
+    plain = frozenset(column.name for one, column in table.dimensions if not one.grain)
+    by_key = base.distribution if base.distribution and base.distribution.column in plain else None
+    route = replace(
+        base, columns=table.columns, shards=shards, table=table.table, distribution=by_key
+    )
     row_sql = {column.name: measure.row_sql for measure, column in table.measures}
     row_sql |= table.computed_sql
     # Only a statement that `base` has denormalized reads an attribute; see `variants`.
     unread = {c for _, c in table.dimensions if attribute_of(c.name)}.difference(base.columns)
     row_sql |= {column.name: f"CAST(NULL AS {column.type})" for column in unread}
-    plain = frozenset(column.name for one, column in table.dimensions if not one.grain)
     loaded = _loaded(route, frozenset())
     rows = [n or 0 for n in counts]
     return RollupFiles(table, key, route, loaded, row_sql, plain, rows, _breadth(table, base))

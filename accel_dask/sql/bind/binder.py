@@ -481,7 +481,7 @@ class _Binder:
     def _join(
         self, left: Joined, right: Joined, both: Joined, join: exp.Join, *, has_comma: bool
     ) -> Joined:
-        join_type = _join_type(join)
+        join_type = join_type_of(join)
         self.is_complete &= join_type != "POSITIONAL"
         on = join.args.get("on")
         conditions = [Condition(part, both) for part in conjuncts_of(on)] if on is not None else []
@@ -599,7 +599,7 @@ def _reads_no_columns(star: exp.Expr) -> bool:
     return is_plain and isinstance(select.parent, exp.Exists)
 
 
-def _join_type(join: exp.Join) -> str:
+def join_type_of(join: exp.Join) -> str:
     """Return the join type: INNER, LEFT, RIGHT, FULL, SEMI, ANTI, ASOF or POSITIONAL.
 
     Unrecognized joins are treated as POSITIONAL, which allows no pushdown.

@@ -107,11 +107,17 @@ class Names:
             if first is not None and table is not None:
                 yield Edit(start=first[0], end=table[0], replacement="")
 
-    def is_closed(self, query: exp.Expr) -> bool:
-        """Return whether the subquery `query` is certainly independent of its outer queries."""
+    def is_closed(self, query: exp.Expr, *, ignores_with: bool = False) -> bool:
+        """Return whether the subquery `query` is certainly independent of its outer queries.
+
+        With `ignores_with`, the caller must check the CTEs in the query's own WITH clause.
+        """
+        ignored = query.args.get("with_") if ignores_with else None
         pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
         while pending:
             node, scopes = pending.pop()
+            if node is ignored:
+                continue
             if isinstance(node, exp.Select):
                 scope = SelectScope(node, self)
                 if not scope.is_plain:
@@ -162,11 +168,11 @@ class SelectScope:
     def is_plain(self) -> bool:
         """Whether the FROM clause is simple enough to analyze and rewrite.
 
-        Each table or subquery must have a unique name. The clause must not contain a PIVOT, a
-        sample or a nested join.
+        Each table or subquery must have a unique name, unless it is the only one. The clause must
+        not contain a PIVOT, a sample or a nested join.
         """
         return len({source.name for source in self.sources}) == len(self._nodes) and all(
-            node.alias_or_name
+            (node.alias_or_name or (len(self._nodes) == 1 and _is_query(node)))
             and not any(node.args.get(name) for name in ("joins", "pivots", "sample"))
             and (
                 source.output.is_complete
@@ -201,6 +207,11 @@ class SelectScope:
             key is not None and len(named) == 1 and self.resolve(unparenthesized(named[0])) == key
         )
 
+    def names_other_item(self, node: exp.Expr) -> bool:
+        """Return whether `node` is a name that the select list gives to another expression."""
+        is_name = isinstance(node, exp.Column) and not node.table
+        return is_name and folded(node.name) in self.aliases and not self.is_own_alias(node)
+
     def column(self, column: exp.Expr) -> Column | None:
         """Return the dataset column that `column` refers to, or None if that is uncertain."""
         found = self._names.table_column(column)
@@ -231,6 +242,12 @@ class SelectScope:
         # A column that two sources share, as with USING, belongs to neither of them.
         is_shared = is_shared and any(name in source.columns for source in self.sources)
         return ("", name) if is_shared else None
+
+
+def _is_query(source: exp.Expr) -> bool:
+    return isinstance(source, exp.Subquery) and isinstance(
+        source.this, exp.Select | exp.SetOperation
+    )
 
 
 def _is_constant(source: exp.Expr) -> bool:

@@ -48,7 +48,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
 
 
 def spread(plain: duckdb.DuckDBPyConnection, number: int) -> tuple[SpreadWorld, World]:
-    """Return random tables on two to four executors. Every second set has cold shards."""
+    """Return random tables on two to four executors. Some have cold shards or a key."""
     seed = SEED * 10_000 + number
     draw = random.Random(seed)
     world = make_world(plain, f"w{number}", seed)
@@ -59,7 +59,10 @@ def spread(plain: duckdb.DuckDBPyConnection, number: int) -> tuple[SpreadWorld, 
     for layout in world.layouts:
         cuts[layout.table] += [cuts[layout.table][0].slice(0, 0)] * layout.empty
     rollups = {world.table("fact"): world.rollups}
-    simulated = world_of(draw, plain, cuts, whole, draw.choice([2, 3, 4]), KNOWN, rollups)
+    key = {2: "k", 4: "s", 5: "id"}.get(number % 6)
+    keys = {world.table(name): key for name in ("fact", "more", "none") if key}
+    hosts = draw.choice([2, 3, 4])
+    simulated = world_of(draw, plain, cuts, whole, hosts, KNOWN, rollups, keys=keys)
     return cooled(simulated, seed) if number % 2 else simulated, world
 
 

@@ -32,6 +32,7 @@ select x // 2, s.y from flights
 select x, now() is null as missing from flights where gap > 15
 select x + 1 as y from (select * from flights where gap > 15) f
 with f as (select x from flights where flag) select * from f
+select x from (select x from flights) where x % 20 = 0
 select x from flights where flag union all select x from flights where gap > 15
 """
 ALL_ROWS = """
@@ -43,13 +44,11 @@ select geomean(x + 1) > 26 from (select x from flights where x > 1)
 select x.max() from (select x from flights)
 select (select max(f.x)) from (select x from flights) f
 select x, count(*) over () from (select x from flights)
-select x from (select x from flights) where x % 20 = 0
 select f.* from flights f where x % 20 = 0 and gap > 1
 select unnest(case when x > 55 then [x] else [] end) from (select x from flights)
 select x from (select x from flights) join (values (3), (59)) v(x) using (x)
 select carrier from flights union select small from flights
 select x from flights except select x from flights where x < 58
-with f as (select x from flights) select x from f union all select count(*) from f
 select column_name, count from (summarize select x from flights)
 """
 
@@ -75,6 +74,12 @@ def test_limit_is_satisfied_by_any_parts(worlds: list[SpreadWorld], sql: str) ->
 def test_limit_over_all_rows_needs_all_parts(worlds: list[SpreadWorld], sql: str) -> None:
     for world in worlds:
         assert set(check(world, sql, 3)) <= {None}
+
+
+def test_limit_on_one_reference_to_a_cte_leaves_the_other_whole(worlds: list[SpreadWorld]) -> None:
+    sql = "with f as (select x from flights) select count(*) from f union all select x from f"
+    for world in worlds:
+        assert None in check(world, sql, 3)
 
 
 def test_small_limit_is_not_refused_for_the_size_of_the_table(worlds: list[SpreadWorld]) -> None:
