@@ -51,8 +51,7 @@ class DatabaseConnector(Connector):
         Option("tls_ca_file", "A file with the CA certificates to trust."),
         Option(
             "dialect",
-            "The kind of server, if the scheme does not imply it: `starrocks`, `doris` or "
-            "`dremio`.",
+            "The kind of server, if the scheme does not imply it: `starrocks`.",
         ),
         Option("seconds", "The timeout for reading the table, in seconds. The default is 3600."),
         Option(

@@ -31,17 +31,17 @@ _REFUSED: Final = (
 
 @contextmanager
 def open_flight_sql(
-    engine: FlightSqlEngine, table: str, query: str, seconds: float, quote: str
+    engine: FlightSqlEngine, table: str, query: str, seconds: float
 ) -> Iterator[OpenTable]:
-    base = base_of(table, query, quote)
+    base = base_of(table, query, "`")
     with engine.session() as connection, connection.cursor() as cursor:
         engine.prepare(connection, cursor, seconds)
         cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - owner's SQL
-        columns = tuple(_column(field, quote) for field in cursor.fetch_arrow_table().schema)
+        columns = tuple(_column(field) for field in cursor.fetch_arrow_table().schema)
         yield OpenTable(columns, partial(_read, cursor, base))
 
 
-def _column(field: pa.Field, quote: str) -> ReadColumn:
+def _column(field: pa.Field) -> ReadColumn:
     kind = field.type
     if any(matches(kind) for matches in _REFUSED):
         return ReadColumn(
@@ -50,7 +50,7 @@ def _column(field: pa.Field, quote: str) -> ReadColumn:
     if pa.types.is_dictionary(kind) and kind.ordered:
         why = "is an ordered dictionary, whose order would be lost; cast it in a --query"
         return ReadColumn(field.name, pa.null(), "", why)
-    return ReadColumn(field.name, kind, identifier(field.name, quote))
+    return ReadColumn(field.name, kind, identifier(field.name, "`"))
 
 
 def _read(

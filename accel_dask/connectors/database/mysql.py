@@ -42,11 +42,10 @@ _BEGIN_SNAPSHOT: Final = (
     _WRITE_TIMEOUT_SQL,
     "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
 )
-_BEGIN: Final = {"mariadb": _BEGIN_SNAPSHOT, "mysql": _BEGIN_SNAPSHOT, "starrocks": (), "doris": ()}
+_BEGIN: Final = {"mariadb": _BEGIN_SNAPSHOT, "mysql": _BEGIN_SNAPSHOT, "starrocks": ()}
 """The statements that begin a snapshot transaction, by dialect.
 
-StarRocks and Doris have no snapshot transactions. In those systems, each statement reads a single
-version of the table.
+StarRocks has no snapshot transactions, but each statement reads a single version of the table.
 """
 
 _TRUNCATED: Final = frozenset({1260, 1301, 1931})

@@ -39,7 +39,7 @@ _SECONDS: Final = 3600.0
 _RECHECK_SECONDS: Final = 600.0
 _PREVIEW_SECONDS: Final = 30.0
 """The timeout for a preview. Without it, a locked table would keep the user waiting."""
-_UNVERIFIED: Final = frozenset({"mysql", "starrocks", "doris", "dremio"})
+_UNVERIFIED: Final = frozenset({"mysql", "starrocks"})
 _UNVERIFIED_NOTICE: Final = (
     "Support for the {} dialect is based on its documentation and has never been tested "
     "against a server. Compare the rows before you rely on them."
@@ -270,8 +270,7 @@ def _opened(table: DatabaseTable, order: ExtractOrder) -> AbstractContextManager
     from accel_dask.connectors.database.flight_sql import open_flight_sql
 
     assert isinstance(engine, FlightSqlEngine)
-    quote = '"' if table.dialect == "dremio" else "`"
-    return open_flight_sql(engine, table.table, table.query, seconds, quote)
+    return open_flight_sql(engine, table.table, table.query, seconds)
 
 
 def _without_files(notice: str, planned: SourceSnapshot) -> str:

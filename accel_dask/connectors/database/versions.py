@@ -59,7 +59,7 @@ SELECT CASE WHEN {_COUNTERS_SUFFICE}
 FROM pg_class c WHERE c.oid = {{table}}::regclass
     OR c.oid IN (SELECT relid FROM pg_partition_tree({{table}}::regclass))
 """  # noqa: S608 - constants only
-VERSIONED: Final = frozenset({"starrocks", "doris"})
+VERSIONED: Final = frozenset({"starrocks"})
 """The SQL dialects whose servers report a version number for each partition of a table."""
 _PARTITIONS: Final = ("PartitionId", "VisibleVersion")
 
@@ -74,7 +74,7 @@ def postgres_version(engine: OlapEngine, table: str) -> str:
 
 
 def partition_versions(cursor: Any, table: str) -> str:
-    """Return a string with the current version of each partition of a StarRocks or Doris table."""
+    """Return a string with the current version of each partition of a StarRocks table."""
     cursor.execute(f"SHOW PARTITIONS FROM {base_of(table, '', '`')}")
     names = [column[0] for column in cursor.description]
     indexes = [names.index(name) for name in _PARTITIONS]

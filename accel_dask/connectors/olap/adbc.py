@@ -87,7 +87,7 @@ class AdbcEngine(OlapEngine):
 
 
 class FlightSqlEngine(AdbcEngine):
-    """A client for an Arrow Flight SQL server, such as Sail, StarRocks 3.5+, Dremio or Doris."""
+    """A client for an Arrow Flight SQL server, such as Sail or StarRocks 3.5+."""
 
     describes_by_arrow = True
 

@@ -1,4 +1,4 @@
-"""A client for MariaDB, MySQL, StarRocks and Doris, over the MySQL protocol.
+"""A client for MariaDB, MySQL and StarRocks, over the MySQL protocol.
 
 This client is suitable only for small results. It converts about 20,000 rows per second, using
 Python objects.
@@ -67,7 +67,6 @@ _SESSION: Final[dict[str, tuple[str, ...]]] = {
         *_COMMON_SESSION,
     ),
     "starrocks": ("SET time_zone = 'UTC'", f"SET sql_select_limit = {2**63 - 1}"),
-    "doris": ("SET time_zone = 'UTC'", f"SET sql_select_limit = {2**63 - 1}"),
     "plain": (),
 }
 """The session settings for each dialect. The generated SQL relies on them."""
@@ -75,7 +74,6 @@ _TIMEOUTS: Final[dict[str, Callable[[float], str]]] = {
     "mariadb": lambda seconds: f"SET SESSION max_statement_time = {seconds:.3f}",
     "mysql": lambda seconds: f"SET SESSION max_execution_time = {max(int(seconds * 1000), 1)}",
     "starrocks": lambda seconds: f"SET query_timeout = {max(round(seconds), 1)}",
-    "doris": lambda seconds: f"SET query_timeout = {max(round(seconds), 1)}",
 }
 
 

@@ -298,35 +298,12 @@ class StarRocksWriter(MariaDbWriter):
         return f"date_add({self.expression(node.args[0])}, INTERVAL {count} {unit})"
 
 
-class DorisWriter(StarRocksWriter):
-    """Writes the SQL of Apache Doris, based on its documentation."""
-
-    name = "doris"
-
-
-class DremioWriter(Writer):
-    """Writes Dremio's SQL, based on its documentation: standard SQL with Iceberg time travel."""
-
-    name = "dremio"
-    is_verified = False
-    as_of = "AT SNAPSHOT '{}'"
-    division = "/"
-
-    def scanned(self, column: ScannedColumn) -> str:
-        name = self.quote(column.name)
-        if column.type.kind is Kind.FLOAT:
-            return f"CASE WHEN IS_NAN({name}) THEN NULL ELSE {self.cast(name, column.type)} END"
-        return name
-
-
 _WRITERS: Final[tuple[type[Writer], ...]] = (
     PostgresWriter,
     SparkWriter,
     MariaDbWriter,
     MySqlWriter,
     StarRocksWriter,
-    DorisWriter,
-    DremioWriter,
 )
 DIALECTS: Final[Mapping[str, type[Writer]]] = MappingProxyType(
     {writer.name: writer for writer in _WRITERS}

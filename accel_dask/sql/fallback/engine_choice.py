@@ -14,8 +14,8 @@ from accel_dask.sql.fallback.write import EngineTable, Writer
 
 DIALECTS_OF: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {
-        "flightsql": ("spark", "starrocks", "doris", "dremio"),
-        "mysql": ("mariadb", "mysql", "starrocks", "doris"),
+        "flightsql": ("spark", "starrocks"),
+        "mysql": ("mariadb", "mysql", "starrocks"),
         "postgresql": ("postgres",),
     }
 )

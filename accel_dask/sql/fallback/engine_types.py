@@ -76,9 +76,7 @@ _ACCEPTS: Final[Mapping[str, Callable[[Type, str], bool]]] = MappingProxyType(
         "mariadb": _mysql,
         "mysql": _mysql,
         "starrocks": _starrocks,
-        "doris": _starrocks,
         "spark": _arrow,
-        "dremio": _arrow,
     }
 )
 

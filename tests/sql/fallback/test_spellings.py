@@ -22,10 +22,8 @@ def written(sql: str, dialect: str, row_filter: str | None = None) -> str:
 
 
 def test_dialect_inherits_the_spellings_that_it_lacks() -> None:
-    sql = written("SELECT week(d) AS w, dayofyear(d) AS y, len(s) AS n FROM t", "doris")
+    sql = written("SELECT week(d) AS w, dayofyear(d) AS y, len(s) AS n FROM t", "starrocks")
     assert all(name in sql for name in ("weekofyear(", "DAYOFYEAR(", "CHAR_LENGTH("))
-    with pytest.raises(NotPortable, match=r"week.*dremio"):
-        written("SELECT week(d) AS w FROM t", "dremio")
 
 
 def test_row_filter_can_call_a_function() -> None:
