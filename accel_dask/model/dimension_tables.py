@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from accel_dask.model.cluster import ClusterView
@@ -22,9 +22,13 @@ def dimension_table(view: ClusterView, dataset: DatasetId) -> DimensionTable | N
 
 def with_tables(view: ClusterView, tenant: TenantId, rollup: Rollup) -> Rollup:
     """Return `rollup` with those of its dimension tables that are being served."""
+    return with_found_tables(rollup, lambda name: dimension_table(view, DatasetId(tenant, name)))
+
+
+def with_found_tables(rollup: Rollup, find: Callable[[str], DimensionTable | None]) -> Rollup:
+    """Return `rollup` with those of its dimension tables that `find` returns by their names."""
     names = dict.fromkeys(join.table for join in joins_of(rollup.dimensions))
-    tables = (dimension_table(view, DatasetId(tenant, name)) for name in names)
-    return replace(rollup, tables=tuple(filter(None, tables))) if names else rollup
+    return replace(rollup, tables=tuple(filter(None, map(find, names)))) if names else rollup
 
 
 def hosts_with(

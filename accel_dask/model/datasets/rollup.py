@@ -520,7 +520,7 @@ def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
     if dimension.grain and dimension.grain not in grains_of(column.type):
         grains = ", ".join(grains_of(column.type)) or "none"
         raise _unsupported(where, str(dimension), column, f"the supported grains are: {grains}")
-    if not expressions.is_scalar(Type.of(column.type)):
+    if not is_dimension_type(column.type):
         raise _unsupported(where, str(dimension), column, "that type cannot be a dimension")
 
 

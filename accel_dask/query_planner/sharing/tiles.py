@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from sqlglot import exp
 
+from accel_dask.model.datasets.attributes import unquoted
 from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.ids import TenantId
 from accel_dask.query_planner.distribute.blocks import BlockReader
@@ -270,9 +271,7 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
         keys=tuple(map(placeholders.template, phases.keys.values())),
         grouped=len(grouping),
         partials=tuple(map(placeholders.template, phases.partials.values())),
-        names=tuple(
-            item_name(item, scope, text)[1:-1].replace('""', '"') for item in select.expressions
-        ),
+        names=tuple(unquoted(item_name(item, scope, text)) for item in select.expressions),
         items=items,
         having=merged(having.this) if having else None,
         order=tuple(_order(select, names, items, merged)),

@@ -18,7 +18,7 @@ from accel_dask.model.datasets.attributes import Attribute, attribute_of, joins_
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
-from accel_dask.model.dimension_tables import dimension_table, hosts_with
+from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_found_tables
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.rollup_workload import Demand
 
@@ -69,9 +69,7 @@ class DimensionTables:
 
     def added_to(self, rollup: Rollup) -> Rollup:
         """Return `rollup` with the columns of its dimension tables."""
-        names = dict.fromkeys(join.table for join in joins_of(rollup.dimensions))
-        tables = tuple(one.table for one in map(self.profile, names) if one)
-        return replace(rollup, tables=tables) if tables else rollup
+        return with_found_tables(rollup, lambda n: one.table if (one := self.profile(n)) else None)
 
     def versions(self, rollup: Rollup) -> tuple[tuple[str, str], ...]:
         """Return the `Chosen.versions` of `rollup`."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -19,6 +19,7 @@ from keyed_queries import KEYED_TABLES, KEYS, REPLICATED, KeyedQueryWriter
 from planner_spread_world import ACME, SpreadWorld, world_of
 from query_results import difference, plain_result, result_of
 
+from accel_dask.errors import TextLimit
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
@@ -138,6 +139,7 @@ def test_random_statements_on_keyed_tables(plain: duckdb.DuckDBPyConnection, bat
                 plain.sql(sql).fetchall()
             except (duckdb.BinderException, duckdb.NotImplementedException):
                 continue
-            inputs = checked_plan(world, sql).fragments[0].inputs
-            joined += any(one.because.count("acme.") > 1 for one in inputs)
+            with suppress(TextLimit):  # A few statements have too many joins.
+                inputs = checked_plan(world, sql).fragments[0].inputs
+                joined += any(one.because.count("acme.") > 1 for one in inputs)
     assert batch % 4 > 1 or joined > count // 10

@@ -221,6 +221,25 @@ def test_rollup_must_be_complete_and_smaller(
         assert "not smaller" in plan.rollups[0]
 
 
+@pytest.mark.parametrize(
+    ("prefix", "wide_rows", "chosen"),
+    [("auto_", 2_000, "wide"), ("auto_", 90_000, "narrow"), ("own_", 2_000, "narrow")],
+)
+def test_tiles_agree_on_an_automatic_rollup_that_is_about_as_cheap(
+    prefix: str, wide_rows: int, chosen: str
+) -> None:
+    rollups = (f"{prefix}narrow: carrier; count(*)", f"{prefix}wide: carrier, flag; count(*)")
+    with plain_database() as plain:
+        world = spread_world(0, plain, hosts=1, rollups={"flights": rollups})
+        shards = world.context.routing.datasets[DatasetId(ACME, "flights")].shards
+        large = tuple(replace(shard, rows=10**6) for shard in shards)
+        world = with_route(world, shards=large, rollup_rows=((5, wide_rows),) * len(shards))
+        assert (
+            used(world.plan("select carrier, count(*) from flights group by 1")) == prefix + chosen
+        )
+        world.sharded.close()
+
+
 def test_shards_that_are_not_in_memory_have_no_rollup(worlds: tuple[SpreadWorld, ...]) -> None:
     world, sql = worlds[1], "select carrier, count(*) from flights group by 1"
     route = world.context.routing.datasets[DatasetId(ACME, "flights")]
