@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from accel_dask.model.cluster import ClusterView
@@ -15,8 +15,12 @@ from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.move import ACTIVE_STATES, Drain, Move, MoveState, move_path
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.serving.units import UnitId, shared_group, units_of
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
 from accel_dask.model.views.view import derived
+
+Members = dict[WorkerId, dict[str, set[ShardId]]]
+"""The shards of one placement unit, by host and then by dataset name."""
 
 
 @derived()
@@ -58,6 +62,47 @@ def spread_of(view: ClusterView, placement: Placement) -> Spread | None:
     return Spread.TOGETHER if dataset.spread is Spread.TOGETHER else Spread.SPREAD
 
 
+def units_in(view: ClusterView, placement: Placement) -> dict[ShardId, UnitId]:
+    """Return the placement unit of each shard.
+
+    The result is empty if the epoch is on every host or is being deleted, as it then cannot move.
+    """
+    spread, epoch = spread_of(view, placement), view.epoch(placement.dataset_id, placement.epoch)
+    if epoch is None or spread is None or spread is Spread.EVERYWHERE:
+        return {}
+    return units_of(epoch.dataset, spread, epoch.distribution, epoch.shards)
+
+
+def shared_group_of(view: ClusterView, placement: Placement) -> str | None:
+    """Return the group of the placement's units if other datasets can share them, or else None."""
+    epoch = view.epoch(placement.dataset_id, placement.epoch)
+    return shared_group(spread_of(view, placement), epoch.distribution if epoch else None)
+
+
+def unit_members(view: ClusterView, placements: Iterable[Placement]) -> dict[UnitId, Members]:
+    """Return the members of each unit in some of one tenant's placements, also on lost hosts."""
+    members: dict[UnitId, Members] = {}
+    for placement in placements:
+        units = units_in(view, placement)
+        for worker, shards in placement.by_host.items() if units else ():
+            for shard_id in shards:
+                on_host = members.setdefault(units[shard_id], {}).setdefault(worker, {})
+                on_host.setdefault(placement.dataset, set()).add(shard_id)
+    return members
+
+
+def strays(members: Members) -> Iterator[tuple[str, WorkerId, WorkerId]]:
+    """Yield a dataset, a source and a target for each move that would make a unit more colocated.
+
+    The target has at least as many of the unit's datasets as the source, so such moves cannot form
+    a cycle. Nothing is yielded if and only if the datasets' sets of hosts are nested.
+    """
+    for source, here in members.items():
+        for target, there in members.items():
+            if len(there) >= len(here):
+                yield from ((name, source, target) for name in here if name not in there)
+
+
 def open_hosts(view: ClusterView, tenant: TenantId) -> tuple[WorkerId, ...]:
     """Return the live hosts on which the tenant's new replicas can be placed.
 
@@ -79,13 +124,10 @@ def _still_stores(view: ClusterView, worker: WorkerId, tenant: TenantId) -> bool
 
 def targets_in(view: ClusterView, move: Move, placement: Placement) -> dict[ShardId, WorkerId]:
     """Map each shard in `placement` to its new host. Shards that do not move are omitted."""
-    spread, shards = spread_of(view, placement), placement.shards_on(move.source)
-    if spread is Spread.TOGETHER and move.group_target is not None:
-        return dict.fromkeys(shards, move.group_target)
-    if spread is Spread.SPREAD:
-        found = ((s, move.shard_targets.get((placement.dataset, s))) for s in shards)
-        return {shard_id: target for shard_id, target in found if target is not None}
-    return {}
+    shards = placement.shards_on(move.source)
+    units = units_in(view, placement) if shards else {}
+    found = ((s, move.target_of(units[s], placement.dataset)) for s in shards if s in units)
+    return {shard_id: target for shard_id, target in found if target is not None}
 
 
 def without_replicas(placement: Placement, gone: Mapping[ShardId, WorkerId]) -> Placement:

@@ -149,6 +149,12 @@ def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
     return Incarnation(worker_path(worker), host.create_revision if host else Revision(0))
 
 
+def colocation_unchanged(view: ClusterView, epoch: Epoch) -> tuple[Requirement, ...]:
+    """Return the preconditions for placing the epoch's buckets where other datasets have them."""
+    others = UnchangedUnder((Placement.KIND, epoch.tenant), view.revision)
+    return (others,) if epoch.distribution else ()
+
+
 def replicas_unchanged(
     view: ClusterView, pairs: Iterable[tuple[WorkerId, ShardId]]
 ) -> Iterator[Requirement]:

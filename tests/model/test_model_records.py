@@ -45,7 +45,7 @@ from accel_dask.model.ids import (
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.executor import Attachment, Executor, ExecutorPlan, ExecutorState
-from accel_dask.model.serving.move import Drain, DrainCause, Move, MoveCause, ShardMove
+from accel_dask.model.serving.move import Drain, DrainCause, Move, MoveCause, UnitMove
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.replica import REPLICA_EDGES, Replica, ReplicaState, move
 from accel_dask.model.serving.ticket import (
@@ -60,6 +60,7 @@ from accel_dask.model.serving.ticket import (
     verify,
     verify_begun,
 )
+from accel_dask.model.serving.units import UnitId
 from accel_dask.model.tenant import Quota
 
 FLIGHTS = make_dataset()
@@ -138,10 +139,10 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
     world = serving_world()
     world.gateway_applies("g")
     world.request(FLIGHTS)
-    shards = (ShardMove("flights", "s0", "host-2"),)
+    units = (UnitMove(UnitId("flights", "s0"), "host-2"),)
     world.write(
         Drain(worker="host-1", cause=DrainCause.OPERATOR),
-        Move(tenant="acme", source="host-1", cause=MoveCause.DRAIN, shards=shards),
+        Move(tenant="acme", source="host-1", cause=MoveCause.DRAIN, units=units),
         Role(tenant="acme", name="eu", grants=(Grant(table="all", columns=("day",)),)),
         SqlView(tenant="acme", name="all", sql="FROM flights"),
         IdentityProvider(

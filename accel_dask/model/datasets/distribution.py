@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Final
 
@@ -27,6 +26,6 @@ class Distribution:
     function: str = ICEBERG_BUCKET
 
     @property
-    def colocation_group(self) -> Hashable:
+    def colocation_group(self) -> str:
         """A value that two distributions share if they put equal keys into the same bucket."""
-        return self.function, self.family, self.buckets
+        return f"{self.function}/{self.family}/{self.buckets}"

@@ -8,7 +8,8 @@ from enum import StrEnum
 from functools import cached_property
 from typing import ClassVar, Final, NamedTuple
 
-from accel_dask.model.ids import Path, ShardId, TenantId, WorkerId
+from accel_dask.model.ids import Path, TenantId, WorkerId
+from accel_dask.model.serving.units import UnitId
 
 
 class DrainCause(StrEnum):
@@ -41,6 +42,8 @@ class MoveCause(StrEnum):
 
     DRAIN = "drain"
     """The source host is draining."""
+    COLOCATION = "colocation"
+    """The target host has the same buckets of other datasets."""
     ZONE = "zone"
     """The source host is in the same zone as another replica of the same shards."""
     BALANCE = "balance"
@@ -66,12 +69,13 @@ ACTIVE_STATES: Final = frozenset(MoveState) - {MoveState.BLOCKED, MoveState.FAIL
 """The states of a move in progress. A placement can then list both the source and the target."""
 
 
-class ShardMove(NamedTuple):
-    """The new host of one shard. This is used for datasets with `spread=spread`."""
+class UnitMove(NamedTuple):
+    """The new host of one placement unit."""
 
-    dataset: str
-    shard_id: ShardId
+    unit: UnitId
     target: WorkerId
+    dataset: str = ""
+    """The only dataset whose shards move, or an empty string if the whole unit moves."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -88,24 +92,24 @@ class Move:
     source: WorkerId
     cause: MoveCause
     state: MoveState = MoveState.COPYING
-    group_target: WorkerId | None = None
-    """The new host of all datasets with `spread=together`, or None if they do not move."""
-    shards: tuple[ShardMove, ...] = ()
+    units: tuple[UnitMove, ...] = ()
     empties_source: bool = False
     """Whether the source host also drops its copies of datasets with `spread=everywhere`."""
     reason: str = ""
     """Why the move is blocked or has failed."""
 
     @cached_property
-    def shard_targets(self) -> Mapping[tuple[str, ShardId], WorkerId]:
-        """The target host of each entry in `shards`, keyed by dataset name and shard ID."""
-        return {(one.dataset, one.shard_id): one.target for one in self.shards}
+    def _by_unit(self) -> Mapping[tuple[UnitId, str], WorkerId]:
+        return {(one.unit, one.dataset): one.target for one in self.units}
+
+    def target_of(self, unit: UnitId, dataset: str) -> WorkerId | None:
+        """Return the new host of the dataset's shards in `unit`, or None if they do not move."""
+        return self._by_unit.get((unit, "")) or self._by_unit.get((unit, dataset))
 
     @cached_property
     def targets(self) -> tuple[WorkerId, ...]:
         """All hosts that receive replicas, ordered by name."""
-        group = () if self.group_target is None else (self.group_target,)
-        return tuple(sorted({*group, *self.shard_targets.values()}))
+        return tuple(sorted({one.target for one in self.units}))
 
     def surplus(self, target: WorkerId | None) -> WorkerId | None:
         """Return the host that has the extra replica while a shard moves to `target`.

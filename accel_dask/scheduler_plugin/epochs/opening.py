@@ -58,7 +58,7 @@ from accel_dask.scheduler_plugin.epochs.retention import retire_for_memory
 from accel_dask.scheduler_plugin.epochs.sets import has_turn, record_in_set
 from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
 from accel_dask.scheduler_plugin.epochs.watermarks import lacks_watermark
-from accel_dask.scheduler_plugin.round import Round, is_declared
+from accel_dask.scheduler_plugin.round import Round, colocation_unchanged, is_declared
 from accel_dask.scheduler_plugin.shard_stats import (
     MAX_EPOCH_BYTES,
     summary_stats,
@@ -260,7 +260,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
         return _nothing_new(round_, planned.request, updated)
     if serving is not None and epoch.is_older_than(serving):  # The table was rolled back.
         epoch = _with_reason(epoch, f"it is older than the previously served {serving.snapshot_id}")
-    placed = residency(view, dataset, epoch.shards, epoch.columns)
+    placed = residency(view, dataset, epoch.shards, epoch.columns, epoch.distribution)
     placement = Placement(
         tenant=epoch.tenant,
         dataset=epoch.dataset,
@@ -278,6 +278,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
             epoch.path,
             placement.path,
             quotas_unchanged(view),
+            *colocation_unchanged(view, epoch),
         ),
         Put(epoch),
         Put(placement),

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
+from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -45,18 +46,19 @@ def residency(
     dataset: Dataset,
     shards: Sequence[ShardSummary],
     columns: tuple[Column, ...] = (),
+    distribution: Distribution | None = None,
 ) -> Residency:
     """Choose hosts for the shards of a new epoch.
 
     If the dataset allows cold reads, only as many shards are placed as `hot_shards` and the
-    available memory permit.
+    available memory permit. A dataset with a `distribution` never allows them.
 
     Raises:
         QuotaExceeded: If the shards do not fit and cold reads are not allowed, or if no host has
             enough memory for a cold executor.
     """
     if dataset.cold is ColdPolicy.REFUSE:
-        return Residency(_place_all(view, dataset, shards))
+        return Residency(_place_all(view, dataset, shards, distribution))
     wanted = len(shards)
     because = ""
     is_short = False
@@ -134,9 +136,14 @@ def _place_last(
     return (*((shard.shard_id, ()) for shard in shards[: len(shards) - count]), *hot)
 
 
-def _place_all(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> Hosts:
+def _place_all(
+    view: ClusterView,
+    dataset: Dataset,
+    shards: Sequence[ShardSummary],
+    distribution: Distribution | None = None,
+) -> Hosts:
     admit(view, dataset, shards)
-    return place(view, dataset, shards)
+    return place(view, dataset, shards, distribution=distribution)
 
 
 def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
@@ -161,7 +168,7 @@ def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Pl
     cold = placement.cold_shards
     hot = [shard for shard in epoch.shards if shard.shard_id not in cold]
     declared = replace(dataset, replicas=epoch.replicas, cold=epoch.cold)
-    hosts = dict(place(view, declared, hot, placement)) if hot else {}
+    hosts = dict(place(view, declared, hot, placement, epoch.distribution)) if hot else {}
     return tuple((shard.shard_id, hosts.get(shard.shard_id, ())) for shard in epoch.shards)
 
 

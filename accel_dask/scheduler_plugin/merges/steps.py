@@ -5,7 +5,7 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -138,7 +138,10 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
     size = ledger.bytes_of(step.parts)
     as_served = replace(dataset, replicas=serving.replicas)
     try:
-        workers = dict(place(view, as_served, [*others, _unnamed(size)]))[_UNNAMED]
+        workers = (
+            _bucket_hosts(view, serving, step.parts)
+            or (dict(place(view, as_served, [*others, _unnamed(size)]))[_UNNAMED])
+        )
     except QuotaExceeded:
         return None
     if not draining_hosts(view).isdisjoint(workers):
@@ -162,6 +165,14 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
         if min(size, shard.source_bytes) > usual and is_ready_on(view, workers[0], shard.shard_id)
     ]
     return merge if _has_room(view, merge, ledger.bytes_of(large)) else None
+
+
+def _bucket_hosts(
+    view: ClusterView, serving: Epoch, parts: Sequence[ShardId]
+) -> tuple[WorkerId, ...]:
+    """Return the hosts of the bucket that `parts` belong to, or nothing if there are no buckets."""
+    placement = view.placement(serving.dataset_id, serving.number)
+    return placement.workers_of(parts[0]) if placement and serving.distribution else ()
 
 
 def _unnamed(size_bytes: int) -> ShardSummary:
@@ -290,8 +301,9 @@ def _why_obsolete(view: ClusterView, merge: Merge) -> str:
         replica = view.find(Replica, replica_path(worker, merge.shard_id))
         if replica is not None and replica.state is ReplicaState.FAILED:
             return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
-    if len(merge.workers) != min(serving.replicas, len(open_hosts(view, key.tenant))):
-        return f"{serving} has a different number of replicas"
+    has_moved = not set(merge.workers).issuperset(_bucket_hosts(view, serving, merge.parts))
+    if has_moved or len(merge.workers) != min(serving.replicas, len(open_hosts(view, key.tenant))):
+        return f"{serving} has a different number of replicas, or different hosts"
     if len({replica.row_checksum for replica in view.ready_replicas(merge.shard_id)}) > 1:
         return "its hosts have different rows"
     return "" if _has_room(view, merge) else "its memory is needed"

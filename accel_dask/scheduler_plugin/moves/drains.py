@@ -5,8 +5,8 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Collection
+from collections import Counter, defaultdict
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
@@ -15,7 +15,13 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.ids import TenantId, WorkerId
-from accel_dask.model.moves import active_move, drain_revision, draining_hosts, tenants_on
+from accel_dask.model.moves import (
+    active_move,
+    drain_revision,
+    draining_hosts,
+    shared_group_of,
+    tenants_on,
+)
 from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.move import (
     Drain,
@@ -23,11 +29,12 @@ from accel_dask.model.serving.move import (
     Move,
     MoveCause,
     MoveState,
-    ShardMove,
+    UnitMove,
     move_path,
 )
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.rollups import EpochRollups
+from accel_dask.model.serving.units import TOGETHER, UnitId
 from accel_dask.scheduler_plugin.moves.holdings import Unit, holdings, receiving_hosts
 from accel_dask.scheduler_plugin.moves.steps import begin, extended_placements, staying_hosts
 from accel_dask.scheduler_plugin.placement.budget import Ledger, mib
@@ -37,10 +44,10 @@ from accel_dask.scheduler_plugin.round import Round, cold_plans_of, is_up
 
 RETRY_SECONDS: Final = 30.0
 """The delay before retrying a failed move from a draining host."""
-MAX_SHARDS: Final = 2000
-"""The maximum number of shards of `spread=spread` datasets in one move.
+MAX_UNITS: Final = 2000
+"""The maximum number of placement units in one move.
 
-The move lists each of these shards with its target host, and must fit in one metastore record.
+The move lists each unit with its target host, and must fit in one metastore record.
 """
 _MAX_LISTED_HOSTS: Final = 3
 _TRANSIENT: Final = OPEN_STATES | {EpochState.RETIRING}
@@ -114,43 +121,38 @@ def plan_drain(
     """
     held, ledger = holdings(view, source, tenant), Ledger(view, tenant)
     receiving, obstacles = receiving_hosts(view, source), list[str]()
+    used, moving = _bytes_by_group(view, ledger), list[UnitMove]()
 
-    def choose(unit: Unit, subject: str, used: Callable[[WorkerId], int]) -> WorkerId | None:
+    def choose(key: UnitId, unit: Unit) -> WorkerId | None:
         def rank(w: WorkerId) -> tuple[bool, int, int, int]:
-            return w in avoid, unit.zone_conflicts(view, w), used(w), -ledger.host_free_bytes(w)
+            in_group = 0 if key == TOGETHER else used[key.group][w]
+            return w in avoid, unit.zone_conflicts(view, w), in_group, -ledger.host_free_bytes(w)
 
         candidates = sorted((w for w in receiving if not unit.is_on(w)), key=rank)
         target = next((w for w in candidates if not ledger.shortage(w, unit.shards)), None)
-        if target is not None:
-            ledger.add(target, unit.shards)
-        elif not obstacles:
+        if target is None and not obstacles:
+            subject = _describe_unit(tenant, key, unit)
             obstacles.append(_describe_obstacle(receiving, ledger, unit, subject, candidates))
         return target
 
-    group_target = None
-    if held.group.shards:
-        subject = "its datasets with spread=together"
-        group_target = choose(held.group, subject, lambda _: 0)
-    shards, placed = list[ShardMove](), _bytes_by_dataset(view, ledger, {d for d, _ in held.spread})
-    largest_first = sorted(held.spread, key=lambda key: (-ledger.sizes[key[1]], key))
-    for name, shard_id in largest_first[:MAX_SHARDS]:
-        subject = f"a shard of {tenant}.{name}"
-        if target := choose(held.spread[name, shard_id], subject, placed[name].__getitem__):
-            placed[name][target] += ledger.sizes[shard_id]
-            shards.append(ShardMove(name, shard_id, target))
+    sizes = {key: ledger.bytes_of(unit.shards) for key, unit in held.units.items()}
+    for key in sorted(sizes, key=lambda key: (key != TOGETHER, -sizes[key], key))[:MAX_UNITS]:
+        if target := choose(key, held.units[key]):
+            ledger.add(target, held.units[key].shards)
+            used[key.group][target] += sizes[key]
+            moving.append(UnitMove(key, target))
     obstacles += [
         f"no other host has {placement.dataset_id}"
         for placement in held.everywhere
         if not staying_hosts(view, placement)
     ]
-    is_complete = not obstacles and len(shards) == len(held.spread)
-    if group_target or shards or (is_complete and held.everywhere):
+    is_complete = not obstacles and len(moving) == len(held.units)
+    if moving or (is_complete and held.everywhere):
         return Move(
             tenant=tenant,
             source=source,
             cause=MoveCause.DRAIN,
-            group_target=group_target,
-            shards=tuple(shards),
+            units=tuple(moving),
             empties_source=is_complete,
         )
     if obstacle := next(iter(obstacles), "") or _cold_obstacle(view, ledger, source):
@@ -158,15 +160,20 @@ def plan_drain(
     return None
 
 
-def _bytes_by_dataset(
-    view: ClusterView, ledger: Ledger, names: Collection[str]
-) -> dict[str, Counter[WorkerId]]:
-    """Map each dataset in `names` to the bytes that its newest epoch uses on each host."""
-    return {
-        name: Counter({w: ledger.bytes_of(shards) for w, shards in placement.by_host.items()})
-        for name in names
-        for placement in view.records(Placement, ledger.tenant, name)
-    }
+def _bytes_by_group(view: ClusterView, ledger: Ledger) -> dict[str, Counter[WorkerId]]:
+    """Map each group of units to the bytes that its datasets' newest epochs use on each host."""
+    used = defaultdict[str, Counter[WorkerId]](Counter)
+    for placement in {p.dataset: p for p in view.records(Placement, ledger.tenant)}.values():
+        sizes = {w: ledger.bytes_of(shards) for w, shards in placement.by_host.items()}
+        used[shared_group_of(view, placement) or placement.dataset].update(sizes)
+    return used
+
+
+def _describe_unit(tenant: TenantId, key: UnitId, unit: Unit) -> str:
+    if key == TOGETHER:
+        return "its datasets with spread=together"
+    part = "a shard" if key.group in unit.datasets else f"bucket {key.part}"
+    return f"{part} of {', '.join(f'{tenant}.{name}' for name in sorted(unit.datasets))}"
 
 
 def _describe_obstacle(
@@ -215,7 +222,7 @@ def can_drain(view: ClusterView, source: WorkerId) -> bool:
         except QuotaExceeded:
             return False
         if move is not None:
-            if not move.empties_source and len(move.shards) < MAX_SHARDS:
+            if not move.empties_source and len(move.units) < MAX_UNITS:
                 return False
             view = written(view, *extended_placements(view, move))
         if source in cold_hosts(view, tenant):

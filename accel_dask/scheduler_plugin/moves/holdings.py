@@ -1,11 +1,10 @@
-"""Describes what a tenant stores on a host, as groups of shards that must move together.
+"""Describes what a tenant stores on a host, as the placement units that can move.
 
 The functions in this module have no side effects.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,8 +12,9 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway
-from accel_dask.model.moves import draining_hosts, spread_of, zone_sharers
+from accel_dask.model.moves import draining_hosts, spread_of, units_in, zone_sharers
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.units import UnitId
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import Index
 
@@ -24,15 +24,12 @@ _UNREACHABLE: Final = Index(Gateway, lambda g: {(w, g.gateway): True for w in g.
 
 @dataclass(slots=True)
 class Unit:
-    """Shards that must move to the same host."""
+    """The shards of one placement unit on one host. They must move to the same host."""
 
+    datasets: set[str] = field(default_factory=set)
     shards: set[ShardId] = field(default_factory=set)
     peers: set[tuple[WorkerId, ...]] = field(default_factory=set)
     """The hosts of the shards' other replicas, as one tuple per distinct combination of hosts."""
-
-    def add(self, source: WorkerId, shards: Iterable[ShardId], hosts: Collection[WorkerId]) -> None:
-        self.shards.update(shards)
-        self.peers.add(tuple(worker for worker in hosts if worker != source))
 
     def is_on(self, worker: WorkerId) -> bool:
         """Return whether `worker` already has another replica of one of the shards."""
@@ -47,27 +44,28 @@ class Unit:
 class Holdings:
     """A tenant's replicas on one host. Epochs that are being deleted are excluded."""
 
-    group: Unit = field(default_factory=Unit)
-    """The datasets with `spread=together`. They move together, so that one host can join them."""
-    spread: dict[tuple[str, ShardId], Unit] = field(default_factory=dict)
-    """The shards of the datasets with `spread=spread`, by dataset name and shard."""
+    units: dict[UnitId, Unit] = field(default_factory=dict)
     everywhere: list[Placement] = field(default_factory=list)
 
 
-def holdings(view: ClusterView, source: WorkerId, tenant: TenantId) -> Holdings:
-    """Return the tenant's replicas on `source`."""
+def holdings(
+    view: ClusterView, source: WorkerId, tenant: TenantId, dataset: str | None = None
+) -> Holdings:
+    """Return the replicas on `source` of the tenant, or only those of one of its datasets."""
     found = Holdings()
     for placement in view.indexed(PLACEMENTS_BY_HOST, source, tenant):
-        spread = spread_of(view, placement)
-        if spread is Spread.EVERYWHERE:
+        if dataset not in {None, placement.dataset}:
+            continue
+        if spread_of(view, placement) is Spread.EVERYWHERE:
             found.everywhere.append(placement)
+        units = units_in(view, placement)
         for hosts, shards in placement.groups.items():
-            if spread is Spread.TOGETHER and source in hosts:
-                found.group.add(source, shards, hosts)
-            elif spread is Spread.SPREAD and source in hosts:
-                for shard_id in shards:
-                    unit = found.spread.setdefault((placement.dataset, shard_id), Unit())
-                    unit.add(source, (shard_id,), hosts)
+            peers = tuple(worker for worker in hosts if worker != source)
+            for shard_id in shards if units and source in hosts else ():
+                unit = found.units.setdefault(units[shard_id], Unit())
+                unit.datasets.add(placement.dataset)
+                unit.shards.add(shard_id)
+                unit.peers.add(peers)
     return found
 
 

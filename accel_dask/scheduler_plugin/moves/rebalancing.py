@@ -1,10 +1,11 @@
-"""Chooses a move that spreads replicas across zones or balances the load between hosts.
+"""Chooses a move that colocates buckets, spreads replicas across zones or balances the hosts.
 
-There are three goals, in order of priority:
+There are four goals, in order of priority:
 
-1. Fewer replicas of the same shard share a zone.
-2. Each dataset with `spread=spread` is distributed more evenly.
-3. The fullest hosts use less memory.
+1. Datasets of one colocation group have each bucket on the same hosts.
+2. Fewer replicas of the same shard share a zone.
+3. Each dataset with `spread=spread`, or each colocation group, is distributed more evenly.
+4. The fullest hosts use less memory.
 
 Each move makes progress on one goal without harming a goal of higher priority. Replicas therefore
 cannot move back and forth.
@@ -14,7 +15,8 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Final
@@ -24,13 +26,22 @@ from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.guarantees import promises_of
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, worker_path
-from accel_dask.model.moves import spread_of, zone_sharers, zones
-from accel_dask.model.serving.move import Move, MoveCause, ShardMove
+from accel_dask.model.moves import (
+    Members,
+    shared_group_of,
+    spread_of,
+    strays,
+    unit_members,
+    zone_sharers,
+    zones,
+)
+from accel_dask.model.serving.move import Move, MoveCause, UnitMove
 from accel_dask.model.serving.placement import Placement, Serving
+from accel_dask.model.serving.units import TOGETHER, UnitId
 from accel_dask.model.tenant import MIB
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import derived
-from accel_dask.scheduler_plugin.moves.drains import MAX_SHARDS
+from accel_dask.scheduler_plugin.moves.drains import MAX_UNITS
 from accel_dask.scheduler_plugin.moves.holdings import Unit, holdings, receiving_hosts
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round, lost_hosts, missing_pairs
@@ -42,14 +53,17 @@ The target's fraction of used memory after the move must not exceed this factor 
 fraction before the move.
 """
 _UNEVEN: Final = 0.75
-"""A host gets more of a dataset's shards if it holds less than this fraction of the average.
+"""A host gets more of a group's units if it holds less than this fraction of the average.
 
-The average is the dataset's size in bytes per host.
+The average is the group's size in bytes per host.
 """
 _MAX_BYTES: Final = 1024 * MIB
-"""No more shards are added to a move once it has reached this size."""
+"""No more units are added to a move once it has reached this size."""
 _TARGETS: Final = 8
 """The number of candidate target hosts for a move that balances the load."""
+
+_Groups = dict[tuple[TenantId, str], list[Placement]]
+"""The serving placements of spread datasets, by tenant and `UnitId.group`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +89,16 @@ def next_move(round_: Round) -> Move | None:
     ]
     targets.sort(key=lambda worker: _fullness(view, worker))
     served = [p for s in view.records(Serving) if (p := view.placement(s.dataset_id, s.epoch))]
+    groups: _Groups = {}
+    for placement in served:
+        if spread_of(view, placement) is Spread.SPREAD:
+            group = shared_group_of(view, placement) or placement.dataset
+            groups.setdefault((placement.tenant, group), []).append(placement)
     moves = chain(
+        _colocation_moves(view, groups, targets),
         _zone_moves(view, served, targets),
-        _shard_moves(view, served, targets),
-        _group_moves(view, targets),
+        _spread_moves(view, groups, targets),
+        _together_moves(view, targets),
     )
     return next(moves, None) if targets else None
 
@@ -96,6 +116,36 @@ def _may_move(view: ClusterView, tenant: TenantId) -> bool:
 
 def _fits(ledger: Ledger, unit: Unit, target: WorkerId) -> bool:
     return not unit.is_on(target) and not ledger.shortage(target, unit.shards)
+
+
+def _colocation_moves(
+    view: ClusterView, groups: _Groups, targets: Sequence[WorkerId]
+) -> Iterator[Move]:
+    """Yield moves that bring one dataset's buckets to the hosts that have them of other datasets.
+
+    Buckets diverge if a repair finds no room on the bucket's host. The smallest part moves first.
+    """
+    for (tenant, _), placements in groups.items():
+        members = unit_members(view, placements) if len(placements) > 1 else {}
+        options: dict[tuple[str, WorkerId], dict[UnitId, list[WorkerId]]] = {}
+        sizes = Counter[tuple[str, WorkerId]]()
+        for key, hosts in members.items():
+            for name, source, target in strays(hosts):
+                if target in targets and source in view.workers:
+                    options.setdefault((name, source), {}).setdefault(key, []).append(target)
+                    sizes[name, source] += _bytes_on(view, source, hosts[source][name])
+        for name, source in sorted(options, key=sizes.__getitem__):
+            if not _may_move(view, tenant):
+                break
+            held, moving = holdings(view, source, tenant, name), list[UnitMove]()
+            ledger = Ledger(view, tenant, keeps_rollups=True)
+            for key, workers in options[name, source].items():
+                unit = held.units[key]
+                if found := next((w for w in workers if _fits(ledger, unit, w)), None):
+                    ledger.add(found, unit.shards)
+                    moving.append(UnitMove(key, found, name))
+            if units := tuple(moving[:MAX_UNITS]):
+                yield Move(tenant=tenant, source=source, cause=MoveCause.COLOCATION, units=units)
 
 
 def _zone_moves(
@@ -128,16 +178,14 @@ def _zone_move(
         better = (w for w in better if unit.zone_conflicts(view, w) < now)
         return next((w for w in better if _fits(ledger, unit, w)), None)
 
-    if target := choose(held.group):
-        return Move(tenant=tenant, source=source, cause=MoveCause.ZONE, group_target=target)
-    shards, size = list[ShardMove](), 0
-    for (name, shard_id), unit in held.spread.items():
-        if size < _MAX_BYTES and len(shards) < MAX_SHARDS and (target := choose(unit)):
+    moving, size = list[UnitMove](), 0
+    for key, unit in held.units.items():
+        if size < _MAX_BYTES and len(moving) < MAX_UNITS and (target := choose(unit)):
             ledger.add(target, unit.shards)
-            size += ledger.sizes[shard_id]
-            shards.append(ShardMove(name, shard_id, target))
-    move = Move(tenant=tenant, source=source, cause=MoveCause.ZONE, shards=tuple(shards))
-    return move if shards else None
+            size += ledger.bytes_of(unit.shards)
+            moving.append(UnitMove(key, target))
+    move = Move(tenant=tenant, source=source, cause=MoveCause.ZONE, units=tuple(moving))
+    return move if moving else None
 
 
 def _keeps_zones(view: ClusterView, unit: Unit, source: WorkerId, target: WorkerId) -> bool:
@@ -146,56 +194,70 @@ def _keeps_zones(view: ClusterView, unit: Unit, source: WorkerId, target: Worker
     return unit.zone_conflicts(view, target) <= unit.zone_conflicts(view, source)
 
 
-def _shard_moves(
-    view: ClusterView, served: Sequence[Placement], targets: Sequence[WorkerId]
+def _spread_moves(
+    view: ClusterView, groups: _Groups, targets: Sequence[WorkerId]
 ) -> Iterator[Move]:
-    """Yield moves that distribute a `spread=spread` dataset evenly, so that all hosts scan it."""
+    """Yield moves that distribute a group's units evenly, so that all hosts scan its datasets."""
     hosts = len(receiving_hosts(view))
-    for placement in served:
-        if spread_of(view, placement) is not Spread.SPREAD:
+    for (tenant, _), placements in groups.items():
+        used = Counter[WorkerId]()
+        for placement in placements:
+            used.update({w: _bytes_on(view, w, shards) for w, shards in placement.by_host.items()})
+        mean = used.total() / hosts
+        emptiest = sorted(targets, key=used.__getitem__)[:_TARGETS]
+        short = [worker for worker in emptiest if used[worker] < _UNEVEN * mean]
+        if not short or not _may_move(view, tenant):
             continue
-        used = {w: _bytes_on(view, w, shards) for w, shards in placement.by_host.items()}
-        mean = sum(used.values()) / hosts
-        emptiest = sorted(targets, key=lambda worker: used.get(worker, 0))[:_TARGETS]
-        short = [worker for worker in emptiest if used.get(worker, 0) < _UNEVEN * mean]
-        sources = [w for w in used if used[w] > mean and len(placement.shards_on(w)) > 1]
-        if not short or not sources or not _may_move(view, placement.tenant):
-            continue
-        for source in sorted(sources, key=lambda worker: -used[worker]):
-            for target in short:
-                limit = min(_MAX_BYTES, used[source] - mean, mean - used.get(target, 0))
-                gap = used[source] - used.get(target, 0)
-                if move := _shard_move(view, placement, source, target, gap, limit):
+        members = unit_members(view, placements)
+        for source, source_bytes in used.most_common():
+            sizes = _unit_bytes(view, members, source) if source_bytes > mean else {}
+            for target in short if len(sizes) > 1 else ():
+                limit = min(_MAX_BYTES, source_bytes - mean, mean - used[target])
+                gap = source_bytes - used[target]
+                if move := _spread_move(view, tenant, sizes, (source, target), gap, limit):
                     yield move
 
 
-def _shard_move(
+def _unit_bytes(
+    view: ClusterView, members: Mapping[UnitId, Members], worker: WorkerId
+) -> dict[UnitId, int]:
+    return {
+        key: _bytes_on(view, worker, chain(*hosts[worker].values()))
+        for key, hosts in members.items()
+        if worker in hosts
+    }
+
+
+def _spread_move(
     view: ClusterView,
-    placement: Placement,
-    source: WorkerId,
-    target: WorkerId,
+    tenant: TenantId,
+    sizes: Mapping[UnitId, int],
+    hosts: tuple[WorkerId, WorkerId],
     gap_bytes: int,
     limit_bytes: float,
 ) -> Move | None:
-    """Return a move of about `limit_bytes` from `source` to `target`, or None if none helps."""
-    tenant, name = placement.tenant, placement.dataset
+    """Return a move of about `limit_bytes` between `hosts`, or None if none helps.
+
+    `hosts` has the source and the target, and `sizes` has the units that may move.
+    """
+    source, target = hosts
     held, ledger = holdings(view, source, tenant), Ledger(view, tenant, keeps_rollups=True)
-    shards, moved = list[ShardMove](), 0
-    for shard_id in sorted(placement.shards_on(source), key=lambda s: (-ledger.sizes[s], s)):
-        size, unit = ledger.sizes[shard_id], held.spread[name, shard_id]
-        # Do not move a shard if the target would then be nearly as overloaded as the source is now.
+    moving, moved = list[UnitMove](), 0
+    for key in sorted(sizes, key=lambda key: (-sizes[key], key)):
+        size, unit = sizes[key], held.units[key]
+        # Do not move a unit if the target would then be nearly as overloaded as the source is now.
         is_useful = 0 < 3 * size <= 2 * (gap_bytes - 2 * moved)
-        is_allowed = not shards or (moved + size <= limit_bytes and len(shards) < MAX_SHARDS)
+        is_allowed = not moving or (moved + size <= limit_bytes and len(moving) < MAX_UNITS)
         is_wanted = is_useful and is_allowed and _keeps_zones(view, unit, source, target)
         if is_wanted and _fits(ledger, unit, target):
             ledger.add(target, unit.shards)
             moved += size
-            shards.append(ShardMove(name, shard_id, target))
-    move = Move(tenant=tenant, source=source, cause=MoveCause.BALANCE, shards=tuple(shards))
-    return move if shards else None
+            moving.append(UnitMove(key, target))
+    move = Move(tenant=tenant, source=source, cause=MoveCause.BALANCE, units=tuple(moving))
+    return move if moving else None
 
 
-def _group_moves(view: ClusterView, targets: Sequence[WorkerId]) -> Iterator[Move]:
+def _together_moves(view: ClusterView, targets: Sequence[WorkerId]) -> Iterator[Move]:
     """Yield moves that take a tenant's `spread=together` datasets to a much emptier host."""
     for source in sorted(view.workers, key=lambda worker: -_fullness(view, worker)):
         limit, usage = _GAIN * _fullness(view, source), _usage_on(view, source)
@@ -204,16 +266,15 @@ def _group_moves(view: ClusterView, targets: Sequence[WorkerId]) -> Iterator[Mov
             better = [w for w in targets[:_TARGETS] if _fullness(view, w, size) <= limit]
             if not size or not better or not _may_move(view, tenant):
                 continue
-            unit = holdings(view, source, tenant).group
+            unit = holdings(view, source, tenant).units[TOGETHER]
             ledger = Ledger(view, tenant, keeps_rollups=True)
             for target in better:
                 if _keeps_zones(view, unit, source, target) and _fits(ledger, unit, target):
-                    yield Move(
-                        tenant=tenant, source=source, cause=MoveCause.BALANCE, group_target=target
-                    )
+                    units = (UnitMove(TOGETHER, target),)
+                    yield Move(tenant=tenant, source=source, cause=MoveCause.BALANCE, units=units)
 
 
-def _bytes_on(view: ClusterView, worker: WorkerId, shards: Sequence[ShardId]) -> int:
+def _bytes_on(view: ClusterView, worker: WorkerId, shards: Iterable[ShardId]) -> int:
     files = promises_of(view, worker).files
     return sum(files[shard_id] for shard_id in shards)
 

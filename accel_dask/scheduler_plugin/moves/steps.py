@@ -51,6 +51,7 @@ Together with `_MAX_PLACEMENTS`, this limit ensures that a commit fits in one tr
 _REASON_CHARACTERS: Final = 600
 _PURPOSES: Final = {
     MoveCause.DRAIN: "to drain it",
+    MoveCause.COLOCATION: "to colocate their buckets with other datasets",
     MoveCause.ZONE: "to put them in different zones",
     MoveCause.BALANCE: "to balance the hosts",
 }
@@ -348,6 +349,8 @@ def _commit(
         (
             move.path,
             UnchangedUnder((Move.KIND, move.tenant), view.revision),
+            # An epoch that has just opened on the source must move too.
+            UnchangedUnder((Placement.KIND, move.tenant), view.revision),
             quotas_unchanged(view),
             *(placement.path for placement in batch),
             *(epoch_path(placement.dataset_id, placement.epoch) for placement in batch),

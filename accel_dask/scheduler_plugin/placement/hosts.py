@@ -1,5 +1,8 @@
 """Chooses the hosts of each shard, for a new epoch or when hosts join or leave.
 
+Shards are placed in units (see `model/serving/units.py`). A unit goes to the hosts that already
+have it, for example in another dataset. Otherwise it goes to those with the least of its group.
+
 This module never removes a shard from a live host; the `moves` package does that. A lost host's
 replicas are assigned to other hosts. If no other host has room, the replicas stay assigned to the
 lost host until it returns. New replicas avoid draining hosts, and zones that already have a
@@ -13,26 +16,35 @@ from __future__ import annotations
 import heapq
 import math
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from functools import partial
-from itertools import islice
-from operator import itemgetter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain, islice
 from typing import Final
 
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
+from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
-from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
-from accel_dask.model.moves import active_move, draining_hosts, zone_sharers, zones
+from accel_dask.model.ids import ShardId, TenantId, WorkerId
+from accel_dask.model.moves import (
+    Members,
+    active_move,
+    draining_hosts,
+    shared_group_of,
+    unit_members,
+    zone_sharers,
+    zones,
+)
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.units import TOGETHER, UnitId, shared_group, units_of
 from accel_dask.model.views.view import derived
 from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies, ranked
 
 Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
-_Drawbacks = tuple[bool, int]
 
 SAMPLE_HOSTS: Final = 64
 """The number of hosts to compare at a time when searching for free memory."""
@@ -45,10 +57,12 @@ def place(
     dataset: Dataset,
     shards: Sequence[ShardSummary],
     current: Placement | None = None,
+    distribution: Distribution | None = None,
 ) -> Hosts:
     """Choose `dataset.replicas` hosts for each of `shards`, or fewer if fewer hosts are alive.
 
     Pass the epoch's existing placement, if any, as `current`. Shards then stay on their live hosts.
+    `distribution` is that of the shards' epoch.
 
     Raises:
         QuotaExceeded: If no host is alive, or the shards do not fit in the tenant's or the hosts'
@@ -71,118 +85,195 @@ def place(
             f"Cannot load {dataset.dataset_id} because every host is draining. Start a worker "
             "host, or run `accel-dask worker resume`."
         )
-    before = dict(current.hosts) if current else {}
-    if dataset.spread is Spread.TOGETHER:
-        hosts = _together(view, ledger, dataset, shards, before)
-    else:
-        hosts = _spread(view, ledger, dataset, shards, before)
-    return tuple((shard.shard_id, hosts[shard.shard_id]) for shard in shards)
+    unit_of = units_of(dataset.name, dataset.spread, distribution, shards)
+    by_unit: dict[UnitId, list[ShardId]] = {}
+    for shard_id, key in unit_of.items():
+        by_unit.setdefault(key, []).append(shard_id)
+    group = shared_group(dataset.spread, distribution)
+    members = {} if group is None else unit_members(view, _placements(view, dataset.tenant, group))
+    hosts = _Placer(view, ledger, dataset, current, members).place(by_unit)
+    return tuple((shard.shard_id, hosts[unit_of[shard.shard_id]]) for shard in shards)
 
 
-def _together(
-    view: ClusterView,
-    ledger: Ledger,
-    dataset: Dataset,
-    shards: Sequence[ShardSummary],
-    before: dict[ShardId, tuple[WorkerId, ...]],
-) -> dict[ShardId, tuple[WorkerId, ...]]:
-    """Choose hosts for a dataset with `spread=together`.
+def _placements(view: ClusterView, tenant: TenantId, group: str) -> Iterable[Placement]:
+    """Yield the placements in a shared group, except those of epochs that have been replaced."""
+    for placement in view.records(Placement, tenant):
+        epoch = view.epoch(placement.dataset_id, placement.epoch)
+        is_current = epoch is not None and epoch.state is not EpochState.RETAINED
+        if is_current and shared_group_of(view, placement) == group:
+            yield placement
 
-    Each chosen host gets all shards. All of a tenant's `spread=together` datasets share one set of
-    hosts.
+
+@dataclass(slots=True)
+class _Unit:
+    """The shards of one placement unit in the epoch that is being placed."""
+
+    key: UnitId
+    shards: Sequence[ShardId]
+    whole: set[ShardId]
+    """These shards, and the unit's shards in other epochs and datasets."""
+    previous: tuple[WorkerId, ...]
+    """The hosts, live or lost, that have all of `shards` in the epoch's existing placement."""
+    hosts: list[WorkerId]
+    """The live hosts that have been chosen so far."""
+    surplus: WorkerId | None
+    """The host of the extra replica, if the unit is being moved. It is the last choice.
+
+    The code that runs the move adds its target to each new epoch.
     """
-    shard_ids = [shard.shard_id for shard in shards]
-    named = tuple(
-        worker
-        for worker in _in_order(w for shard_id in shard_ids for w in before.get(shard_id, ()))
-        if all(worker in before.get(shard_id, ()) for shard_id in shard_ids)
-    )
-    chosen = [worker for worker in named if worker in view.workers]
-    wanted = min(dataset.replicas, len(ledger.open_hosts))
-    candidates = _together_candidates(view, ledger, dataset, chosen)
-    while len(chosen) < wanted and (candidate := next(candidates, None)):
-        worker, is_fixed = candidate
-        if worker in chosen:
-            continue
-        shortage = ledger.shortage(worker, shard_ids)
-        if not shortage:
-            chosen.append(worker)
-        elif is_fixed:
-            raise _no_room(
-                dataset,
-                f"{shortage}; this dataset must share that host with the tenant's other datasets",
-            )
-    if len(chosen) < wanted:
-        raise _no_room(dataset, _shortages(ledger, shard_ids, chosen))
-    hosts = _with_absent(chosen, named, dataset.replicas)
-    return dict.fromkeys(shard_ids, hosts)
 
 
-def _together_candidates(
-    view: ClusterView, ledger: Ledger, dataset: Dataset, chosen: Collection[WorkerId]
-) -> Iterator[tuple[WorkerId, bool]]:
-    """Yield the live hosts in order of preference for a dataset with `spread=together`.
+class _Placer:
+    """Chooses hosts for the units of one epoch, and records the choices in the ledger."""
 
-    Each host comes with a flag. The flag is True if the host already stores one of the tenant's
-    `spread=together` datasets.
+    def __init__(
+        self,
+        view: ClusterView,
+        ledger: Ledger,
+        dataset: Dataset,
+        current: Placement | None,
+        members: dict[UnitId, Members],
+    ) -> None:
+        self._view, self._ledger, self._dataset = view, ledger, dataset
+        self._current, self._members = current, members
+        self._move = active_move(view, dataset.tenant)
+        self._open = frozenset(ledger.open_hosts)
+        self._wanted = min(dataset.wanted_replicas, len(self._open))
+        self._used = Counter[WorkerId]()
+        """The size in bytes of the group's units on each host."""
+        for hosts in members.values():
+            self._used.update({w: ledger.bytes_of(_shards_in(hosts, w)) for w in hosts})
 
-    All of a tenant's `spread=together` datasets use this order, so they end up on one set of hosts.
-    The hosts that already store such datasets come first, ordered by the number of datasets and
-    then by their size. The other hosts follow in groups (see `_samples`), and each group is ordered
-    by free memory. `chosen` contains the hosts that the caller has accepted so far.
+    def place(self, by_unit: dict[UnitId, list[ShardId]]) -> dict[UnitId, tuple[WorkerId, ...]]:
+        """Return the hosts of each unit. The largest units are placed first."""
+        units = [self._unit(key, shards) for key, shards in by_unit.items()]
+        units.sort(key=lambda unit: (-self._ledger.bytes_of(unit.whole), unit.key))
+        for unit in units:
+            if unit.key in self._members:
+                self._join_members(unit)
+            else:
+                unit.hosts = unit.hosts or self._hosts_with_files(unit)[: self._wanted]
+                self._used.update(dict.fromkeys(unit.hosts, self._ledger.bytes_of(unit.shards)))
+        for unit in units:
+            if len(unit.hosts) < self._wanted:
+                self._add_hosts(unit)
+        # Keep lost hosts in the placement, except for an EVERYWHERE dataset. The shards of an
+        # EVERYWHERE dataset are placed on a returning host anyway.
+        at_most = 0 if self._dataset.spread is Spread.EVERYWHERE else self._dataset.replicas
+        return {unit.key: _with_absent(unit.hosts, unit.previous, at_most) for unit in units}
 
-    While shards are being moved to another host, this order still prefers the old host, until the
-    move removes the shards from it. The code that runs the move adds the new host to each new
-    epoch.
-    """
-    datasets: dict[WorkerId, set[DatasetId]] = {}
-    members: dict[WorkerId, set[ShardId]] = {}
-    group: set[ShardId] = set()
-    for placement in _group(view, dataset.tenant):
-        for worker, shard_ids in placement.by_host.items():
-            group.update(shard_ids)
-            datasets.setdefault(worker, set()).add(placement.dataset_id)
-            members.setdefault(worker, set()).update(shard_ids)
-
-    def rank(worker: WorkerId) -> tuple[int, int, bool, int, WorkerId]:
-        return (
-            -len(datasets.get(worker, ())),
-            -ledger.bytes_of(members.get(worker, ())),
-            bool(ledger.shortage(worker, group)),
-            -ledger.host_free_bytes(worker),
-            worker,
+    def _unit(self, key: UnitId, shards: Sequence[ShardId]) -> _Unit:
+        before = [self._current.workers_of(s) for s in shards] if self._current else [()]
+        previous = tuple(w for w in before[0] if all(w in hosts for hosts in before))
+        members, move, live = self._members.get(key, {}), self._move, self._view.workers
+        target = move.target_of(key, self._dataset.name) if move and move.source in live else None
+        return _Unit(
+            key=key,
+            shards=shards,
+            whole=set(shards).union(*(_shards_in(members, worker) for worker in members)),
+            previous=previous,
+            hosts=[worker for worker in previous if worker in live],
+            surplus=move.surplus(target) if move else None,
         )
 
-    move = active_move(view, dataset.tenant)
-    surplus = move.surplus(move.group_target) if move else None
-    current = [worker for worker in ledger.open_hosts if worker in datasets]
-    for worker in sorted((worker for worker in current if worker != surplus), key=rank):
-        yield worker, bool(datasets[worker] - {dataset.dataset_id})
-    later: list[tuple[tuple[bool, bool, int], WorkerId]] = []
-    for sample in _samples(ledger):
-        for _, worker in sorted(
-            (-ledger.host_free_bytes(w), w) for w in sample if w not in datasets
-        ):
-            is_draining, sharers = _drawbacks(view, worker, chosen)
-            drawbacks = (is_draining, bool(ledger.shortage(worker, group)), sharers)
-            if any(drawbacks):
-                later.append((drawbacks, worker))
+    def _hosts_with_files(self, unit: _Unit) -> list[WorkerId]:
+        """Return the hosts that already store the unit's shards for this tenant, best first."""
+        ready = {replica.worker for replica in self._view.ready_replicas(unit.shards[0])}
+        stored = self._ledger.of_tenant.items()
+        hosts = [w for w, shards in stored if shards.issuperset(unit.shards) and w in self._open]
+        return sorted(hosts, key=lambda w: (w == unit.surplus, w not in ready, self._used[w], w))
+
+    def _join_members(self, unit: _Unit) -> None:
+        """Add the hosts that have the most of the unit's datasets, as far as they have room.
+
+        Raises:
+            QuotaExceeded: If the dataset would be separated from the unit's other datasets. The
+                repair of a bucket accepts that, so that its rows become available again.
+        """
+        ledger, members, name = self._ledger, self._members[unit.key], self._dataset.name
+
+        def rank(w: WorkerId) -> tuple[int, int, bool, int, int, WorkerId]:
+            size = ledger.bytes_of(_shards_in(members, w))
+            is_short = bool(ledger.shortage(w, unit.whole))
+            return -len(members[w]), -size, is_short, self._used[w], -ledger.host_free_bytes(w), w
+
+        may_diverge = self._current is not None and unit.key != TOGETHER
+        others = self._open.intersection(members) - {unit.surplus, *unit.hosts}
+        obstacle, at_least = "", 0
+        for worker in sorted(others, key=rank) if len(unit.hosts) < self._wanted else ():
+            here = members[worker]
+            if len(unit.hosts) == self._wanted or (len(here) < at_least and name not in here):
+                continue
+            if not (shortage := ledger.shortage(worker, unit.shards)):
+                self._assign(unit, worker, set(unit.shards) - _shards_in(members, worker))
+            elif not obstacle and not may_diverge and here.keys() - {name}:
+                obstacle, at_least = shortage, len(here)
+        if obstacle and len(unit.hosts) < self._wanted:
+            sharers = "" if unit.key == TOGETHER else f" that have bucket {unit.key.part}"
+            raise _no_room(
+                self._dataset,
+                f"{obstacle}; this dataset must share that host with the tenant's other "
+                f"datasets{sharers}",
+            )
+
+    def _add_hosts(self, unit: _Unit) -> None:
+        """Add the hosts that have the least of the group, until the unit has enough replicas."""
+        heap, popped, later = self._heap, list[WorkerId](), list[WorkerId]()
+        while len(unit.hosts) < self._wanted:
+            if heap:
+                while heap[0][2] == -math.inf:
+                    heapq.heapreplace(heap, self._rank(heap[0][-1]))
+                popped.append(worker := heapq.heappop(heap)[-1])
+                if worker in unit.hosts or self._ledger.shortage(worker, unit.shards):
+                    continue
+                if any(self._drawbacks(unit, worker)):
+                    later.append(worker)
+                    continue
+            elif later:
+                later.remove(worker := min(later, key=lambda w: self._drawbacks(unit, w)))
+                if self._ledger.shortage(worker, unit.shards):
+                    continue
             else:
-                yield worker, False
-    yield from ((worker, False) for _, worker in sorted(later, key=itemgetter(0)))
-    yield from ((worker, False) for worker in current if worker == surplus)
+                raise _no_room(self._dataset, _shortages(self._ledger, unit.shards, unit.hosts))
+            self._assign(unit, worker, unit.whole)  # The unit's other datasets will follow.
+        for worker in popped:
+            heapq.heappush(heap, self._rank(worker))
+
+    def _assign(self, unit: _Unit, worker: WorkerId, counted_shards: Collection[ShardId]) -> None:
+        self._ledger.add(worker, unit.shards)
+        self._used[worker] += self._ledger.bytes_of(counted_shards)
+        unit.hosts.append(worker)
+
+    @cached_property
+    def _sample_of(self) -> dict[WorkerId, int]:
+        return {w: number for number, sample in enumerate(_samples(self._ledger)) for w in sample}
+
+    @cached_property
+    def _heap(self) -> list[tuple[int, int, float, WorkerId]]:
+        # Delay reading a host's free memory until the search reaches the host's sample.
+        return sorted(
+            (self._used[w], number, -math.inf, w) for w, number in self._sample_of.items()
+        )
+
+    def _rank(self, w: WorkerId) -> tuple[int, int, float, WorkerId]:
+        return self._used[w], self._sample_of[w], -self._ledger.host_free_bytes(w), w
+
+    def _drawbacks(self, unit: _Unit, worker: WorkerId) -> tuple[bool, bool, bool, int]:
+        """Return the reasons to prefer another host, with the most important one first.
+
+        The last element counts the unit's other replicas in the host's zone. If every zone already
+        has a replica, sharing a zone is unavoidable, so the count is reported as 0.
+        """
+        view = self._view
+        sharers = zone_sharers(view, worker, unit.hosts)
+        if sharers and len(set(map(zones(view).get, unit.hosts)) - {None}) == _zone_count(view):
+            sharers = 0
+        is_short = len(unit.whole) > len(unit.shards) and self._ledger.shortage(worker, unit.whole)
+        return worker == unit.surplus, worker in draining_hosts(view), bool(is_short), sharers
 
 
-def _drawbacks(view: ClusterView, worker: WorkerId, others: Collection[WorkerId]) -> _Drawbacks:
-    """Return a pair: whether `worker` is draining, and how many of `others` are in its zone.
-
-    `others` lists the hosts that store the shard's other replicas. If every zone already has a
-    replica, sharing a zone is unavoidable, so the count is reported as 0.
-    """
-    sharers = zone_sharers(view, worker, others)
-    if sharers and len(set(map(zones(view).get, others)) - {None}) == _zone_count(view):
-        sharers = 0
-    return worker in draining_hosts(view), sharers
+def _shards_in(members: Members, worker: WorkerId) -> set[ShardId]:
+    return set(chain(*members[worker].values()))
 
 
 @derived()
@@ -200,122 +291,6 @@ def _samples(ledger: Ledger) -> list[list[WorkerId]]:
     return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
 
 
-def _group(view: ClusterView, tenant: TenantId) -> Iterable[Placement]:
-    """Yield the placements of the tenant's datasets that have `spread=together`.
-
-    Epochs that have been replaced by a newer epoch are skipped.
-    """
-    for placement in view.records(Placement, tenant):
-        dataset = view.dataset(placement.dataset_id)
-        epoch = view.epoch(placement.dataset_id, placement.epoch)
-        if (
-            dataset is not None
-            and dataset.spread is Spread.TOGETHER
-            and epoch is not None
-            and epoch.state not in {EpochState.RETAINED, EpochState.RETIRING}
-        ):
-            yield placement
-
-
-def _spread(
-    view: ClusterView,
-    ledger: Ledger,
-    dataset: Dataset,
-    shards: Sequence[ShardSummary],
-    before: dict[ShardId, tuple[WorkerId, ...]],
-) -> dict[ShardId, tuple[WorkerId, ...]]:
-    """Choose hosts for each shard separately, so that the epoch is balanced across hosts.
-
-    The largest shards are placed first. Each shard goes to the hosts that store the least of this
-    epoch so far.
-    """
-    wanted = min(dataset.wanted_replicas, len(ledger.open_hosts))
-    placed_bytes = Counter(dict.fromkeys(ledger.open_hosts, 0))
-    move = active_move(view, dataset.tenant)
-    order = sorted(shards, key=lambda s: (-ledger.sizes[s.shard_id], s.shard_id))
-    chosen: dict[ShardId, list[WorkerId]] = {}
-    for shard in order:
-        key = (dataset.name, shard.shard_id)
-        surplus = move.surplus(move.shard_targets.get(key)) if move else None
-        stay = [worker for worker in before.get(shard.shard_id, ()) if worker in view.workers]
-        chosen[shard.shard_id] = (
-            stay or _existing_hosts(view, ledger, shard.shard_id, placed_bytes, surplus)[:wanted]
-        )
-        for worker in chosen[shard.shard_id]:
-            placed_bytes[worker] += ledger.sizes[shard.shard_id]
-    _add_replicas(ledger, dataset, chosen, wanted, placed_bytes, partial(_drawbacks, view))
-    # Keep lost hosts in the placement, except for an EVERYWHERE dataset. The shards of an
-    # EVERYWHERE dataset are placed on a returning host anyway.
-    at_most = 0 if dataset.spread is Spread.EVERYWHERE else dataset.replicas
-    return {
-        shard_id: _with_absent(assigned, before.get(shard_id, ()), at_most)
-        for shard_id, assigned in chosen.items()
-    }
-
-
-def _add_replicas(
-    ledger: Ledger,
-    dataset: Dataset,
-    chosen: dict[ShardId, list[WorkerId]],
-    wanted: int,
-    placed_bytes: dict[WorkerId, int],
-    drawbacks: Callable[[WorkerId, Collection[WorkerId]], _Drawbacks],
-) -> None:
-    """Assign hosts to each shard until the shard has `wanted` replicas.
-
-    `chosen` maps each shard to its hosts, and is updated in place.
-    """
-    sample_of = {w: number for number, sample in enumerate(_samples(ledger)) for w in sample}
-
-    def rank(worker: WorkerId) -> tuple[int, int, float, WorkerId]:
-        return placed_bytes[worker], sample_of[worker], -ledger.host_free_bytes(worker), worker
-
-    # Delay reading a host's free memory until the search reaches the host's group.
-    heap = sorted((placed_bytes[w], number, -math.inf, w) for w, number in sample_of.items())
-    for shard_id, assigned in chosen.items():
-        popped, later = [], list[WorkerId]()
-        while len(assigned) < wanted:
-            if heap:
-                while heap[0][2] == -math.inf:
-                    heapq.heapreplace(heap, rank(heap[0][-1]))
-                worker = heapq.heappop(heap)[-1]
-                popped.append(worker)
-                if any(drawbacks(worker, assigned)):
-                    later.append(worker)
-                    continue
-            elif later:
-                worker = min(later, key=lambda w: drawbacks(w, assigned))
-                later.remove(worker)
-            else:
-                raise _no_room(dataset, _shortages(ledger, (shard_id,), assigned))
-            if worker not in assigned and not ledger.shortage(worker, (shard_id,)):
-                ledger.add(worker, (shard_id,))
-                placed_bytes[worker] += ledger.sizes[shard_id]
-                assigned.append(worker)
-        for worker in popped:
-            heapq.heappush(heap, rank(worker))
-
-
-def _existing_hosts(
-    view: ClusterView,
-    ledger: Ledger,
-    shard_id: ShardId,
-    placed_bytes: dict[WorkerId, int],
-    surplus: WorkerId | None,
-) -> list[WorkerId]:
-    """Return the hosts that already store the shard for this tenant, best first.
-
-    While a shard is being moved between hosts, it temporarily has one replica too many. `surplus`
-    is the host of that extra replica, and comes last.
-    """
-    ready = {replica.worker for replica in view.ready_replicas(shard_id)}
-    holding = [
-        w for w, on_host in ledger.of_tenant.items() if shard_id in on_host and w in placed_bytes
-    ]
-    holding.sort(key=lambda w: (w == surplus, w not in ready, placed_bytes[w], w))
-    return holding
-
-
 def _with_absent(
     chosen: Sequence[WorkerId], named: Sequence[WorkerId], replicas: int
 ) -> tuple[WorkerId, ...]:
@@ -327,10 +302,6 @@ def _with_absent(
     """
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])
-
-
-def _in_order(workers: Iterable[WorkerId]) -> tuple[WorkerId, ...]:
-    return tuple(dict.fromkeys(workers))
 
 
 def _shortages(ledger: Ledger, shards: Iterable[ShardId], taken: Sequence[WorkerId]) -> str:
