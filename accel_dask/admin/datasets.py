@@ -27,8 +27,10 @@ from accel_dask.model.datasets.dataset import (
     Hold,
     Rollup,
     Spread,
+    check_spread,
     dataset_path,
 )
+from accel_dask.model.datasets.distribution import MAX_BUCKETS
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, check_rollup, check_rollup_names
 from accel_dask.model.datasets.set_switch import MAX_SET_MEMBERS
@@ -127,6 +129,8 @@ def _checks(view: ClusterView, dataset: Dataset) -> Iterator[Check]:
     for field in ("replicas", "shard_target_bytes"):
         yield (field,), partial(_check_positive, dataset, field)
     yield ("hot_shards",), partial(_check_hot_shards, dataset)
+    yield ("distribute_by",), partial(_check_key, dataset)
+    yield ("buckets",), partial(_check_buckets, dataset)
     yield ("poll_seconds",), partial(_check_poll, dataset)
     yield ("max_staleness_seconds",), partial(_check_staleness, dataset)
     # Validate the source only if it changed. An unchanged source may have become invalid since it
@@ -162,6 +166,28 @@ def _check_hot_shards(dataset: Dataset) -> None:
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
+
+
+def _check_key(dataset: Dataset) -> None:
+    check_spread(dataset.dataset_id, dataset.distribute_by, dataset.spread)
+    if dataset.distribute_by and dataset.cold is ColdPolicy.ALLOW:
+        raise ConfigError(
+            f"Dataset {dataset.dataset_id}: distribute_by cannot be used with cold=allow, because "
+            "a bucket must be entirely in memory. Set cold=refuse, or remove distribute_by."
+        )
+
+
+def _check_buckets(dataset: Dataset) -> None:
+    if dataset.buckets is not None and not 1 <= dataset.buckets <= MAX_BUCKETS:
+        raise ConfigError(
+            f"Dataset {dataset.dataset_id}: buckets must be between 1 and {MAX_BUCKETS}, not "
+            f"{dataset.buckets}."
+        )
+    if dataset.buckets is not None and not dataset.distribute_by:
+        raise ConfigError(
+            f"Dataset {dataset.dataset_id}: buckets requires distribute_by. Set distribute_by to a "
+            "column, or remove buckets."
+        )
 
 
 def _check_row_filter(dataset: Dataset) -> None:

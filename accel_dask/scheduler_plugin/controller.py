@@ -39,7 +39,7 @@ from accel_dask.model.commit import Commit, fencing_token
 from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
-from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
+from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan, LoadTask
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import META_PATH, FencingToken, Leader, Master
 from accel_dask.scheduler_plugin.advisor.advisor import Advisor
@@ -129,7 +129,7 @@ class Controller:
         valid, the master resumes its work.
         """
         self._is_suspended = True
-        self._plans: dict[str, LoadPlan] = {}
+        self._plans: dict[str, tuple[LoadTask, ...]] = {}
         self._digests: frozenset[str] = frozenset()
         self._unreadable: set[str] = set()
         self._events: deque[MasterEvent] = deque(maxlen=_MAX_EVENTS)
@@ -425,15 +425,15 @@ class Controller:
         tenant = view.tenant(wanted.dataset_id.tenant)
         dataset = view.dataset(wanted.dataset_id)
         assert tenant is not None, "only declared datasets have loads"
-        plan = self._plans.get(wanted.plan_digest)
-        if plan is None:
-            plan = decode(get_blob(self._store, wanted.plan_digest), LoadPlan)
-            self._plans[wanted.plan_digest] = plan
+        shards = self._plans.get(wanted.plan_digest)
+        if shards is None:
+            shards = decode(get_blob(self._store, wanted.plan_digest), LoadPlan).shards
+            self._plans[wanted.plan_digest] = shards
         return LoadOrder(
             tenant=wanted.dataset_id.tenant,
             dataset=wanted.dataset_id.name,
             epoch=wanted.epoch,
-            task=plan.tasks[wanted.index],
+            task=shards[wanted.index],
             threads=tenant.quota.load_threads,
             max_file_bytes=wanted.max_file_bytes,
             source=dataset.source if dataset is not None else None,

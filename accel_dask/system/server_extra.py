@@ -17,6 +17,8 @@ PACKAGES: Final = (
     "bokeh",
     "duckdb",
     "pyiceberg",
+    "pyiceberg_core",
+    "mmh3",
     "obstore",
     "fsspec",
     "urllib3",

@@ -58,7 +58,7 @@ from accel_dask.cli.status import print_datasets
 from accel_dask.cli.terminal import confirm, console, examples, print_json
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import read_view
-from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread, check_spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId
 from accel_dask.scheduler_plugin.status.summary import summarize
@@ -123,12 +123,24 @@ def dataset_create(
         int, typer.Option(help="Number of hosts that store a copy of each shard.")
     ] = 1,
     spread: Annotated[
-        Spread,
+        Spread | None,
         typer.Option(
             help="How to place the shards: together on one host, spread over several hosts, or "
-            "copied to every host."
+            "copied to every host. Default: together, or spread with --distribute-by."
         ),
-    ] = Spread.TOGETHER,
+    ] = None,
+    distribute_by: Annotated[
+        str,
+        typer.Option(
+            metavar="COLUMN",
+            help="Place the rows on hosts by the hash of this column. Joins, groupings and "
+            "distinct counts on it then run on each host.",
+        ),
+    ] = "",
+    buckets: Annotated[
+        int | None,
+        typer.Option(help="With --distribute-by, the number of hash buckets. Default: 16."),
+    ] = None,
     rollup: Annotated[
         list[str] | None,
         typer.Option(
@@ -197,6 +209,7 @@ def dataset_create(
 
     To load the data, pass --publish, or run `accel-dask publish` later.
     """
+    check_spread(parse_dataset_id(dataset), distribute_by, spread)
     declared = Dataset(
         tenant=parse_dataset_id(dataset).tenant,
         name=parse_dataset_id(dataset).name,
@@ -223,7 +236,9 @@ def dataset_create(
         row_filter=row_filter,
         sort_by=parse_names(sort_by),
         replicas=replicas,
-        spread=spread,
+        spread=spread or Spread.TOGETHER,
+        distribute_by=distribute_by,
+        buckets=buckets,
         rollups=tuple(map(parse_rollup, rollup or [])),
         poll_seconds=seconds_or_duration("poll", poll),
         max_staleness_seconds=seconds_or_duration("max_staleness", max_staleness),

@@ -19,7 +19,7 @@ from accel_dask.cli.options import (
 from accel_dask.connectors.declaration import source_spec
 from accel_dask.connectors.secret_options import looks_secret
 from accel_dask.errors import ConfigError
-from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread, check_spread
 from accel_dask.model.names import did_you_mean
 
 _OPTION: Final = "option."
@@ -63,6 +63,8 @@ SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingPr
         "sort_by": ("sort_by", lambda _, text: parse_names(text)),
         "replicas": ("replicas", parse_integer),
         "spread": ("spread", choice(Spread)),
+        "distribute_by": ("distribute_by", lambda _, text: text),
+        "buckets": ("buckets", lambda name, text: parse_integer(name, text) if text else None),
         "shard_target_bytes": ("shard_target_bytes", parse_size),
         "merged_shard_bytes": ("merged_shard_bytes", parse_size),
         "poll": ("poll_seconds", seconds_or_duration),
@@ -100,7 +102,8 @@ IMMEDIATE_SETTINGS: Final = frozenset(
 
 def depends_on_source(name: str) -> bool:
     """Return whether the setting `name` must be validated against the source."""
-    return name.startswith(_OPTION) or name in {"columns", "row_filter", "sort_by", "watermark"}
+    names = {"columns", "row_filter", "sort_by", "distribute_by", "watermark"}
+    return name.startswith(_OPTION) or name in names
 
 
 def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
@@ -120,6 +123,12 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
             fields[field] = read(name, text)
         else:
             raise ConfigError(_unknown_setting_message(name))
+    key = fields.get("distribute_by", dataset.distribute_by)
+    check_spread(dataset.dataset_id, key, fields.get("spread"))
+    if key:
+        fields["spread"] = Spread.SPREAD
+    elif dataset.distribute_by:
+        fields.setdefault("buckets", None)
     source = source_spec(dataset.source.connector, {k: v for k, v in options.items() if v})
     return replace(dataset, source=source, **fields)
 

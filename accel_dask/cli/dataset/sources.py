@@ -143,9 +143,10 @@ def type_of(column: Column) -> str:
 
 
 def _check_columns(dataset: Dataset, description: SourceDescription) -> None:
-    from accel_dask.scheduler_plugin.epochs.sharding import effective_sort
+    from accel_dask.scheduler_plugin.epochs.sharding import distribution_of, effective_sort
 
     effective_sort(dataset, description.columns)
+    distribution_of(dataset, description.columns)
     check_rollup_columns(dataset.dataset_id, dataset.rollups, description.columns)
     names = {column.name for column in description.columns}
     if dataset.watermark and dataset.watermark not in names:

@@ -23,7 +23,15 @@ from pyiceberg.transforms import (
     IdentityTransform,
     VoidTransform,
 )
-from pyiceberg.types import DateType, DoubleType, FloatType, NestedField, StringType
+from pyiceberg.types import (
+    DateType,
+    DoubleType,
+    FloatType,
+    NestedField,
+    StringType,
+    TimestampNanoType,
+    TimestamptzNanoType,
+)
 
 from accel_dask.connectors.iceberg.equality import (
     delete_keys,
@@ -54,6 +62,7 @@ from accel_dask.model.datasets.snapshot import (
     IdleDeletes,
     Matching,
     SnapshotId,
+    SourceBucket,
     SourceSnapshot,
 )
 
@@ -89,6 +98,9 @@ def plan_snapshot(planned: PlanInputs, *, trusts_statistics: bool = True) -> Sou
         files=_data_files(planned, fields, needed if trusts_statistics else live, keys),
         idle_deletes=IdleDeletes.NONE if needed == live else idle_deletes,
         sort_by=_sort_columns(planned, {field.field_id: field.name for field in fields}),
+        bucketed_by=tuple(
+            (name, count) for _, name, count in _bucket_fields(planned.table.spec(), fields)
+        ),
         names_in_snapshot=_names_in_snapshot(planned, fields),
         notices=left_out_notices(planned.dataset, refused),
     )
@@ -200,6 +212,10 @@ def _data_file(
         names=None if names is None else _named(read, names),
         part_names=None if names is None else _part_names(read, names),
         constants=_constants(spec, read, file),
+        source_buckets=tuple(
+            SourceBucket(name, count, file.partition[index])
+            for index, name, count in _bucket_fields(spec, fields)
+        ),
         # Ignore the statistics of an imported file. They were recorded with the name mapping at the
         # time of the import, and that mapping may have changed.
         stats=() if names is not None else tuple(_column_stats(field, file) for field in fields),
@@ -265,6 +281,22 @@ def _partition_text(spec: PartitionSpec, file: ManifestFile) -> str:
             value = value_text(DateType(), value)
         parts.append(f"{field.name}{ordered_text(value)}")
     return "/".join(parts)
+
+
+def _bucket_fields(
+    spec: PartitionSpec, fields: Sequence[NestedField]
+) -> list[tuple[int, str, int]]:
+    """Return the position, the column and the number of buckets of each bucket transform."""
+    # Implementations round nanoseconds differently before they hash them.
+    nanoseconds = TimestampNanoType | TimestamptzNanoType
+    names = {
+        one.field_id: one.name for one in fields if not isinstance(one.field_type, nanoseconds)
+    }
+    return [
+        (index, names[part.source_id], part.transform.num_buckets)
+        for index, part in enumerate(spec.fields)
+        if isinstance(part.transform, BucketTransform) and part.source_id in names
+    ]
 
 
 def _constants(

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import ClassVar, Final
 
+from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId
@@ -122,7 +123,14 @@ class Dataset:
     """How the shards are distributed across hosts."""
     distribute_by: str = ""
     """The column whose hash decides which host stores a row. Joins, groupings, distinct counts and
-    windows on this column then run on each host. It requires `spread=spread`.
+    windows on this column then run on each host. It implies `spread=spread`, and cannot be used
+    with `cold=allow`. The column can be an integer, a decimal, a string, an ENUM, a UUID, a date, a
+    timestamp or a BLOB.
+    """
+    buckets: int | None = None
+    """The number of buckets into which `distribute_by` divides the rows, at most 256. The default
+    is 16. If an Iceberg table is partitioned by `bucket(N, column)` and N is not a multiple of 16,
+    the default is N. Datasets are placed together only if they have the same number of buckets.
     """
     shard_target_bytes: int = SHARD_TARGET_BYTES
     """The target size of a new shard, in bytes of source files. Actual sizes can differ by a factor
@@ -186,6 +194,10 @@ class Dataset:
     `retain_epochs` applies. If you set this option without `retain_epochs`, up to 32 epochs are
     retained.
     """
+
+    def __post_init__(self) -> None:
+        if self.distribute_by and self.spread is Spread.TOGETHER:
+            object.__setattr__(self, "spread", Spread.SPREAD)
 
     @property
     def max_retained(self) -> int:
@@ -272,6 +284,15 @@ class PublishRequest:
     @property
     def path(self) -> Path:
         return publish_path(self.dataset_id)
+
+
+def check_spread(name: DatasetId, distribute_by: str, spread: Spread | None) -> None:
+    """Raise `ConfigError` if `spread` was specified and contradicts `distribute_by`."""
+    if distribute_by and spread not in {None, Spread.SPREAD}:
+        raise ConfigError(
+            f"Dataset {name}: distribute_by={distribute_by} spreads the rows over the hosts, so it "
+            f"cannot be used with spread={spread}. Set spread=spread, or remove distribute_by."
+        )
 
 
 def snapshot_to_publish(dataset: Dataset, request: PublishRequest) -> str | None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.model.datasets.dataset import Rollup, SourceSpec
+from accel_dask.model.datasets.distribution import Distribution, bucket_shard_id
 from accel_dask.model.datasets.measurements import Contradiction
 from accel_dask.model.datasets.snapshot import (
     Column,
@@ -34,7 +35,11 @@ class ValueRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadTask:
-    """Everything that a loader needs to build one shard. The task is the same on every host."""
+    """Everything that a loader needs to build one shard. The task is the same on every host.
+
+    With a `distribution`, a load plan has one task for each group of files. Such a task stands for
+    one shard per bucket; see `shards`.
+    """
 
     shard_id: ShardId
     columns: tuple[Column, ...]
@@ -64,6 +69,28 @@ class LoadTask:
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
+    distribution: Distribution | None = None
+    buckets: tuple[int, ...] = ()
+    """The buckets in which the files can have rows, in ascending order."""
+    bucket: int | None = None
+    """The only bucket to load, if the task is one of a group's `shards`."""
+
+    @property
+    def shards(self) -> tuple[LoadTask, ...]:
+        """The task of each shard that this task of a load plan stands for."""
+        return tuple(map(self.of_bucket, self.buckets)) or (self,)
+
+    def of_bucket(self, bucket: int) -> LoadTask:
+        """Return the task for one bucket of the same files. Its `source_bytes` is an estimate."""
+        shares = len(self.buckets) if self.bucket is None else 1
+        return replace(
+            self,
+            shard_id=bucket_shard_id(self.shard_id, bucket),
+            rows=self.rows if len(self.buckets) == 1 else None,
+            source_bytes=-(-self.source_bytes // shares),
+            made_of=tuple(bucket_shard_id(part, bucket) for part in self.made_of),
+            bucket=bucket,
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +106,11 @@ class LoadPlan:
     cut: str = ""
     """A digest of the sharding settings. A refresh reuses shards only if the digest is unchanged.
     """
+
+    @property
+    def shards(self) -> tuple[LoadTask, ...]:
+        """The task of each shard, in the order of `Epoch.shards`."""
+        return tuple(shard for task in self.tasks for shard in task.shards)
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -132,6 +164,16 @@ class LoadOrder:
     This is never the shard directory.
     """
     memory_bytes: int = 0
+    buckets: tuple[int, ...] = ()
+    """The buckets to build from one pass over the task's files. The default is the task's bucket.
+
+    `max_file_bytes` limits the total size of their shard files.
+    """
+
+    @property
+    def tasks(self) -> tuple[LoadTask, ...]:
+        """The task of each shard to build."""
+        return tuple(map(self.task.of_bucket, self.buckets)) or (self.task,)
 
     def __str__(self) -> str:
         return f"shard {self.task.shard_id} of {self.tenant}.{self.dataset}@{self.epoch}"

@@ -190,6 +190,16 @@ class DeletionVector:
         return self.offset + 4 + self.size_bytes + 4
 
 
+@dataclass(frozen=True, slots=True)
+class SourceBucket:
+    """A partition of Iceberg's transform `bucket(count, column)`."""
+
+    column: str
+    count: int
+    number: int | None
+    """The bucket of the partition's rows, or None if the column is NULL in all of them."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataFile:
     """One Parquet file of a snapshot."""
@@ -228,6 +238,8 @@ class DataFile:
     equality deletes apply.
     """
     deletion_vector: DeletionVector | None = None
+    source_buckets: tuple[SourceBucket, ...] = ()
+    """The buckets to which the source has assigned the file. Loaders verify them."""
 
     @property
     def is_whole(self) -> bool:
@@ -255,6 +267,8 @@ class SourceSnapshot:
     """The Unix time at which the snapshot was committed, or 0 if unknown."""
     sort_by: tuple[str, ...] = ()
     """The names of the columns by which the source is sorted or partitioned."""
+    bucketed_by: tuple[tuple[str, int], ...] = ()
+    """The column and the number of buckets of each bucket transform that partitions new files."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
     """The columns that were renamed or added after this snapshot was written.
 

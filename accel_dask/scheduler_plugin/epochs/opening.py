@@ -179,9 +179,9 @@ def declaration_digest(dataset: Dataset) -> str:
     snapshot.
     """
     dataset = replace(dataset, rollups=())  # Rollups change without a new epoch.
-    return digest(
-        _Declaration(*(getattr(dataset, name) for name in _HASHED_FIELDS), 0.0, None, None)
-    )
+    declared = _Declaration(*(getattr(dataset, name) for name in _HASHED_FIELDS), 0.0, None, None)
+    key = (dataset.distribute_by, dataset.buckets)
+    return digest((declared, key) if dataset.distribute_by else declared)
 
 
 def _source_query(planned: PlannedPublish) -> str:
@@ -316,7 +316,7 @@ def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -
 
     def place(view: ClusterView) -> None:
         if not could_evict(view, dataset, shards):
-            residency(view, dataset, shards)
+            residency(view, dataset, shards, distribution=planned.plan.tasks[0].distribution)
 
     return retire_for_memory(round_, dataset.tenant, f"the publish of {dataset.dataset_id}", place)
 
@@ -375,10 +375,11 @@ def refuse(
 def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
     request, snapshot = planned.request, planned.snapshot
     tasks = planned.plan.tasks
+    shards = shard_summaries(tasks)
     rows = sum(task.rows for task in tasks if task.rows is not None)
     because = (
         f"{request.requested_by} published snapshot {snapshot.snapshot_id}: "
-        f"{counted(len(tasks), 'shard')}, {counted(rows, 'row')} expected"
+        f"{counted(len(shards), 'shard')}, {counted(rows, 'row')} expected"
     )
     notices = snapshot.notices[:_MAX_NOTICES]
     if len(snapshot.notices) > _MAX_NOTICES:
@@ -395,7 +396,8 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         replicas=planned.dataset.wanted_replicas,
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
         names_in_snapshot=snapshot.names_in_snapshot,
-        shards=shard_summaries(tasks),
+        shards=shards,
+        distribution=tasks[0].distribution,
         has_uncounted_shards=any(task.rows is None for task in tasks),
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
@@ -463,7 +465,8 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
 
 
 def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
-    """Return a summary of each shard, to be stored in the epoch's record."""
+    """Return a summary of each shard of a plan's `tasks`, to be stored in the epoch's record."""
+    tasks = [shard for task in tasks for shard in task.shards]
     return tuple(
         ShardSummary(
             shard_id=task.shard_id,
@@ -471,6 +474,7 @@ def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
             source_bytes=task.source_bytes,
             stats=stats,
             age=task.age,
+            bucket=task.bucket,
         )
         for task, stats in zip(tasks, summary_stats(tasks), strict=True)
     )

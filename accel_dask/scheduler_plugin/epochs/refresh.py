@@ -19,7 +19,13 @@ from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
 from accel_dask.model.datasets.snapshot import DataFile, SourceSnapshot
 from accel_dask.model.ids import ShardId
 from accel_dask.model.tenant import MIB
-from accel_dask.scheduler_plugin.epochs.sharding import cut_digest, cut_shards, in_order, with_files
+from accel_dask.scheduler_plugin.epochs.sharding import (
+    buckets_of,
+    cut_digest,
+    cut_shards,
+    in_order,
+    with_files,
+)
 from accel_dask.scheduler_plugin.epochs.trim import trim
 
 _TINY_BYTES: Final = MIB // 2
@@ -32,6 +38,8 @@ MAX_SMALL_SHARDS: Final = 32
 """If a dataset has more small shards than this, background merges are not keeping up. A refresh
 then reloads the small shards together with the new files.
 """
+_MAX_SMALL_PER_BUCKET: Final = 8
+"""The same limit for each bucket of a dataset with a distribution key."""
 
 
 def cut_refresh(
@@ -63,11 +71,12 @@ def cut_refresh(
             reused.append(replace(shard, age=shard.age + 1, made_of=(), without=()))
         elif dataset.spread is not Spread.SPREAD and (rest := trim(shard, unchanged)):
             trimmed.append(rest)
-    if dataset.spread is Spread.SPREAD:
+    if dataset.spread is Spread.SPREAD and empty.distribution is None:
         reused = _apart_from_new_files(reused, snapshot, dataset.shard_target_bytes)
     reused = [*(with_merged(reused, merged) if merged else reused), *trimmed]
-    if _remaining(snapshot, reused):
-        reloaded = {shard.shard_id for shard in _shards_to_reload(reused, dataset)}
+    for buckets in {buckets_of(empty.distribution, file) for file in _remaining(snapshot, reused)}:
+        alike = [shard for shard in reused if shard.buckets == buckets]
+        reloaded = {shard.shard_id for shard in _shards_to_reload(alike, dataset)}
         reused = [shard for shard in reused if shard.shard_id not in reloaded]
     remaining = _remaining(snapshot, reused)
     new = cut_shards(dataset, replace(snapshot, files=remaining)) if remaining else ()
@@ -130,12 +139,17 @@ def _shards_to_reload(shards: Sequence[LoadTask], dataset: Dataset) -> list[Load
     """Return the small shards to reload together with the new files.
 
     Reloading these shards instead of reusing them keeps small shards from accumulating. Together,
-    the returned shards do not exceed the dataset's target shard size.
+    the returned shards do not exceed the dataset's target shard size. All `shards` must have the
+    same `buckets`, and the sizes apply to each bucket.
     """
-    left = dataset.shard_target_bytes
+    if not shards:
+        return []
+    count, distribution = max(1, len(shards[0].buckets)), shards[0].distribution
+    limit = _MAX_SMALL_PER_BUCKET if distribution else MAX_SMALL_SHARDS
+    left, tiny = count * dataset.shard_target_bytes, count * _TINY_BYTES
     small = sorted((s for s in shards if s.source_bytes < left // 4), key=lambda s: s.source_bytes)
-    if len(small) <= MAX_SMALL_SHARDS:
-        return [s for s in small if s.source_bytes < _TINY_BYTES and len(s.files) < _TINY_FILES][:1]
+    if len(small) <= limit:
+        return [s for s in small if s.source_bytes < tiny and len(s.files) < _TINY_FILES][:1]
     reloaded = []
     for shard in small:
         left -= shard.source_bytes

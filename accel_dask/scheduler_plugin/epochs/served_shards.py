@@ -87,16 +87,22 @@ def is_blocked_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[Loa
     shard would not fit in memory.
     """
     serving = view.serving_epoch(dataset.dataset_id)
+    tasks = [shard for task in tasks for shard in task.shards]
     merged = {task.shard_id for task in tasks if len(task.made_of) > 1}
     merged -= {shard.shard_id for shard in serving.shards} if serving else set()
     if not merged:
         return False
     shards = [
-        ShardSummary(shard_id=task.shard_id, rows=task.rows, source_bytes=task.source_bytes)
+        ShardSummary(
+            shard_id=task.shard_id,
+            rows=task.rows,
+            source_bytes=task.source_bytes,
+            bucket=task.bucket,
+        )
         for task in tasks
     ]
     try:
-        hosts = dict(residency(view, dataset, shards).hosts)
+        hosts = dict(residency(view, dataset, shards, distribution=tasks[0].distribution).hosts)
     except QuotaExceeded:
         return True
     return not all(is_ready_on(view, worker, shard) for shard in merged for worker in hosts[shard])

@@ -7,12 +7,16 @@ names, not on sizes.
 As a result, a changed partition affects only its own shard, and the new epoch can reuse all other
 shards of earlier epochs. For datasets that merge their shards, see `refresh.py`.
 
+With a distribution key, each piece has one shard per bucket, so the pieces are that many times
+larger. Files that the source has already divided into buckets are split separately for each bucket.
+
 The functions in this module have no side effects.
 """
 
 from __future__ import annotations
 
 import hashlib
+import math
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -22,6 +26,13 @@ from accel_dask.errors import QueryError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.distribution import (
+    DEFAULT_BUCKETS,
+    MAX_BUCKETS,
+    NULL_BUCKET,
+    Distribution,
+    key_family,
+)
 from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadTask
 from accel_dask.model.datasets.rollup import check_rollup_columns
@@ -29,6 +40,7 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, So
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.sql.rewrites.enum_order import filter_with_enum_order
+from accel_dask.sql.types import Type
 
 _MAY_ORDER = re.compile(r"[<>]|between|greatest|least|max|min|sort")
 
@@ -83,13 +95,14 @@ class _PositionDeletes:
 
 
 def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ...]:
-    """Divide `snapshot` into shards, and return one load task per shard in partition order.
+    """Divide `snapshot` into shards, and return their load tasks in partition order.
 
     Every file belongs to exactly one task. A snapshot without files produces one empty shard, so
     that its dataset can be queried.
 
     Raises:
-        SchemaUnsupported: If a sort or rollup column is missing or has an unsuitable type.
+        SchemaUnsupported: If a sort column, a rollup column or the distribution key is missing or
+            has an unsuitable type.
     """
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
     check_rollup_columns(dataset.dataset_id, dataset.rollups, snapshot.columns)
@@ -99,9 +112,63 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
         files=(),
         row_filter=_row_filter(dataset, snapshot),
         sort_by=sort_by,
+        distribution=distribution_of(dataset, snapshot.columns, snapshot.bucketed_by),
     )
-    pieces = _pieces(snapshot, sort_by, max(1, dataset.shard_target_bytes)) or [()]
-    return tuple(with_files(like, files) for files in pieces)
+    by_buckets: dict[tuple[int, ...], list[DataFile]] = {}
+    for file in snapshot.files:
+        by_buckets.setdefault(buckets_of(like.distribution, file), []).append(file)
+    pieces = [
+        piece
+        for buckets, files in sorted(by_buckets.items())
+        for piece in _pieces(like, files, max(1, dataset.shard_target_bytes) * max(1, len(buckets)))
+    ]
+    return tuple(with_files(like, files) for files in pieces or [()])
+
+
+def distribution_of(
+    dataset: Dataset, columns: Sequence[Column], bucketed_by: Iterable[tuple[str, int]] = ()
+) -> Distribution | None:
+    """Return how the rows are divided into buckets, or None if the dataset has no key.
+
+    For `bucketed_by`, see `SourceSnapshot`.
+
+    Raises:
+        SchemaUnsupported: If the key is not loaded or has an unsuitable type.
+    """
+    name = dataset.distribute_by
+    if not name:
+        return None
+    key = next((column for column in columns if folded(column.name) == folded(name)), None)
+    if key is None:
+        raise SchemaUnsupported(
+            f"{dataset.dataset_id}: distribute_by names {name!r}, which is not a column of the "
+            "dataset" + did_you_mean(name, [column.name for column in columns])
+        )
+    family = key_family(Type.of(key.type))
+    if family is None:
+        raise SchemaUnsupported(
+            f"{dataset.dataset_id}: the column {key.name!r} has the type {key.type}, which cannot "
+            "be a distribution key. Set distribute_by to a column of integers, decimals, strings, "
+            "UUIDs, dates, timestamps or BLOBs."
+        )
+    count = dict(bucketed_by).get(key.name, 0)
+    is_adopted = 1 < count <= MAX_BUCKETS and count % DEFAULT_BUCKETS != 0
+    buckets = dataset.buckets or (count if is_adopted else DEFAULT_BUCKETS)
+    return Distribution(column=key.name, buckets=buckets, family=family)
+
+
+def buckets_of(distribution: Distribution | None, file: DataFile) -> tuple[int, ...]:
+    """Return the buckets in which `file` can have rows, according to the source's partitions."""
+    if distribution is None:
+        return ()
+    for known in file.source_buckets:
+        if known.column == distribution.column:
+            if known.number is None:
+                return (NULL_BUCKET,)
+            # Both buckets are remainders of one hash, so they agree modulo a common divisor.
+            step = math.gcd(known.count, distribution.buckets)
+            return tuple(range(known.number % step, distribution.buckets, step))
+    return tuple(range(distribution.buckets))
 
 
 def effective_sort(
@@ -189,13 +256,18 @@ def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
     # Any delete makes the totals inexact, even if the number of deleted rows is known, because the
     # files' NULL counts still include those rows.
     is_exact = like.row_filter is None and all(file.is_whole for file in included)
+    shard_id = shard_id_of(
+        files=included, columns=like.columns, row_filter=like.row_filter, sort_by=like.sort_by
+    )
+    buckets: tuple[int, ...] = ()
+    if like.distribution is not None:
+        found = {bucket for file in included for bucket in buckets_of(like.distribution, file)}
+        buckets = tuple(sorted(found)) or (NULL_BUCKET,)
+        shard_id = ShardId(digest((shard_id, like.distribution, buckets))[:32])
     return LoadTask(
-        shard_id=shard_id_of(
-            files=included,
-            columns=like.columns,
-            row_filter=like.row_filter,
-            sort_by=like.sort_by,
-        ),
+        shard_id=shard_id,
+        distribution=like.distribution,
+        buckets=buckets,
         columns=like.columns,
         files=included,
         row_filter=like.row_filter,
@@ -207,14 +279,14 @@ def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
 
 
 def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
-    """Sort the load tasks of one epoch by their first file.
+    """Sort the load tasks of one epoch by their buckets, and then by their first file.
 
     Every task must have at least one file.
     """
     if not tasks:
         return ()
     order = _file_order(tasks[0].columns, tasks[0].sort_by)
-    return tuple(sorted(tasks, key=lambda task: order(task.files[0])))
+    return tuple(sorted(tasks, key=lambda task: (task.buckets, order(task.files[0]))))
 
 
 def cut_digest(dataset: Dataset, task: LoadTask) -> str:
@@ -240,9 +312,9 @@ def _merge(columns: Iterable[Column], files: Sequence[DataFile]) -> tuple[Column
 
 
 def _pieces(
-    snapshot: SourceSnapshot, sort_by: tuple[str, ...], target_bytes: int
+    like: LoadTask, unsorted: Iterable[DataFile], target_bytes: int
 ) -> list[tuple[DataFile, ...]]:
-    files = sorted(snapshot.files, key=_file_order(snapshot.columns, sort_by))
+    files = sorted(unsorted, key=_file_order(like.columns, like.sort_by))
     partitions = [
         _unit(partition, tuple(included))
         for partition, included in groupby(files, key=lambda file: file.partition)

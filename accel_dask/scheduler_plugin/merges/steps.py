@@ -78,7 +78,7 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
     dataset, serving, tenant = view.dataset(key), view.serving_epoch(key), view.tenant(key.tenant)
     if not (dataset and serving and tenant and dataset.merges_shards) or len(serving.shards) < 2:
         return None
-    if active_move(view, key.tenant) is not None:
+    if active_move(view, key.tenant) is not None or serving.distribution is not None:
         return None
     is_at_rest = _is_at_rest(round_, serving)
     merge = view.find(Merge, merge_path(key))

@@ -55,7 +55,7 @@ def mib(size_bytes: int) -> str:
 def memory_remedies(dataset: Dataset) -> str:
     """Return the advice that is appended to an error about insufficient memory for `dataset`."""
     less = "load fewer columns or rows"
-    if dataset.cold is ColdPolicy.ALLOW:
+    if dataset.cold is ColdPolicy.ALLOW or dataset.distribute_by:
         return f"or {less}."
     return (
         f"{less}, or allow the rest to be read from the source's files: accel-dask dataset set "

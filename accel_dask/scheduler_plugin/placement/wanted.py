@@ -109,7 +109,8 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
     loading: dict[WorkerId, int] = {}
     for worker, _ in missing:
         loading[worker] = loading.get(worker, 0) + 1
-    for worker, shard_id in missing:
+    # One loader builds a host's buckets of a group of files, so start with different groups.
+    for worker, shard_id in sorted(missing, key=lambda p: epoch.shards[index[p[1]]].bucket or 0):
         replica = view.find(Replica, replica_path(worker, shard_id))
         # Loads run concurrently. Each can grow by its share of the remaining memory, so that
         # together they stay within the budget.

@@ -82,7 +82,7 @@ class HostDirectLoads:
             tenant=load.tenant,
             dataset=load.dataset,
             epoch=load.epoch,
-            task=plan.tasks[load.index],
+            task=plan.shards[load.index],
             threads=load.threads,
             max_file_bytes=load.max_file_bytes,
             source=dataset.source if dataset else None,

@@ -35,7 +35,7 @@ from accel_dask.model.datasets.measurements import (
 )
 from accel_dask.model.datasets.parquet_types import CONVERSION_ERROR_MARKER
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import quoted
+from accel_dask.model.names import quoted, quoted_text
 from accel_dask.readers.source_files import (
     PathOf,
     check_unchanged,
@@ -100,6 +100,22 @@ def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
     return _build_within_memory(order, file, spill, partial(_from_source, order.task, path_of))
 
 
+def build_from_query(
+    order: LoadOrder, file: Path, spill: Path, database: Path, rows: str
+) -> Loaded:
+    """Build a shard from the query `rows`, which reads the file `database` as `staged`.
+
+    The query must return `order.task.rows` rows.
+    """
+
+    def fill(connection: duckdb.DuckDBPyConnection, slices: int) -> _Filled:
+        connection.execute(f"ATTACH {quoted_text(str(database))} AS staged (READ_ONLY)")
+        _insert_sorted(connection, order.task, rows, slices)
+        return _Filled(order.task.rows)
+
+    return _build_within_memory(order, file, spill, fill)
+
+
 def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | None:
     """Build the shard from existing shard files on this host, without reading the source.
 
@@ -144,11 +160,16 @@ def _build_within_memory(order: LoadOrder, file: Path, spill: Path, fill: _Fill)
     try:
         return _build(order, last, file, spill, fill)
     except duckdb.OutOfMemoryException as error:
-        raise QuotaExceeded(
-            f"{order}: the loader exceeded its memory limit of {order.memory_bytes:,} bytes. "
-            "Raise [host] loader_memory_bytes or lower the dataset's shard_target_bytes. "
-            f"DuckDB reported: {str(error).splitlines()[0]}"
-        ) from error
+        raise out_of_memory(order, error) from error
+
+
+def out_of_memory(order: LoadOrder, error: duckdb.OutOfMemoryException) -> QuotaExceeded:
+    """Return the error for a load that does not fit in the loader's memory."""
+    return QuotaExceeded(
+        f"{order}: the loader exceeded its memory limit of {order.memory_bytes:,} bytes. "
+        "Raise [host] loader_memory_bytes or lower the dataset's shard_target_bytes. "
+        f"DuckDB reported: {str(error).splitlines()[0]}"
+    )
 
 
 def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
@@ -175,7 +196,7 @@ def _slices_within(task: LoadTask, memory_bytes: int) -> int:
     """
     if not task.sort_by:
         return 1
-    rows = sum(file.record_count for file in task.files)
+    rows = task.rows or sum(file.record_count for file in task.files) // max(1, len(task.buckets))
     row_bytes = sum(_value_bytes(Type.of(column.type)) for column in task.columns)
     wanted = math.ceil(_SORT_OVERHEAD * rows * row_bytes / (memory_bytes * 2 / 3))
     return min(max(1, wanted), _MAX_SLICES)
@@ -334,12 +355,16 @@ def _slices(
 def check_size(order: LoadOrder, file_bytes: int) -> None:
     """Raise `QuotaExceeded` if the file size `file_bytes` exceeds `order.max_file_bytes`."""
     if file_bytes > order.max_file_bytes:
+        other = (
+            "let queries read the remaining shards from the source: accel-dask dataset set "
+            f"{order.tenant}.{order.dataset} cold=allow"
+            if order.task.distribution is None
+            else "add a host, or choose a distribute_by column without very frequent values."
+        )
         raise QuotaExceeded(
             f"A shard of {order.dataset} needs {file_bytes:,} bytes, but only "
             f"{order.max_file_bytes:,} bytes of tenant {order.tenant}'s budget remain. Raise "
-            "memory_bytes_per_host, or load fewer columns or rows. Alternatively, let queries "
-            "read the remaining shards from the source: accel-dask dataset set "
-            f"{order.tenant}.{order.dataset} cold=allow"
+            f"memory_bytes_per_host, or load fewer columns or rows. Alternatively, {other}"
         )
 
 

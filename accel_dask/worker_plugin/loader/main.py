@@ -12,12 +12,15 @@ import shutil
 import sys
 import threading
 import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from accel_dask.errors import AccelError, ShardDamaged
 from accel_dask.model.codec import decode, encode
-from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, ShardManifest
+from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, LoadTask, ShardManifest
 from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.system.launch import die_with
 from accel_dask.system.ownership import make_own_directory
@@ -31,6 +34,7 @@ from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.rollup_files import load_rollups
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
+from accel_dask.worker_plugin.loader.validate import Loaded
 
 _PROGRESS_SECONDS: Final = 0.5
 
@@ -39,51 +43,79 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
     """Build and validate the shard file for `order`, and move it into the shard directory.
 
     If a valid shard file already exists, its manifest is returned without reading the source. On
-    failure, no files are left behind. `on_progress` receives download progress.
+    failure, no incomplete files are left behind. `on_progress` receives download progress. The
+    files of the other `order.buckets` are built too.
 
     Raises:
         LoadError: If the source is missing, invalid or not supported.
         QuotaExceeded: If the shard file, or the memory needed to build it, exceeds its budget.
     """
-    started = time.monotonic()
     shards = ShardDir(Path(order.shard_dir))
     shards.create()
     shard_id = order.task.shard_id
-    if shards.manifest_file(shard_id).exists():
-        try:
-            return shards.verify(shard_id)
-        except ShardDamaged:
-            shards.remove(shard_id)
+    missing = [task for task in order.tasks if not _is_stored(shards, task)]
+    if not missing:
+        return shards.manifest(shard_id)
     temporary = shards.temporary_file(shard_id, os.getpid())
     spill = Path(order.spill_dir) / f"{shard_id}.{os.getpid()}.spill"
     try:
         make_own_directory(spill)
-        loaded = build_from_shards(order, temporary, spill)
-        if loaded is None:
-            loaded = build(order, temporary, spill, fetch(order, spill / "objects", on_progress))
-        file_bytes = temporary.stat().st_size
-        check_size(order, file_bytes)
-        manifest = ShardManifest(
-            format_version=SHARD_FORMAT,
-            shard_id=shard_id,
-            rows=loaded.rows,
-            file_bytes=file_bytes,
-            file_sha256=file_sha256(temporary),
-            row_checksum=loaded.row_checksum,
-            columns=order.task.columns,
-            stats=loaded.stats,
-            fields=loaded.fields,
-            periods=loaded.periods,
-            distinct_values=loaded.distinct_values,
-            dependencies=loaded.dependencies,
-            contradictions=loaded.contradictions,
-            load_ms=round((time.monotonic() - started) * 1000),
-            peak_memory_bytes=_peak_memory_bytes(),
-        )
-        return shards.publish(temporary, manifest)
+        builder = cache(partial(_source_builder, order, missing, spill, on_progress))
+        for task in missing:
+            started, own = time.monotonic(), replace(order, task=task)
+            loaded = build_from_shards(own, temporary, spill) or builder()(own, temporary)
+            check_size(own, temporary.stat().st_size)
+            stored = shards.publish(temporary, _manifest(task, loaded, temporary, started))
+            order = replace(order, max_file_bytes=order.max_file_bytes - stored.file_bytes)
+        return shards.manifest(shard_id)
     finally:
         unlink_database(temporary)
         shutil.rmtree(spill, ignore_errors=True)
+
+
+def _is_stored(shards: ShardDir, task: LoadTask) -> bool:
+    """Return whether the task's shard has a valid file. A damaged file is removed."""
+    if not shards.manifest_file(task.shard_id).exists():
+        return False
+    try:
+        shards.verify(task.shard_id)
+    except ShardDamaged:
+        shards.remove(task.shard_id)
+        return False
+    return True
+
+
+def _source_builder(
+    order: LoadOrder, tasks: Sequence[LoadTask], spill: Path, on_progress: ProgressCallback | None
+) -> Callable[[LoadOrder, Path], Loaded]:
+    """Fetch the source files, and return a function that builds the file of one of `tasks`."""
+    path_of = fetch(order, spill / "objects", on_progress)
+    if order.task.distribution is None:
+        return partial(build, spill=spill, path_of=path_of)
+    # Importing Arrow takes longer than a small load without a key.
+    from accel_dask.worker_plugin.loader.buckets import bucket_builder
+
+    return bucket_builder(order, tasks, spill, path_of)
+
+
+def _manifest(task: LoadTask, loaded: Loaded, file: Path, started: float) -> ShardManifest:
+    return ShardManifest(
+        format_version=SHARD_FORMAT,
+        shard_id=task.shard_id,
+        rows=loaded.rows,
+        file_bytes=file.stat().st_size,
+        file_sha256=file_sha256(file),
+        row_checksum=loaded.row_checksum,
+        columns=task.columns,
+        stats=loaded.stats,
+        fields=loaded.fields,
+        periods=loaded.periods,
+        distinct_values=loaded.distinct_values,
+        dependencies=loaded.dependencies,
+        contradictions=loaded.contradictions,
+        load_ms=round((time.monotonic() - started) * 1000),
+        peak_memory_bytes=_peak_memory_bytes(),
+    )
 
 
 def _peak_memory_bytes() -> int:
