@@ -15,7 +15,7 @@ AccelError
 ├─ QueryError               UnknownTable · UnsupportedQuery · ReadOnly
 │  ├─ InvalidQuery          InvalidRequest
 │  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
-│                           DeadlineExceeded · TextLimit
+│                           DeadlineExceeded · GatherLimit · TextLimit
 ├─ RoutingError             NotResident · StaleEpoch · EpochRetired ·
 │  │                        ExecutorUnavailable · GatewayShuttingDown
 │  └─ ColdReadFailed        ColdStoreUnavailable
@@ -502,7 +502,7 @@ class CpuLimit(LimitExceeded):
 
 
 class ScanLimit(LimitExceeded):
-    """The query would scan too much data, or transfer too much data between executors."""
+    """The query would scan too much data."""
 
     advice = (
         "Filter on the dataset's sort column. An operator can raise the limit named in the message."
@@ -512,6 +512,25 @@ class ScanLimit(LimitExceeded):
 
     This is set only if the query was rejected for reading too many shards that are not in memory.
     """
+
+
+class GatherLimit(LimitExceeded):
+    """The query would transfer too much data between the executors of a spread dataset."""
+
+    advice = (
+        "Filter the rows. An operator can distribute the datasets by the key that the query joins, "
+        "groups or counts (`distribute_by`), declare a fallback engine, or raise `max_gather_rows` "
+        "and `max_gather_bytes`."
+    )
+
+    @classmethod
+    def of(cls, tenant: str, unit: str, limit: int, size: int, reason: str = "") -> Self:
+        """Return the error for a transfer of at least `size`, in the `unit` `rows` or `bytes`."""
+        return cls(
+            f"The query must gather at least {size:,} {unit} from several executors onto one"
+            f"{reason and f', because {reason}'}. The limit of tenant {tenant} is {limit:,} "
+            f"(max_gather_{unit})."
+        )
 
 
 class MemoryLimit(LimitExceeded):

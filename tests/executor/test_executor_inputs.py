@@ -19,6 +19,7 @@ from accel_dask.errors import (
     AccelError,
     DeadlineExceeded,
     ExecutorUnavailable,
+    GatherLimit,
     InvalidQuery,
     InvariantViolated,
     MemoryLimit,
@@ -308,13 +309,13 @@ def test_waiting_for_parts_uses_no_part_thread(world: World) -> None:
 
 def test_input_row_limit_is_enforced(world: World) -> None:
     endless = world.peer(*[batch(*range(100))] * 1000)
-    with pytest.raises(RowLimit, match=r"acme.* 5000 rows"):
+    with pytest.raises(GatherLimit, match=r"acme.* 5,000 .*max_gather_rows"):
         world.rows(world.peer(batch(1)).source(), endless.source(), max_rows=5_000)
     assert len(world.rows(world.peer(batch(1, 2)).source(), max_rows=2)) == 2
 
 
 def test_input_byte_limit_is_enforced(world: World) -> None:
-    with pytest.raises(MemoryLimit, match=r"acme.* 50000 bytes"):
+    with pytest.raises(GatherLimit, match=r"acme.* 50,000 .*max_gather_bytes"):
         world.rows(*[world.peer(*[batch(*range(1000))] * 4).source()] * 2, max_bytes=50_000)
     assert len(world.rows(world.peer(batch(1, 2)).source(), max_bytes=16)) == 2
 
@@ -332,7 +333,7 @@ def test_the_limits_hold_for_all_inputs_of_a_query_together(
         return make_ticket(sql, inputs=tuple(inputs))
 
     assert world.table(ticket(2)).num_rows == 2
-    with pytest.raises((RowLimit, MemoryLimit)):
+    with pytest.raises(GatherLimit):
         world.table(ticket(3))
 
 

@@ -40,10 +40,10 @@ from accel_dask.errors import (
     AccelError,
     DeadlineExceeded,
     ExecutorUnavailable,
+    GatherLimit,
     InvalidQuery,
     InvariantViolated,
     MemoryLimit,
-    RowLimit,
     StaleEpoch,
     Unauthenticated,
 )
@@ -402,14 +402,14 @@ def test_query_error_on_a_peer_keeps_its_class(site: Site) -> None:
     with pytest.raises(InvalidQuery, match="INT32"):
         site.ask(COUNT, SUM_COUNT, pieces=[bad])
     many = site.source(1, "SELECT id AS n FROM {t}", max_result_rows=99)
-    with pytest.raises(RowLimit, match=" 99 rows"):
+    with pytest.raises(GatherLimit, match=r" 99 .*max_gather_rows"):
         site.ask(COUNT, SUM_COUNT, pieces=[many])
 
 
 def test_gather_limits_fail_before_the_first_row(site: Site) -> None:
-    with pytest.raises(RowLimit, match=" 60000 rows"):
+    with pytest.raises(GatherLimit, match=r" 60,000 .*max_gather_rows"):
         site.ask("SELECT id AS n FROM {t}", SUM_COUNT, max_rows=60_000)
-    with pytest.raises(MemoryLimit, match=" 500000 bytes"):
+    with pytest.raises(GatherLimit, match=r" 500,000 .*max_gather_bytes"):
         site.ask("SELECT id AS n FROM {t}", SUM_COUNT, max_bytes=500_000)
     small = site.launch(0, quota=Quota(executor_memory_bytes=32 * MIB))
     ticket = site.ticket(ROWS_OF, 'SELECT count(*) AS n FROM "input_0"', max_bytes=500 * MIB)

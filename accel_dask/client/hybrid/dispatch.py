@@ -27,6 +27,7 @@ from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_variables, war
 from accel_dask.errors import (
     ByteLimit,
     ClientError,
+    GatherLimit,
     InvalidQuery,
     ResultTooLarge,
     RowLimit,
@@ -184,7 +185,7 @@ class _UnlessOverQuota:
         pass
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> bool:
-        if not isinstance(error, ByteLimit | RowLimit | ScanLimit):
+        if not isinstance(error, ByteLimit | GatherLimit | RowLimit | ScanLimit):
             return False
         for source in self._sources:
             source.is_dataset = False

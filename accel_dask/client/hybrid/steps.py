@@ -20,13 +20,21 @@ from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.expressions import InRows, walk
 from accel_dask.client.lowering.nodes import Limit, Scan, Text, order_of, source_of
 from accel_dask.client.results.provenance import Provenance
-from accel_dask.errors import FallbackForbidden, InvalidQuery, ScanLimit, UnsupportedQuery
+from accel_dask.errors import (
+    FallbackForbidden,
+    GatherLimit,
+    InvalidQuery,
+    ScanLimit,
+    UnsupportedQuery,
+)
 
 RECOUNT_SECONDS = 0.1
 """How long a row count is reused. A loop over cells would otherwise send one query per cell."""
 
 IN_SQL: Final = ContextVar("IN_SQL", default=False)
 """Whether the client is building or running SQL. Its own calls on frames are not intercepted."""
+_NOT_COUNTED: Final = (FallbackForbidden, GatherLimit, ScanLimit)
+"""The errors with which the limits of a tenant can reject a query that counts rows."""
 
 
 @contextmanager
@@ -156,7 +164,7 @@ def can_fetch(step: Step) -> bool:
     """Like `fits`, but return False if the tenant's limits do not allow counting the rows."""
     try:
         return fits(step)
-    except (ScanLimit, FallbackForbidden):
+    except _NOT_COUNTED:
         return False
 
 
@@ -179,7 +187,7 @@ def is_small(steps: Sequence[Step]) -> bool:
         try:
             if not fits(source):
                 return False
-        except (ScanLimit, FallbackForbidden):  # Queries on parts of the dataset can still run.
+        except _NOT_COUNTED:  # Queries on parts of the dataset can still run.
             source.is_dataset = False
             return False
     return not any(_is_large_join(join) for step in steps for join in step.joins)

@@ -20,6 +20,7 @@ from accel_dask.errors import (
     ByteLimit,
     CpuLimit,
     DeadlineExceeded,
+    GatherLimit,
     QueryCancelled,
     RowLimit,
 )
@@ -446,6 +447,10 @@ class RunningQuery:
     def _count(self, rows: int, size: int) -> None:
         self._rows += rows
         self._bytes += size
+        if self._ticket.is_part and self._rows > self._max_rows:
+            raise GatherLimit.of(self._ticket.tenant, "rows", self._max_rows, self._rows)
+        if self._ticket.is_part and self._bytes > self._max_bytes:
+            raise GatherLimit.of(self._ticket.tenant, "bytes", self._max_bytes, self._bytes)
         if self._rows > self._max_rows:
             raise RowLimit(
                 f"The result exceeds the limit of {self._max_rows} rows for this query "

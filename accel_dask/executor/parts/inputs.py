@@ -34,12 +34,11 @@ from accel_dask.errors import (
     AccelError,
     ColdReadFailed,
     ExecutorUnavailable,
+    GatherLimit,
     InvariantViolated,
-    MemoryLimit,
     NotResident,
     QueryCancelled,
     ResourceExhausted,
-    RowLimit,
     StaleEpoch,
 )
 from accel_dask.executor.mailbox import Mailbox
@@ -439,17 +438,9 @@ class Fetch:
     def _check_limits(self, source: Input, rows: int, size: int) -> None:
         tenant = self._ticket.tenant
         if rows > source.max_rows:
-            raise RowLimit(
-                f"The query exceeds tenant {tenant}'s limit of {source.max_rows} rows gathered "
-                "from other executors. The limit applies to intermediate rows, even if the final "
-                "result is small. Add a filter or an aggregation to reduce the number of rows."
-            )
+            raise GatherLimit.of(tenant, "rows", source.max_rows, rows)
         if size > source.max_bytes:
-            raise MemoryLimit(
-                f"The query exceeds tenant {tenant}'s limit of {source.max_bytes} bytes gathered "
-                "from other executors. The limit applies to intermediate rows, even if the final "
-                "result is small. Select fewer columns, or add a filter or an aggregation."
-            )
+            raise GatherLimit.of(tenant, "bytes", source.max_bytes, size)
 
     # Methods that run on helper threads
 

@@ -7,13 +7,13 @@ threads.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import own_nodes
+from accel_dask.model.names import quoted_text
+from accel_dask.sql.bind.nodes import own_nodes, unparenthesized
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
     calls_in,
@@ -23,13 +23,9 @@ from accel_dask.sql.calls import (
     without_filter,
 )
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
-from accel_dask.sql.tree import called
-from accel_dask.sql.types import UNKNOWN, Kind, Type
-
-_LISTED: Final = frozenset(
-    [Kind.INTEGER, Kind.DECIMAL, Kind.TEXT, Kind.BOOLEAN, Kind.DATE, Kind.TIMESTAMP]
-)
-"""The kinds of type whose values are equal only if they are identical."""
+from accel_dask.sql.functions.records import Function
+from accel_dask.sql.tree import called, parameter_of
+from accel_dask.sql.types import TIMESTAMP, UNKNOWN, Kind, Type
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +39,9 @@ class Aggregate:
     final: str
     """The merge expression, in which `{0}` and `{1}` stand for the partial results."""
     state: str = ""
-    """The SQL template that turns a value from an executor back into an aggregate state.
-
-    `{}` stands for the value. The template is empty if the value needs no conversion.
-    """
+    """The arguments with which `to_aggregate_state` restores a value from an executor, or ''."""
+    needs_whole_groups: bool = False
+    """Whether additional grouping keys would make the partial results wrong or too large."""
 
 
 def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggregate | None:
@@ -56,11 +51,9 @@ def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggrega
         return None
     nodes, suffix = _filtered(call)
     kind = type_of(arguments[0]) if arguments else UNKNOWN
-    if row.state is not None and (state := row.state(kind)):
-        signature = ", ".join([f"'{state}'"] * row.arity)
-        restored = f"to_aggregate_state({{}}, '{called(nodes['call'])}', [{signature}])"
-        part = f"{{call}}{suffix} EXPORT_STATE"
-        return Aggregate((part,), nodes, "finalize(combine_aggr({0}))", restored)
+    if signature := _signature(row, kind, arguments):
+        part, state = f"{{call}}{suffix} EXPORT_STATE", f"'{called(nodes['call'])}', {signature}"
+        return Aggregate((part,), nodes, "finalize(combine_aggr({0}))", state, row.is_sketch)
     if row.partial is None or not row.partial.accepts(kind):
         return None
     nodes |= zip("xy", arguments, strict=False)
@@ -68,34 +61,36 @@ def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggrega
     return Aggregate(parts, nodes, row.partial.formula.format("{0}", "{1}", filter=""))
 
 
-def distinct_counts(
-    calls: Sequence[exp.Expr],
-    type_of: Callable[[exp.Expr], Type],
-    has_values_apart: Callable[[exp.Expr], bool],
-) -> dict[int, Aggregate]:
-    """Split the calls of `count(DISTINCT x)` among `calls`, if some of them can be added up.
+def _signature(row: Function, kind: Type, arguments: list[exp.Expr]) -> str:
+    """Return the argument types and constants of a call's state, or '' if it has no state."""
+    if row.state is None or not (state := row.state(kind)):
+        return ""
+    if not row.constant:
+        return f"[{', '.join([quoted_text(state.name)] * row.arity)}]"
+    last = unparenthesized(arguments[-1])
+    is_list = isinstance(last, exp.Array)
+    numbers = last.expressions if is_list else [last]
+    if not numbers or not all(map(_is_fixed_number, numbers)):
+        return ""
+    state = TIMESTAMP if is_list and state.kind is Kind.TIMESTAMP else state
+    digits = ", ".join(one.name for one in numbers)
+    types = f"[{quoted_text(state.name)}, '{row.constant}{'[]' * is_list}']"
+    return f"{types}, [NULL, {f'[{digits}]' if is_list else digits}]"
 
-    Executors count the values that no other executor has, and send a list of the other values.
-    Return the splits by node ID, or nothing if executors must group by all the arguments instead.
-    """
-    found, has_sum = {}, False
-    for call in calls:
-        counted = without_filter(call)
-        if (argument := distinct_argument(counted)) is None:
-            continue
-        nodes, suffix = _filtered(call)
-        if called(counted) != "count":
-            return {}
-        if has_values_apart(argument):
-            has_sum, final = True, TOTAL_COUNT.formula.format("{0}", filter="")
-            found[id(call)] = Aggregate((f"{{call}}{suffix}",), nodes, final)
-        elif type_of(argument).kind in _LISTED:
-            final = "CAST(coalesce(list_unique(flatten(list({0}))), 0) AS BIGINT)"
-            part = f"list(DISTINCT {{x}}){suffix}"
-            found[id(call)] = Aggregate((part,), nodes | {"x": argument}, final)
-        else:
-            return {}
-    return found if has_sum else {}
+
+def _is_fixed_number(node: exp.Expr) -> bool:
+    return isinstance(node, exp.Literal) and not node.is_string and parameter_of(node) is None
+
+
+def added_count(call: exp.Expr, has_values_apart: Callable[[exp.Expr], bool]) -> Aggregate | None:
+    """Split `count(DISTINCT x)` into a sum of counts, if no value of `x` is on two executors."""
+    counted = without_filter(call)
+    argument = distinct_argument(counted)
+    if argument is None or called(counted) != "count" or not has_values_apart(argument):
+        return None
+    nodes, suffix = _filtered(call)
+    final = TOTAL_COUNT.formula.format("{0}", filter="")
+    return Aggregate((f"{{call}}{suffix}",), nodes, final, needs_whole_groups=True)
 
 
 def _filtered(call: exp.Expr) -> tuple[dict[str, exp.Expr], str]:

@@ -67,7 +67,6 @@ _SOURCE_CLAUSES: Final = _BLOCK_CLAUSES | {"windows"}
 _NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
     exp.Explode,
-    exp.WithinGroup,
     exp.RespectNulls,
 )
 

@@ -77,8 +77,8 @@ class Merge:
         """Maps the name of each column of the partial query to its expression."""
         self._states: dict[str, str] = {}
         """Maps a column that holds an aggregate's state to the SQL that restores the state."""
-        self._key_count = len(block.keys)
-        """The keys of the partial query also include the arguments of DISTINCT aggregates."""
+        self._branches: list[list[str]] = []
+        """For `BlockKind.GROUPS`, see `TwoPhaseAggregation.branches`."""
         self._order: list[tuple[str, str]] = []
         """The sort keys of a query without aggregates, as (in the partial, in the merge query)."""
         self._edits: list[Edit] = []
@@ -117,6 +117,8 @@ class Merge:
         if block.kind is BlockKind.COMPLETE:
             body = text.cut(*_select_span(select, text, without=("order", "limit", "offset")))
             yield f"SELECT * FROM ({body}) AS accel_t({', '.join(self._columns)})"  # noqa: S608 - the user's text
+        elif block.kind is BlockKind.GROUPS:
+            yield " UNION ALL ".join(map(self._branch, self._branches))
         else:
             yield "SELECT DISTINCT" if self._is_distinct else "SELECT"
             yield ", ".join(f"{sql} AS {name}" for name, sql in self._columns.items())
@@ -127,12 +129,23 @@ class Merge:
                 yield f"WHERE {given}{first.condition(text, placeholders)}"
             elif (where := select.args.get("where")) is not None:
                 yield self._part_sql(where)
-        if self._key_count:
-            yield f"GROUP BY {', '.join(str(n + 1) for n in range(self._key_count))}"
         if self.part_limit is not None:
             if self._order:
                 yield f"ORDER BY {', '.join(key for key, _ in self._order)}"
             yield f"LIMIT {self.part_limit}"
+
+    def _branch(self, own: Sequence[str]) -> str:
+        """Return the query that computes the grouping keys and the columns `own`."""
+        select, text, names = self.block.select, self._part_text, [*self._columns]
+        computed = {*names[: len(self.block.keys)], *own}
+        items = (f"{self._columns[n] if n in computed else 'NULL'} AS {n}" for n in names)
+        keys = [str(at) for at, n in enumerate(names, 1) if n in computed and n.startswith(KEY)]
+        clauses = [
+            f"SELECT {', '.join(items)}",
+            text.cut(*from_span(select, text)),
+            *map(self._part_sql, clauses_of(select, "where")),
+        ]
+        return " ".join(clauses) + f" GROUP BY {', '.join(keys)}" * bool(keys)
 
     def edits(self, rows: str) -> list[Edit]:
         """Return the edits that turn the SELECT into the merge query.
@@ -268,7 +281,7 @@ class Merge:
             has_values_apart=block.has_values_apart,
         )
         self._columns = phases.keys | phases.partials
-        self._key_count, self._states, self._edits = len(phases.keys), phases.states, phases.edits
+        self._branches, self._states, self._edits = phases.branches, phases.states, phases.edits
         return [item_name(item, block.scope, self._text) for item in block.select.expressions]
 
 

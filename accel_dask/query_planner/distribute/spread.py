@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from accel_dask.errors import ScanLimit
+from accel_dask.errors import GatherLimit
 from accel_dask.model.counted import counted
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded
@@ -83,7 +83,7 @@ class SpreadQuery:
         The first run with each `Layout` compiles the statement, inside `compile_lock`.
 
         Raises:
-            ScanLimit: If the statistics show that the query would gather more data than allowed.
+            GatherLimit: If the statistics show that the query would gather more data than allowed.
             UnsupportedQuery: If the result depends on the order of the rows.
         """
         scans, quota = run.scans, context.quota
@@ -285,13 +285,9 @@ def _check_gather_limits(
         key = (scan.route.dataset_id, *assignments[table].remote)
         gathered[key] = max(gathered.get(key, (0, 0)), (rows, rows * exchange.row_bytes))
         rows, size = map(sum, zip(*gathered.values(), strict=True))
-        if rows > limits.max_gather_rows or size > limits.max_gather_bytes:
-            reason = exchange.reason or "the table cannot be aggregated on its executors"
-            raise ScanLimit(
-                f"The query must gather {rows:,} rows (at least {size:,} bytes) from several "
-                f"executors onto one, which exceeds a limit. The limits of tenant {context.tenant} "
-                f"are {limits.max_gather_rows:,} rows (max_gather_rows) and "
-                f"{limits.max_gather_bytes:,} bytes (max_gather_bytes). The rows of "
-                f"{scan.reference.table} are gathered because {reason}. Filter that table, or "
-                "aggregate it in a subquery."
-            )
+        reason = f"it needs every row of {scan.reference.table}"
+        reason += exchange.reason and f" ({exchange.reason})"
+        if rows > limits.max_gather_rows:
+            raise GatherLimit.of(context.tenant, "rows", limits.max_gather_rows, rows, reason)
+        if size > limits.max_gather_bytes:
+            raise GatherLimit.of(context.tenant, "bytes", limits.max_gather_bytes, size, reason)

@@ -1,4 +1,8 @@
-"""Splits an aggregating SELECT into partial aggregates and the expressions that merge them."""
+"""Splits an aggregating SELECT into partial aggregates and the expressions that merge them.
+
+A DISTINCT aggregate or a percentile has no small partial result. The partial query instead groups
+by the aggregate's argument too, and so returns each value once, with its count if that is needed.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.aggregates import Aggregate, aggregate_of, distinct_counts
+from accel_dask.query_planner.distribute.aggregates import Aggregate, added_count, aggregate_of
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     group_elements,
@@ -18,18 +22,26 @@ from accel_dask.query_planner.distribute.clauses import (
     span_of,
     value_parts,
 )
+from accel_dask.query_planner.percentiles import Percentile, percentile_of
 from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import below, calls_in, distinct_argument, function_of, is_aggregate
+from accel_dask.sql.calls import (
+    below,
+    calls_and_columns,
+    calls_in,
+    distinct_argument,
+    function_of,
+    is_aggregate,
+    without_filter,
+)
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 
 KEY: Final = "accel_k"
 PARTIAL: Final = "accel_p"
-_MAX_DISTINCT: Final = 2
 
 
 class TwoPhaseAggregation:
@@ -61,22 +73,27 @@ class TwoPhaseAggregation:
         self._name_of, select = name_of, scope.select
         self._has_sets = has_sets(select.args.get("group"))
         self.keys: Final[dict[str, str]] = {}
-        """The SQL of each key by its name: `grouping`, then the arguments of DISTINCT calls."""
+        """The SQL of each key by its name: `grouping`, then the aggregates' arguments."""
         self.key_nodes: Final[list[exp.Expr]] = []
         self.partials: Final[dict[str, str]] = {}
         """The SQL of each partial aggregate by its name."""
         self.states: Final[dict[str, str]] = {}
         """Maps a column that holds an aggregate's state to the SQL that restores the state."""
+        self.branches: Final[list[list[str]]] = [[]]
+        """The columns that each branch of a UNION ALL computes, besides the keys of `grouping`.
+
+        A branch has at most one more key, which is its first column. One query with all keys
+        would return every combination of their values.
+        """
+        self.needs_branches = False
+        """Whether the merge would be wrong or slow if one query computed all columns."""
         self.edits: Final[list[Edit]] = []
         self.reads_aliases = False
         """Whether an expression after the select list refers to an alias."""
         for key in grouping:
             self._add_key(key)
         calls = [call for part in value_parts(select) for call in calls_in(part)]
-        # Distinct counts can be added only if the partial query has exactly the user's groups.
-        counts = {} if self._has_sets else distinct_counts(calls, names.type_of, has_values_apart)
-        for number, call in enumerate(calls):
-            self._add_call(call, f"{PARTIAL}{number}", counts.get(id(call)))
+        self._add_calls(calls, has_values_apart)
         if any(
             part.find(exp.Query) for part in (*select.expressions, *clauses_of(select, "group"))
         ):
@@ -100,30 +117,39 @@ class TwoPhaseAggregation:
         start, end = span_of(node, self._text)
         self.edits.append(Edit(start=start, end=end, replacement=sql))
 
-    def _add_key(self, node: exp.Expr) -> None:
-        sql = self._sql(node)
-        self.keys[self._name_of(f"{KEY}{len(self.keys)}", sql)] = sql
+    def _add_key(self, node: exp.Expr, sql: str = "") -> str:
+        sql = sql or self._sql(node)
+        self.keys[name := self._name_of(f"{KEY}{len(self.keys)}", sql)] = sql
         self.key_nodes.append(node)
+        return name
 
-    def _add_call(self, call: exp.Expr, name: str, phases: Aggregate | None) -> None:
-        """Add the partial results of an aggregate as columns that start with `name`.
+    def _add_calls(
+        self, calls: Sequence[exp.Expr], has_values_apart: Callable[[exp.Expr], bool]
+    ) -> None:
+        by_value: list[tuple[exp.Expr, list[exp.Expr]]] = []
+        needs_whole_groups = False
+        for number, call in enumerate(calls):
+            if call.find(exp.Query):
+                raise NotMergeable("an aggregate contains a subquery")
+            # Distinct counts can be added only if the partial query has exactly the user's groups.
+            phases = None if self._has_sets else added_count(call, has_values_apart)
+            if phases := phases or aggregate_of(call, self._names.type_of):
+                self._add_partials(call, f"{PARTIAL}{number}", phases)
+                needs_whole_groups |= phases.needs_whole_groups
+                continue
+            value = self._value_of(call)
+            same = (own for one, own in by_value if same_expression(one, value, self._scope))
+            if (users := next(same, None)) is None:
+                by_value.append((value, users := []))
+            users.append(call)
+        self.branches[0] += self.partials
+        for value, users in by_value:
+            self.branches.append(self._add_values(value, users, f"{PARTIAL}{len(calls)}"))
+        if by_value and not needs_whole_groups:  # This saves a scan.
+            self.branches[:2] = [self.branches[1] + self.branches[0]]
 
-        `phases` replaces the decomposition from the function table.
-        """
-        if call.find(exp.Query):
-            raise NotMergeable("an aggregate contains a subquery")
-        if phases is None and (argument := distinct_argument(call)) is not None:
-            # The first phase groups by the argument, and the second one aggregates its values.
-            first = len(self._grouping)
-            if not self._key_column(argument, slice(first, None)):
-                self._add_key(argument)
-            if len(self.keys) - first > _MAX_DISTINCT:
-                raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
-            self._replace_node(argument, self._key_column(argument, slice(first, None)))
-            return
-        phases = phases or aggregate_of(call, self._names.type_of)
-        if phases is None:
-            raise NotMergeable(f"{called(function_of(call))} needs all rows at once")
+    def _add_partials(self, call: exp.Expr, name: str, phases: Aggregate) -> None:
+        """Add the partial results of an aggregate as columns that start with `name`."""
         pieces, columns = {key: self._sql(node) for key, node in phases.nodes.items()}, []
         for number, template in enumerate(phases.parts):
             sql = template.format(**pieces)
@@ -131,15 +157,62 @@ class TwoPhaseAggregation:
             columns.append(column)
             self.partials[column] = sql
             if phases.state:
-                self.states[column] = f"{phases.state.format(column)} AS {column}"
+                self.states[column] = f"to_aggregate_state({column}, {phases.state}) AS {column}"
         self._replace_node(call, phases.final.format(*columns))
 
-    def _key_column(self, node: exp.Expr, among: slice | None = None) -> str:
-        """Return the column of the partial results that has the key `node`, or '' if none has.
+    def _value_of(self, call: exp.Expr) -> exp.Expr:
+        """Return the argument from whose values and their counts `call` can be computed."""
+        if (argument := distinct_argument(without_filter(call))) is not None:
+            return argument
+        name, percentile = called(function_of(call)), percentile_of(call)
+        inner = calls_and_columns(percentile.row) if percentile and percentile.row else []
+        if percentile is None or not all(aggregate_of(one, self._names.type_of) for one in inner):
+            raise NotMergeable(f"{name} needs all rows at once")
+        if not percentile.accepts(kind := self._names.type_of(percentile.value)):
+            what = f"the type {kind.abbreviated}" if kind.name else "an unknown type"
+            raise NotMergeable(f"{name} of {what} needs all rows at once")
+        return percentile.value
 
-        `among` selects some of the `keys`. By default, these are the keys of the user's query.
+    def _add_values(self, value: exp.Expr, calls: Sequence[exp.Expr], prefix: str) -> list[str]:
+        """Compute `calls` from the values of their argument, and return the columns of its branch.
+
+        The names of the counts start with `prefix`.
         """
-        keys = [*zip(self.keys, self.key_nodes, strict=True)][among or slice(len(self._grouping))]
+        filters = [call.expression.this if isinstance(call, exp.Filter) else None for call in calls]
+        conditions = dict.fromkeys("" if one is None else self._sql(one) for one in filters)
+        sql = self._sql(value)
+        if all(conditions):
+            self.needs_branches = True
+            sql = f"CASE WHEN ({') OR ('.join(conditions)}) THEN {sql} END"
+        key, counts = self._add_key(value, sql), dict[str, str]()
+
+        def count_of(condition: exp.Expr | None) -> str:
+            sql = "count(*)" + (f" FILTER (WHERE {self._sql(condition)})" if condition else "")
+            name = counts.setdefault(sql, f"{prefix}_{len(self.partials)}")
+            self.partials[name], self.needs_branches = sql, True
+            return name
+
+        for call, condition in zip(calls, filters, strict=True):
+            if (argument := distinct_argument(without_filter(call))) is not None:
+                self._replace_node(argument, key)
+                if condition is not None:
+                    has_others = len(conditions) > 1
+                    self._replace_node(
+                        condition, f"{count_of(condition)} > 0" if has_others else "true"
+                    )
+            elif percentile := percentile_of(call):
+                self._add_percentile(percentile, key, count_of(condition))
+        return [key, *counts.values()]
+
+    def _add_percentile(self, percentile: Percentile, key: str, count: str) -> None:
+        kind, row = self._names.type_of(percentile.value), percentile.row
+        position = self._text.cut(*span_of(row, self._text), self.edits) if row else ""
+        sql = percentile.merged_sql(key, kind, count, position)
+        self._replace_node(percentile.whole, f"({sql})")
+
+    def _key_column(self, node: exp.Expr) -> str:
+        """Return the column of the partial results that has the grouping key `node`, or ''."""
+        keys = zip(self.keys, self._grouping, strict=False)
         return next((name for name, key in keys if same_expression(node, key, self._scope)), "")
 
     def _replace_keys(self, root: exp.Expr, clause: str) -> None:

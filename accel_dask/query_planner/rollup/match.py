@@ -27,10 +27,10 @@ from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExp
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
+from accel_dask.query_planner.percentiles import Percentile, percentile_of, row_cost
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
-from accel_dask.query_planner.rollup.percentiles import Percentile, percentile_of, row_cost
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.nodes import clauses_of, may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan

@@ -53,6 +53,7 @@ log = logging.getLogger(__name__)
 
 _MAX_COUNT: Final = 2**63 - 1
 """DuckDB rejects a larger LIMIT or OFFSET."""
+_MAX_DISTINCT: Final = 2
 
 
 class KeyColumn(NamedTuple):
@@ -252,6 +253,8 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
         return placeholders.add(lambda later: _name(template.fill(later), is_argument))
 
     phases = TwoPhaseAggregation(scope, grouping, physical, names, name_of)
+    if phases.needs_branches or len(phases.keys) - len(grouping) > _MAX_DISTINCT:
+        raise NotMergeable("the query has a percentile, or DISTINCT aggregates that need own scans")
     if phases.reads_aliases:
         raise NotMergeable("HAVING or ORDER BY has an expression of an alias")
 
@@ -286,6 +289,8 @@ def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
     parsed = names.parsed
     if opaque_part(select) or not names.bindings.is_complete:
         raise NotMergeable("the query has a collation, or columns that cannot be listed")
+    if not parsed.calls.keys().isdisjoint(["approx_quantile", "approx_top_k"]):
+        raise NotMergeable("the result of an aggregate depends on how the rows are divided")
     if parsed.series or any(not start <= mark.start < end for mark in parsed.marks):
         raise NotMergeable("the query has a series, or a parameter outside FROM and WHERE")
     for part in value_parts(select):

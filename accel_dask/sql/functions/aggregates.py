@@ -8,12 +8,27 @@ from typing import Final
 
 from accel_dask.sql.functions import results
 from accel_dask.sql.functions.records import Decomposition, Group, Volatility, rows
-from accel_dask.sql.types import BIGINT, BOOLEAN, DOUBLE, HUGEINT, UNKNOWN, VARCHAR, Kind, Type
+from accel_dask.sql.types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    FLOAT,
+    HUGEINT,
+    TIMESTAMPTZ,
+    UNKNOWN,
+    VARCHAR,
+    Kind,
+    Type,
+)
 
 _aggregates = partial(rows, Group.AGGREGATES)
 _windows = partial(rows, Group.WINDOWS)
 _unordered = partial(_aggregates, ignores_order=True, takes_distinct=True)
 _idempotent = partial(_unordered, ignores_duplicates=True)
+_sketches = partial(_aggregates, is_sketch=True)
+_AVERAGED: Final = frozenset(
+    ["SMALLINT", "INTEGER", "BIGINT", "TIME", "TIMESTAMP", "TIMESTAMP_NS", TIMESTAMPTZ.name]
+)
 
 
 def _again(name: str) -> Decomposition:
@@ -64,12 +79,28 @@ def _averaged_as(kind: Type) -> Type:
     if kind.kind is Kind.FLOAT:
         return DOUBLE
     is_decimal = kind.kind is Kind.DECIMAL and kind.name
-    return kind if is_decimal or kind.name in {"SMALLINT", "INTEGER", "BIGINT"} else UNKNOWN
+    return kind if is_decimal or kind.name in _AVERAGED else UNKNOWN
 
 
-def _hashed_as(kind: Type) -> Type:
-    is_signed = kind.kind is Kind.INTEGER and kind.name and not kind.is_unsigned
-    return kind if is_signed or kind.name in {"DATE", "TIMESTAMP", "VARCHAR"} else UNKNOWN
+def _hashed_as(_: Type) -> Type:
+    """Return any type, because the state of a HyperLogLog sketch has only hashes."""
+    return BIGINT
+
+
+def _digested_as(kind: Type) -> Type:
+    """Return the type to which `approx_quantile` converts its argument."""
+    if kind.kind is Kind.FLOAT:
+        return DOUBLE
+    if kind.name in {"TINYINT", "UTINYINT", "USMALLINT", "UINTEGER", "UBIGINT"}:
+        return HUGEINT if kind.name == "UBIGINT" else BIGINT
+    return kind if kind.name in {"DATE", "HUGEINT"} else _averaged_as(kind)
+
+
+def _counted_as(kind: Type) -> Type:
+    """Return `kind` if Arrow can transfer its values inside a state without loss."""
+    is_simple = kind.kind in {Kind.BOOLEAN, Kind.ENUM, Kind.TEXT} or kind.name == "UUID"
+    is_number = kind.is_number and kind.name not in {"HUGEINT", "UHUGEINT"}
+    return kind if kind.name and (is_simple or is_number or kind.is_time) else UNKNOWN
 
 
 TOTAL_COUNT: Final = Decomposition("coalesce(CAST(sum({0}){filter} AS BIGINT), 0)")
@@ -107,7 +138,7 @@ AGGREGATE_ROWS: Final = (
         partial=_at_extreme("max")),
     *_aggregates("arg_min/argmin/min_by", results.one_or_list(2), arity=2,
         partial=_at_extreme("min")),
-    *_aggregates("approx_count_distinct", BIGINT, state=_hashed_as,
+    *_sketches("approx_count_distinct", BIGINT, state=_hashed_as,
         rollup=_again("approx_count_distinct"), ignores_duplicates=True),
     *_variances("var_samp/variance", DOUBLE, rollup=_variance("", is_sample=True)),
     *_variances("var_pop", DOUBLE, rollup=_variance("", is_sample=False)),
@@ -124,12 +155,14 @@ AGGREGATE_ROWS: Final = (
         rollup=_GEOMEAN),
     *_aggregates("weighted_avg/wavg", is_macro=True),
     *_aggregates("arg_max_null arg_min_null first/arbitrary last mode", results.first),
-    *_aggregates("approx_top_k list/array_agg", results.listed),
+    *_sketches("approx_top_k", results.listed, arity=2, state=_counted_as, constant=BIGINT),
+    *_sketches("approx_quantile", arity=2, state=_digested_as, constant=FLOAT),
+    *_aggregates("list/array_agg", results.listed),
     *_aggregates("percentile_cont quantile_cont", results.interpolated, ignores_order=True),
     *_aggregates("percentile_disc quantile_disc/quantile", results.quantile, ignores_order=True),
     *_aggregates("string_agg/group_concat/listagg", VARCHAR),
     *_aggregates("entropy", DOUBLE),
-    *_aggregates("approx_quantile histogram mad sum_no_overflow"),
+    *_aggregates("histogram mad sum_no_overflow"),
     *_aggregates("reservoir_quantile", volatility=Volatility.VOLATILE),
     *_aggregates("grouping/grouping_id", BIGINT, ignores_order=True),
 

@@ -108,6 +108,10 @@ class Function:
 
     If the result is known, executors send the aggregate's internal state instead of `partial`.
     """
+    is_sketch: bool = False
+    """Whether the state is a summary of bounded size, but much larger than one value."""
+    constant: Type = UNKNOWN
+    """If the last argument must be a constant or a list of them, the type that `state` needs."""
     partial: Decomposition | None = None
     """The partial results that executors compute, and the formula that merges them."""
     rollup: Decomposition | None = None

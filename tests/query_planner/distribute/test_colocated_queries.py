@@ -107,7 +107,6 @@ def test_statement_on_the_key_transfers_no_table_rows(world: SpreadWorld, sql: s
         "count(DISTINCT k) FILTER (WHERE v > 3)",
         "count(DISTINCT CASE WHEN v > 3 THEN k END)",
         "count(DISTINCT (k, j))",
-        "count(DISTINCT k), count(DISTINCT j)",
     ],
 )
 def test_distinct_count_of_the_key_is_one_row_for_each_executor(
@@ -115,6 +114,13 @@ def test_distinct_count_of_the_key_is_one_row_for_each_executor(
 ) -> None:
     (source,) = checked_plan(world, f"SELECT {measure} AS n FROM visits").fragments[0].inputs
     assert {len(world.sharded.sql(part.sql).fetchall()) for part in source.parts} == {1}
+
+
+def test_other_distinct_count_does_not_send_the_values_of_the_key(world: SpreadWorld) -> None:
+    sql = "SELECT count(DISTINCT k) AS n, count(DISTINCT j) AS m FROM visits"
+    (source,) = checked_plan(world, sql).fragments[0].inputs
+    others = len(world.plain.sql("SELECT DISTINCT j FROM visits").fetchall())
+    assert all(len(world.sharded.sql(one.sql).fetchall()) <= 1 + others for one in source.parts)
 
 
 @pytest.mark.parametrize("change", [{"buckets": 8}, {"family": "date"}, {"function": "other"}])

@@ -527,7 +527,7 @@ partial results|select carrier, flag, sum(x), grouping(carrier) from flights gro
 partial results|select name, sum(sum(price)) over (order by name) as t from flights group by name
 partial results|select name, count(*) as n from flights group by name qualify rank() over (order by count(*) desc, name) < 4
 partial results|select median(distinct carrier), count(distinct name) from flights
-rows joined and filtered|select name, median(x) as m from flights where x * 2 > 5 group by name
+rows joined and filtered|select name, mad(x) as m from flights where x * 2 > 5 group by name
 rows joined and filtered|select arg_min_null(name, gap) as n, mode(x) as m, histogram(name) as h from flights
 rows joined and filtered|select string_agg(name, ',' order by x) as names from flights
 rows joined and filtered|select row_number() over (order by "at", x) as r, x from flights where length(name) > 1

@@ -43,7 +43,7 @@ partial results|select flag, sum(gap) as gap from flights group by flag having g
 partial results|select count(distinct gap + 1) as a, count(distinct (gap) + 1) as b, count(distinct f.gap + 1) as c from flights f
 partial results|select flag as age, count(*) as accel_x from flights where name <> 'random' group by age
 selected rows|select gap as g, x as x from flights order by (g), x + 1 limit 3
-rows joined and filtered|select median(gap) as m from flights f, airlines a where (f.carrier) = (a.carrier)
+rows joined and filtered|select mad(gap) as m from flights f, airlines a where (f.carrier) = (a.carrier)
 """
 
 

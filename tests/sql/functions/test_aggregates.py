@@ -22,7 +22,7 @@ SELECT CASE WHEN i > 56 THEN 4 ELSE i % 4 END AS k, i % 3 > 0 AS flag,
     CAST(n % 5 + 1 AS UTINYINT) AS tiny, n % 3 = 0 AS b, i * 13 % 61 / 4 AS other
 FROM range(60) t(i)
 """
-SPLIT = sorted(names_where(lambda row: row.state or row.partial))
+SPLIT = sorted(names_where(lambda row: (row.state and not row.constant) or row.partial))
 STORED = sorted(names_where(lambda row: row.rollup))
 
 

@@ -20,10 +20,9 @@ from spread_site import SpreadSite as Site
 from accel_dask.errors import (
     CpuLimit,
     ExecutorUnavailable,
+    GatherLimit,
     InvalidQuery,
     ReadOnly,
-    RowLimit,
-    ScanLimit,
     UnknownTable,
     UnsupportedQuery,
 )
@@ -165,13 +164,13 @@ def test_explain_returns_the_plan(site: Site) -> None:
 def test_query_over_gather_limit_is_rejected_before_running(tmp_path: Path) -> None:
     site = Site(tmp_path, Quota(executor_memory_bytes=192 * MIB, max_gather_rows=2_000))
     try:
-        kind, message = site.refusal("select median(id) from sales")
-        assert kind is ScanLimit
-        assert "because median" in message
-        assert site.ask("select median(id) m from sales where id < 500")["m"].to_pylist() == [249.5]
-        kind, message = site.refusal("select median(id) m from sales where id > 500")
-        assert kind is RowLimit
-        assert "2000 rows" in message
+        kind, message = site.refusal("select mad(id) from sales")
+        assert kind is GatherLimit
+        assert "mad needs" in message
+        assert site.ask("select mad(id) m from sales where id < 500")["m"].to_pylist() == [125.0]
+        kind, message = site.refusal("select mad(id) m from sales where id > 500")
+        assert kind is GatherLimit
+        assert "2,000 (max_gather_rows)" in message
         for where in ("", "where id > 500"):
             kind, message = site.refusal(f"select stor, max(id) from sales {where} group by 1")
             assert kind is InvalidQuery

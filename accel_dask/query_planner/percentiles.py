@@ -1,8 +1,8 @@
-"""Computes exact percentiles from the rows of a rollup, each of which is a value with a count.
+"""Computes exact percentiles from rows that each have a value and its number of occurrences.
 
-The argument of a percentile must depend only on dimensions. The SQL sorts the values and counts
-of each group into lists, and finds the value in a given row by a binary search over the counts. It
-then interpolates as DuckDB does, so that the results agree to the last bit.
+Such rows come from a rollup, or from the executors of a distributed query. The SQL sorts the values
+and counts of each group into lists, and finds the value in a given row by a binary search over the
+counts. It then interpolates as DuckDB does, so that the results agree to the last bit.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.tree import called, parameter_of
-from accel_dask.sql.types import BIGINT, DATE, DOUBLE, TIMESTAMP, TIMESTAMPTZ, Kind, Type
+from accel_dask.sql.types import BIGINT, DATE, DOUBLE, FLOAT, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 
 _SORT_COST: Final = 4
 _SEARCH_COST: Final = 2
@@ -39,6 +39,19 @@ _SEARCH: Final = (
     "THEN {i} + (1 << {k}) ELSE {i} END, CAST(0 AS BIGINT))]"
 )
 """Returns the value in a row. `i` becomes the number of values that end before the row."""
+_SORTED: Final = (
+    "list_transform([list_select({pairs}, list_grade_up(list_transform({pairs}, lambda e: e['v']), "
+    "'{order}', 'NULLS LAST'))], lambda accel_t: "
+    "list_transform([struct_pack(v := list_transform(accel_t, lambda e: e['v']), "
+    "n := list_transform(accel_t, lambda e: e['n']))], lambda accel_u: {body})[1])[1]"
+)
+"""Evaluates `body` with the sorted lists in `accel_u`. The lambdas only give names to values."""
+_EXPANDED: Final = (
+    "list_aggregate(flatten(list_transform({pairs}, lambda e: repeat([e['v']], e['n']))), "
+    "'{name}', {fractions})"
+)
+_MAX_EXPANSION: Final = 4
+"""The largest average count with which a group is expanded. It bounds the memory that is used."""
 
 
 class Percentile(NamedTuple):
@@ -61,7 +74,7 @@ class Percentile(NamedTuple):
             return bool(kind.is_number and kind.name) or kind in {DATE, TIMESTAMP, TIMESTAMPTZ}
         if kind.kind is Kind.DECIMAL:
             return bool(kind.name) and kind.precision <= _MAX_DIGITS
-        return kind == DOUBLE or (
+        return kind in {DOUBLE, FLOAT} or (
             kind.kind is Kind.INTEGER and 0 < kind.precision <= _MAX_DIGITS + 1
         )
 
@@ -75,6 +88,37 @@ class Percentile(NamedTuple):
         # The two lists can order the counts of equal values differently, which has no effect.
         template = "list(({0}) ORDER BY ({1}) {2} NULLS LAST){3}"
         values, weights = (Sql(template, one, value, order, suffix) for one in (value, count))
+        counts = count if row else Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, count)
+        total = Sql(TOTAL_COUNT.formula, counts, filter=suffix)
+        return self._searched(values, weights, total, kind, row)
+
+    def merged_sql(self, value: str, kind: Type, count: str, row: str) -> str:
+        """Return the result of `sql` for two columns, in which values might hardly repeat.
+
+        Rows whose `count` is NULL or 0 are ignored. Sorting and searching cost 20 times more for
+        each value than DuckDB's own aggregate, so a group with few repetitions is expanded instead.
+        """
+        suffix = f" FILTER (WHERE {count} > 0{'' if row else f' AND {value} IS NOT NULL'})"
+        pairs = f"list(struct_pack(v := {value}, n := {count})){suffix}"
+        total = TOTAL_COUNT.formula.format(count, filter=suffix)
+        searched = _SORTED.format(
+            pairs=pairs,
+            order="DESC" if self.is_descending else "ASC",
+            body=self._searched("accel_u['v']", "accel_u['n']", total, kind, row),
+        )
+        if row or self.is_descending:
+            return searched
+        fractions = ", ".join(self.fractions)
+        expanded = _EXPANDED.format(
+            pairs=pairs,
+            name="quantile_cont" if self.is_continuous else "quantile_disc",
+            fractions=f"[{fractions}]" if self.is_list else fractions,
+        )
+        is_short = f"{total} <= {_MAX_EXPANSION} * count(*){suffix}"
+        return f"CASE WHEN {is_short} THEN {expanded} ELSE {searched} END"
+
+    def _searched(self, values: str, weights: str, total: str, kind: Type, row: str) -> str:
+        """Return SQL for `whole`, given sorted lists of values and counts, and the counts' sum."""
 
         def value_at(row: str) -> str:
             i, k = identifier("rollup:i"), identifier("rollup:k")  # They must not hide a column.
@@ -83,11 +127,8 @@ class Percentile(NamedTuple):
             )
 
         if row:  # The list includes NULLs, and a negative position counts from its end.
-            total = Sql(TOTAL_COUNT.formula, count, filter=suffix)
             row = Sql("CASE WHEN {0} < 0 THEN {1} + {0} + 1 ELSE {0} END", row, total)
             return Sql("CASE WHEN {} > 0 THEN {} END", row, value_at(row))
-        counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, count)
-        total = Sql(TOTAL_COUNT.formula, counts, filter=suffix)
         fractions = map(compose.number, self.fractions)
         if self.is_continuous:
             results = [_interpolated(value_at, total, fraction, kind) for fraction in fractions]
@@ -107,13 +148,16 @@ def _interpolated(value_at: Callable[[str], str], total: str, fraction: str, kin
     """
     at = Sql("(({} - 1) * CAST({} AS DOUBLE))", total, fraction)
     rows = [Sql("CAST({}({}) AS BIGINT) + 1", name, at) for name in ("floor", "ceil")]
-    ends, result = ("p['lo']", "p['hi']"), kind if kind.kind is Kind.DECIMAL else DOUBLE
+    ends, result = ("p['lo']", "p['hi']"), DOUBLE if kind.kind is Kind.INTEGER else kind
     if kind.kind is Kind.DECIMAL:
         unscaled = "CAST(CAST(CAST({} AS DECIMAL(38, {})) * {} AS BIGINT) AS DOUBLE)"
         low, high = (unscaled.format(end, kind.scale, 10**kind.scale) for end in ends)
         between = f"trunc(list_inner_product([{low}, {high} - {low}], [1, p['d']]))"
         unit = f"{Decimal(1).scaleb(-kind.scale):f}"
         between = f"CAST(CAST({between} AS BIGINT) AS DECIMAL(19, 0)) * {unit}"
+    elif kind == FLOAT:
+        low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
+        between = f"list_inner_product([{low}, {high} - {low}], [1, p['d']])"
     else:
         low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
         between = f"list_inner_product([{high}, {low}], [p['d'], 1 - p['d']])"
