@@ -6,6 +6,8 @@ import os
 from dataclasses import replace
 
 import pytest
+from simulated_world import make_dataset
+from simulator.checks import whole_buckets
 from simulator.network import Faults
 from simulator.population import Shape
 from simulator.simulation import Simulation
@@ -16,6 +18,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.member import Gateway
 from accel_dask.model.moves import drain_progress
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.scheduler_plugin.moves import steps
 
 pytestmark = pytest.mark.property
@@ -101,3 +104,53 @@ def test_rebalancing_fills_new_hosts_and_then_stops() -> None:
     assert 0 < shards[-1] <= 2 * shards[0]
     simulation.clock.run(30)
     assert simulation.view is view
+
+
+KEYED = [
+    make_dataset("keyed", name, distribute_by="delay", buckets=6, replicas=replicas)
+    for name, replicas in {"orders": 1, "returns": 1, "items": 2}.items()
+]
+
+
+def with_keys(seed: int, *, is_checked: bool = False) -> Simulation:
+    shape = replace(SMALL, hosts=5, tenants=3, datasets=1, shards=2)
+    simulation = Simulation(shape, seed, is_checked=is_checked, rebalance_seconds=3)
+    simulation.network.faults = FAULTS
+    simulation.network.write(Tenant(tenant="keyed", quota=Quota()))
+    simulation.declare(*KEYED)
+    simulation.settle()
+    return simulation
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in range(1, 10))]
+)
+def test_buckets_are_whole_again_after_a_storm(seed: int) -> None:
+    simulation = with_keys(seed, is_checked=seed > 0)
+    simulation.storm(40, FAULTS, drains=True)
+    simulation.clock.run(45)
+    simulation.settle()  # It requires an executor for each whole bucket.
+    assert len(whole_buckets(simulation.gateways[0].table, "keyed")) == 6
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in range(1, 10))]
+)
+def test_buckets_stay_whole_while_they_move(seed: int) -> None:
+    simulation = with_keys(seed)
+
+    def check_buckets(*_: object) -> None:
+        for gateway in simulation.gateways:
+            assert all(whole_buckets(gateway.table, "keyed").values())
+
+    simulation.network.observers.append(check_buckets)
+    simulation.add_host("new")
+    hosts = [SMALL.host(number) for number in range(3)]
+    for host in hosts:
+        simulation.drain(host)
+    while not all(drain_progress(simulation.view, host).is_done for host in hosts):
+        assert simulation.clock.now < 300
+        simulation.publish(KEYED[seed % 3])
+        simulation.clock.run(2)
+    simulation.settle()
+    assert "new" in set().union(*whole_buckets(simulation.gateways[0].table, "keyed").values())

@@ -65,6 +65,10 @@ def _epoch_contradictions(view: ClusterView, epoch: Epoch) -> Iterable[str]:
         yield f"{epoch} FAILED but still holds memory"
     if {shard for shard, _ in placement.hosts} != {shard.shard_id for shard in epoch.shards}:
         yield f"{epoch} and its placement name different shards"
+    keyed = epoch.shards if epoch.distribution else ()
+    places = {(s.bucket, frozenset(placement.workers_of(s.shard_id))) for s in keyed}
+    if len(places) > len(dict(places)):
+        yield f"{epoch} has the shards of one bucket on different hosts"
     if epoch.cold is ColdPolicy.REFUSE and placement.cold_shards:
         yield f"{epoch} has cold shards although its cold policy is REFUSE"
 

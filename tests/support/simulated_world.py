@@ -17,6 +17,7 @@ from accel_dask.errors import AdmissionError, CommitConflict, LoadError, QuotaEx
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit, fencing_token
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest, SourceSpec, Spread
+from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
 from accel_dask.model.datasets.snapshot import Column, SnapshotId, SourceSnapshot
@@ -66,6 +67,15 @@ def shard_task(shard: str, size_bytes: int = MIB, rows: int = 10) -> LoadTask:
     return LoadTask(
         shard_id=ShardId(shard), columns=COLUMNS, files=(), rows=rows, source_bytes=size_bytes
     )
+
+
+def in_buckets(task: LoadTask, dataset: Dataset) -> LoadTask:
+    """Return `task` with one shard for each of the dataset's buckets, if it has a key."""
+    if not dataset.distribute_by:
+        return task
+    key = Distribution(column=dataset.distribute_by, buckets=dataset.buckets, family="integer")
+    size = task.source_bytes * key.buckets
+    return replace(task, distribution=key, buckets=tuple(range(key.buckets)), source_bytes=size)
 
 
 def wanted_load(shard: str, worker: str = "host-1", epoch: int = 1) -> Load:

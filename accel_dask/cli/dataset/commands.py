@@ -61,6 +61,7 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread, check_spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId
+from accel_dask.scheduler_plugin.status.buckets import check_buckets
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status_records import (
     to_json,
@@ -351,6 +352,9 @@ def dataset_show(
     print_datasets(rows)
     if rows[0].failure:
         console.print(f"The latest publish failed: {rows[0].failure.reason}", style="red")
+    for problem in check_buckets(view, dataset_id.tenant):
+        if problem.subject == str(dataset_id):
+            console.print(f"warning: {problem} -> {problem.advice}", style="yellow")
 
 
 @datasets.command(

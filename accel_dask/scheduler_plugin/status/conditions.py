@@ -53,6 +53,12 @@ class Condition(Enum):
     # Placement
     DRAIN_BLOCKED = _WARNING, "The replicas of a draining host cannot move to other hosts."
     REPLICAS_IN_ONE_ZONE = _WARNING, "All replicas of some shards of a dataset are in one zone."
+    BUCKETS_SKEWED = (
+        _WARNING,
+        "One bucket or host has far more of a dataset's rows than the others.",
+    )
+    TOO_FEW_BUCKETS = _WARNING, "A dataset has fewer buckets than the cluster has hosts."
+    BUCKETS_NOT_COLOCATED = _WARNING, "Datasets with keys of one type are not placed together."
 
     # Publishing
     NEVER_PUBLISHED = _WARNING, "A dataset was declared but never published."

@@ -37,6 +37,7 @@ from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
+from accel_dask.scheduler_plugin.status.buckets import check_buckets
 from accel_dask.scheduler_plugin.status.certificates import check_certificates
 from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.evidence import (
@@ -436,6 +437,7 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     check_certificates,
     check_drains,
     check_zones,
+    check_buckets,
 )
 """The checks that need only the cluster view. See `conditions.py` for how to add one."""
 

@@ -14,7 +14,7 @@ from accel_dask.model.guarantees import promises_of
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.moves import active_move, without_incoming
 from accel_dask.model.routing import RoutingTable
-from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.serving.executor import Attachment, ExecutorPlan
 from accel_dask.model.serving.move import ACTIVE_STATES, Move, MoveState
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.replica import Replica
@@ -70,6 +70,8 @@ def _of_placement(
             yield f"shards of {now.dataset_id} leave {worker}, which is alive"
         elif any(not _is_routed(before, table, now, leaving, worker) for table in tables):
             yield f"shards of {now.dataset_id} leave {worker} before gateways have another host"
+        elif any(_splits_bucket(table, now, leaving, worker) for table in tables):
+            yield f"a bucket of {now.dataset_id} leaves {worker} before another host has all of it"
     for worker in filter(after.workers.__contains__, now.by_host):
         offered = after.workers[worker].record.memory_bytes
         promised = promises_of(after, worker).memory_bytes
@@ -89,6 +91,34 @@ def _is_routed(
     others = (e for e in route.executors if e.worker != source and not e.is_cold)
     key = (placement.dataset, placement.epoch)
     return shards <= {a.shard_id for e in others for a in e.attachments if a[:2] == key}
+
+
+def whole_buckets(table: RoutingTable, tenant: str) -> dict[tuple[str, int], set[str]]:
+    """Map each colocation group and bucket to the hosts on which one executor has all of it."""
+    files: dict[tuple[str, int], set[Attachment]] = {}
+    for route in table.datasets.values():
+        if route.dataset_id.tenant == tenant and route.distribution:
+            for shard in route.shards:
+                bucket = files.setdefault(
+                    (route.distribution.colocation_group, shard.bucket), set()
+                )
+                bucket.add(Attachment(route.dataset_id.name, route.epoch, shard.shard_id))
+    executors = table.routes_of(tenant).executors if files else ()
+    return {
+        key: {one.worker for one in executors if needed <= one.attachments}
+        for key, needed in files.items()
+    }
+
+
+def _splits_bucket(
+    table: RoutingTable, placement: Placement, shards: set[str], source: str
+) -> bool:
+    """Return whether `source` is a gateway's only host with the whole bucket of one of `shards`."""
+    route = table.datasets.get(placement.dataset_id)
+    if route is None or route.epoch != placement.epoch or route.distribution is None:
+        return False
+    hosts, group = whole_buckets(table, placement.tenant), route.distribution.colocation_group
+    return any(hosts[group, s.bucket] == {source} for s in route.shards if s.shard_id in shards)
 
 
 def _of_ended_plans(before: ClusterView, after: ClusterView) -> Iterator[str]:
@@ -117,6 +147,10 @@ def unfinished(view: ClusterView, tables: Iterable[RoutingTable]) -> Iterator[st
             route = table.datasets.get(serving.dataset_id)
             if route is None or route.epoch != serving.epoch or route.missing_because:
                 yield f"{serving.dataset_id} is not routed to: {route and route.missing_because}"
+    for table in tables:
+        for tenant in {key.tenant for key, route in table.datasets.items() if route.distribution}:
+            split = [key for key, hosts in whole_buckets(table, tenant).items() if not hosts]
+            yield from (f"no executor of {tenant} has all of bucket {key}" for key in split)
     places = [(plan.worker, plan.tenant, plan.kind) for plan in view.records(ExecutorPlan)]
     if len(places) != len(set(places)):
         yield "a tenant has two generations on a host"

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 
-from simulated_world import shard_task
+from simulated_world import in_buckets, shard_task
 
 from accel_dask.config import HostSettings
 from accel_dask.errors import InvariantViolated
@@ -72,6 +72,13 @@ class Simulation:
     @property
     def leader(self) -> Master:
         return self.masters[-1]
+
+    def declare(self, *datasets: Dataset) -> None:
+        """Add datasets, and request their first publishes at the same time."""
+        self.network.write(*datasets)
+        self.datasets += datasets
+        for dataset in datasets:
+            self.publish(dataset)
 
     def publish(self, dataset: Dataset) -> None:
         """Publish a snapshot in which one new shard replaces the oldest."""
@@ -217,7 +224,8 @@ class Simulation:
     def _source(self, dataset: Dataset) -> tuple[list[LoadTask], int]:
         newest = self.snapshots[dataset.dataset_id]
         numbers = range(newest, newest + self.shape.shards)
-        return [shard_task(shard_id(dataset, number), SHARD_BYTES) for number in numbers], newest
+        tasks = [shard_task(shard_id(dataset, number), SHARD_BYTES) for number in numbers]
+        return [in_buckets(task, dataset) for task in tasks], newest
 
     def _tick(self) -> None:
         self.leader.wake()

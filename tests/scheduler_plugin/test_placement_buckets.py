@@ -7,43 +7,30 @@ from dataclasses import replace
 from itertools import pairwise
 
 import pytest
-from simulated_world import SECOND, World, make_dataset, shard_task
+from simulated_world import SECOND, World, in_buckets, make_dataset, shard_task
 
 from accel_dask.errors import CommitConflict
-from accel_dask.model.datasets.dataset import Dataset, Spread
-from accel_dask.model.datasets.distribution import Distribution
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState
+from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.guarantees import promises_of
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.move import Drain, DrainCause, Move
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB
-from accel_dask.scheduler_plugin.epochs import opening
 from accel_dask.scheduler_plugin.epochs.opening import open_epoch
 from accel_dask.scheduler_plugin.moves.mover import Rebalancer
+from accel_dask.scheduler_plugin.status.buckets import check_buckets
 
 BUCKETS = 6
 
 
-@pytest.fixture(autouse=True)
-def fake(monkeypatch):
-    real = opening._new_epoch
-
-    def new(round_, planned):
-        e = real(round_, planned)
-        shards = tuple(replace(s, bucket=int(s.shard_id[:2])) for s in e.shards)
-        by = Distribution(column="delay", buckets=BUCKETS, family="integer")
-        return replace(e, shards=shards, distribution=by)
-
-    monkeypatch.setattr(opening, "_new_epoch", new)
+def keyed(name: str) -> Dataset:
+    return make_dataset(name=name, distribute_by="delay", buckets=BUCKETS)
 
 
-def keyed(name: str, **fields: object) -> Dataset:
-    return make_dataset(name=name, spread=Spread.SPREAD, distribute_by="delay", **fields)
-
-
-def tasks_of(dataset: Dataset, groups: int) -> list:
-    return [shard_task(f"{b:02}{dataset.name}{g}") for g in range(groups) for b in range(BUCKETS)]
+def tasks_of(dataset: Dataset, groups: int) -> list[LoadTask]:
+    return [in_buckets(shard_task(f"00{dataset.name}{n}"), dataset) for n in range(groups)]
 
 
 ORDERS, ITEMS, RETURNS = keyed("orders"), keyed("items"), keyed("returns")
@@ -175,8 +162,10 @@ def test_repair_separates_a_bucket_if_it_must_and_rebalancing_joins_it() -> None
     world.settle()
     assert not any(route.missing_because for route in build_routing(world.view).datasets.values())
     assert hosts_of(world, ORDERS) != hosts_of(world, ITEMS)
+    assert {problem.code for problem in check_buckets(world.view)} == {"BUCKETS_NOT_COLOCATED"}
     resize(world, "host-2", 100 * MIB)
     rebalance(world)
+    assert not list(check_buckets(world.view))
     assert hosts_of(world, ORDERS) == hosts_of(world, ITEMS)
 
 
@@ -184,7 +173,10 @@ def test_repair_separates_a_bucket_if_it_must_and_rebalancing_joins_it() -> None
     "hosts", [("1", "2", "12"), ("12", "23", "13"), ("1", "2", "3"), ("3", "12", "12")]
 )
 def test_diverged_buckets_converge(hosts: tuple[str, ...]) -> None:
-    datasets = [replace(one, replicas=len(on)) for one, on in zip((ORDERS, RETURNS, ITEMS), hosts, strict=False)]
+    datasets = [
+        replace(one, replicas=len(on))
+        for one, on in zip((ORDERS, RETURNS, ITEMS), hosts, strict=True)
+    ]
     world = serving(*datasets)
     for dataset, numbers in zip(datasets, hosts, strict=True):
         placement = placement_of(world, dataset)
@@ -219,3 +211,30 @@ def test_drain_includes_shards_and_datasets_that_are_published_meanwhile() -> No
     assert hosts_of(world, ORDERS) == hosts_of(world, ITEMS)
     assert counts(world, ORDERS) == [3, 3]
     assert not placement_of(world, ORDERS).shards_on("host-1")
+
+
+def warnings(world: World, dataset: Dataset, *rows: int) -> dict[str, str]:
+    """Give each bucket its number of `rows`, and return the text of each warning by its code."""
+    epoch = world.view.serving_epoch(dataset.dataset_id)
+    world.write(replace(epoch, shards=tuple(replace(s, rows=rows[s.bucket]) for s in epoch.shards)))
+    return {one.code: f"{one} {one.advice}" for one in check_buckets(world.view)}
+
+
+def test_skew_is_reported_for_large_datasets() -> None:
+    world = serving(ORDERS)
+    assert warnings(world, ORDERS, 30_000, 20_000, 20_000, 20_000, 20_000, 10_000) == {}
+    assert warnings(world, ORDERS, 1, 1, 5000, 1, 1, 1) == {}
+    found = warnings(world, ORDERS, 10_000, 10_000, 70_000, 10_000, 10_000, 10_000)
+    for part in ("acme.orders", "70,000", "120,000", "bucket 2", "delay", "3.5", "distribute_by="):
+        assert part in found["BUCKETS_SKEWED"]
+    rows = [45_000 if "host-3" in hosts else 5000 for hosts in hosts_of(world, ORDERS)]
+    for part in ("90,000", "host-3", "2.5"):
+        assert part in warnings(world, ORDERS, *rows)["BUCKETS_SKEWED"]
+
+
+def test_small_and_unequal_numbers_of_buckets_are_reported() -> None:
+    world = serving(ORDERS, replace(ITEMS, buckets=2))
+    found = warnings(world, ITEMS, 100_000, 100_000)
+    assert found.keys() == {"TOO_FEW_BUCKETS", "BUCKETS_NOT_COLOCATED"}
+    assert "acme.items buckets=12" in found["TOO_FEW_BUCKETS"]
+    assert "acme.orders buckets=2" in found["BUCKETS_NOT_COLOCATED"]
