@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Final
@@ -14,7 +14,7 @@ from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.compiled import CompiledQuery, NeedsWholeStatement, compile_query
 from accel_dask.query_planner.filters import Arguments, Split, split
-from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from accel_dask.query_planner.plan import PartInput, PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage, lineage_of
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
@@ -213,17 +213,30 @@ def explain(plan: QueryPlan, advice: str = "") -> str:
     ]
     lines += [f"plan: {reason}" for reason in plan.reasons]
     for number, fragment in enumerate(plan.fragments, 1):
-        for source in fragment.inputs:
-            rows = "" if source.rows is None else f", at most {source.rows:,} rows"
-            if source.enough_rows is not None:
-                rows += f", complete after any {counted(source.enough_rows, 'row')}"
-            lines.append(f"input {source.name}: {counted(len(source.parts), 'part')}{rows}")
-            for part in source.parts:
-                where = _places(part.candidates)
-                lines += [f"  part ({part.kind}) on {where}:", f"    {part.sql}"]
+        for round_ in sorted({source.round for source in fragment.inputs}):
+            for source in (source for source in fragment.inputs if source.round == round_):
+                lines += _input_lines(source)
+            for step in (step for step in fragment.steps if step.round == round_):
+                lines += [f"step {step.name}: {step.because}", f"  {step.sql}"]
         where = _places(fragment.candidates)
         lines += [f"fragment {number} ({fragment.kind}) on {where}:", f"  {fragment.sql}"]
     return "\n".join(lines)
+
+
+def _input_lines(source: PartInput) -> Iterator[str]:
+    notes = [counted(len(source.parts), "part")]
+    if source.round:
+        notes.append(f"round {source.round + 1}")
+    if source.divided:
+        notes.append(f"each only if {source.divided} has rows for it")
+    if source.rows is not None:
+        notes.append(f"at most {source.rows:,} rows")
+    if source.enough_rows is not None:
+        notes.append(f"complete after any {counted(source.enough_rows, 'row')}")
+    yield f"input {source.name}: {', '.join(notes)}"
+    for part in source.parts:
+        yield f"  part ({part.kind}) on {_places(part.candidates)}:"
+        yield f"    {part.sql}"
 
 
 def _places(executors: tuple[ExecutorRoute, ...]) -> str:

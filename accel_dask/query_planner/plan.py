@@ -173,6 +173,8 @@ class Part(Struct, frozen=True, kw_only=True):
     """See `Fragment.parameters`."""
     candidates: tuple[ExecutorRoute, ...]
     """The executors that can run the SQL, in order of preference."""
+    is_own: bool = False
+    """See `Piece.is_own`."""
 
 
 class PartInput(Struct, frozen=True, kw_only=True):
@@ -197,6 +199,23 @@ class PartInput(Struct, frozen=True, kw_only=True):
 
     Once this many rows have arrived, the coordinator does not wait for the remaining executors.
     """
+    round: int = 0
+    """See `Input.round`. The following three fields are also those of `Input`."""
+    reads: tuple[str, ...] = ()
+    divided: str = ""
+    like: str = ""
+
+
+class PlannedStep(Struct, frozen=True, kw_only=True):
+    """A small table that the coordinator computes between two rounds. See `Step`."""
+
+    name: str
+    sql: str
+    parameters: tuple[int, ...]
+    """See `Fragment.parameters`."""
+    round: int
+    because: str
+    """A description of the table's contents for EXPLAIN."""
 
 
 class Fragment(Struct, frozen=True, kw_only=True):
@@ -212,6 +231,7 @@ class Fragment(Struct, frozen=True, kw_only=True):
     candidates: tuple[ExecutorRoute, ...]
     """The executors that can run the SQL, in order of preference."""
     inputs: tuple[PartInput, ...] = ()
+    steps: tuple[PlannedStep, ...] = ()
     parameters: tuple[int, ...] | None = None
     """The query parameters that `sql` uses, as 0-based indexes in the order of binding.
 

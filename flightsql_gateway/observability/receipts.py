@@ -61,6 +61,8 @@ class PartReceipt(Struct, frozen=True, kw_only=True):
     """The number of rows that DuckDB scanned, or None if they were not counted."""
     alternatives: int
     """The number of executors that were tried for this part before one succeeded."""
+    round: int = 1
+    """The round in which the part ran, from 1. A round can use the results of earlier rounds."""
 
 
 class Receipt(Struct, frozen=True, kw_only=True):

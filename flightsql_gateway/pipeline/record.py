@@ -255,6 +255,7 @@ def _measured(parts: Sequence[Part], measured: Measured) -> dict[str, Any]:
                 cpu_ms=part.cpu_ms,
                 scanned_rows=rows,
                 alternatives=part.alternatives,
+                round=part.round + 1,
             )
         )
     return {

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
@@ -21,6 +22,7 @@ from query_results import without_rewrites
 from routes import executor_route
 
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast, with_types
+from accel_dask.executor.parts.rounds import requested
 from accel_dask.model.datasets.attributes import joins_of
 from accel_dask.model.datasets.dataset import ColdPolicy, DimensionTable, Rollup
 from accel_dask.model.datasets.distribution import NULL_BUCKET, Distribution
@@ -41,7 +43,15 @@ from accel_dask.model.serving.rollups import rollup_shard_id
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import plan_query
-from accel_dask.query_planner.plan import Fragment, FragmentKind, Part, PlanContext, QueryPlan
+from accel_dask.query_planner.plan import (
+    Fragment,
+    FragmentKind,
+    Part,
+    PartInput,
+    PlanContext,
+    PlannedStep,
+    QueryPlan,
+)
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.worker_plugin.loader.build_rollups import build_joined_rollup, check_rollup
 from accel_dask.worker_plugin.loader.calendars import period_bounds
@@ -57,7 +67,7 @@ evaluated for rows that a filter removes.
 EPOCH = EpochNumber(7)
 BUCKETS = 4
 _SHARD = re.compile(r"\bs_([0-9a-f]{32})\b")
-_INPUT = re.compile(r'"(input_\d+)"')
+_INPUT = re.compile(r"\binput_\d+\b")
 
 FLIGHTS = """
 SELECT i AS x, (i * 7) % 5 AS carrier, DATE '2013-01-01' + (i % 10)::INT AS day,
@@ -88,12 +98,17 @@ class SpreadWorld:
     context: PlanContext
     seed: int
     plans: dict[str, int] = field(default_factory=dict)
+    received: Counter[int] = field(default_factory=Counter)
+    """The number of rows that the parts of the last plan sent, for each round that had any part."""
 
     def expected(self, sql: str, values: list[object] | None = None) -> Result:
         return _result(self.plain.sql(sql, params=values))
 
     def plan(self, sql: str) -> QueryPlan:
         return plan_query(sql, self.context)
+
+    def with_quota(self, **limits: int) -> SpreadWorld:
+        return replace(self, context=replace(self.context, quota=Quota(**limits)))
 
     def names(self, sql: str) -> list[str]:
         """Return the result's column names for a plan in which one executor has all shards."""
@@ -130,40 +145,63 @@ class SpreadWorld:
     ) -> duckdb.DuckDBPyRelation:
         """Run the parts of a plan sequentially and return the final relation."""
         fragment = plan.fragments[0]
-        inputs = {}
-        for one in fragment.inputs:
-            tables = [self._part(part, values) for part in one.parts]
-            assert len({str(table.schema.metadata) for table in tables}) == 1
-            if one.enough_rows is not None:  # The parts can finish in any order.
-                random.Random(self.seed).shuffle(tables)
-                while tables[1:] and sum(map(len, tables[:-1])) >= one.enough_rows:
-                    tables.pop()
-            whole = pa.concat_tables(tables)
-            assert one.rows is None or whole.num_rows <= one.rows
-            inputs[one.name] = whole
-        self._check(fragment)
-        assert set(_INPUT.findall(fragment.sql)) == set(inputs)
+        self._check(fragment, "".join([fragment.sql, *(step.sql for step in fragment.steps)]))
+        tables: dict[str, pa.Table] = {}
+        self.received.clear()
+        for round_ in sorted({one.round for one in fragment.inputs}):
+            inputs = [one for one in fragment.inputs if one.round == round_]
+            tables |= {one.name: self._input(one, tables, values) for one in inputs}
+            for step in (step for step in fragment.steps if step.round == round_):
+                tables[step.name] = _sent(self._query(step, tables, values))
+        parts = [part for one in fragment.inputs for part in one.parts]
+        texts = " ".join(query.sql for query in (fragment, *fragment.steps, *parts))
+        assert set(_INPUT.findall(texts)) >= set(tables)
+        return self._query(fragment, tables, values)
+
+    def _input(
+        self, source: PartInput, earlier: dict[str, pa.Table], values: list[object] | None
+    ) -> pa.Table:
+        for part in source.parts:
+            self._check(part, part.sql)
+        wanted = requested(source, len(source.parts), earlier)
+        tables = [self._part(source.parts[n], values, given) for n, given in wanted]
+        if not tables:
+            return earlier[source.like].schema.empty_table()
+        assert len({str(table.schema.metadata) for table in tables}) == 1
+        if source.enough_rows is not None:  # The parts can finish in any order.
+            random.Random(self.seed).shuffle(tables)
+            while tables[1:] and sum(map(len, tables[:-1])) >= source.enough_rows:
+                tables.pop()
+        whole = pa.concat_tables(tables)
+        assert source.rows is None or whole.num_rows <= source.rows
+        self.received[source.round] += whole.num_rows
+        return whole
+
+    def _part(
+        self, part: Part, values: list[object] | None, tables: dict[str, pa.Table]
+    ) -> pa.Table:
+        return _sent(self._query(part, tables, values))
+
+    def _query(
+        self,
+        query: Fragment | Part | PlannedStep,
+        tables: dict[str, pa.Table],
+        values: list[object] | None,
+    ) -> duckdb.DuckDBPyRelation:
         cursor = self.sharded.cursor()
-        for name, table in inputs.items():
-            kinds = types_to_cast(table.schema)
-            columns = "*" if kinds is None else typed_columns(table.schema, kinds)
-            cursor.register(f"raw_{name}", table)
+        for name in tables.keys() & _INPUT.findall(query.sql):
+            kinds = types_to_cast(tables[name].schema)
+            columns = "*" if kinds is None else typed_columns(tables[name].schema, kinds)
+            cursor.register(f"raw_{name}", tables[name])
             cursor.execute(f"CREATE TEMP VIEW {name} AS SELECT {columns} FROM raw_{name}")
-        return cursor.sql(fragment.sql, params=_picked(fragment.parameters, values))
+        return cursor.sql(query.sql, params=_picked(query.parameters, values))
 
-    def _part(self, part: Part, values: list[object] | None) -> pa.Table:
-        self._check(part)
-        relation = self.sharded.cursor().sql(part.sql, params=_picked(part.parameters, values))
-        kinds = relation.types
-        table = relation.to_arrow_table()
-        return table.cast(with_types(table.schema, kinds))
-
-    def _check(self, fragment: Fragment | Part) -> None:
-        named = {ShardId(found) for found in _SHARD.findall(fragment.sql)}
+    def _check(self, fragment: Fragment | Part, sql: str) -> None:
+        named = {ShardId(found) for found in _SHARD.findall(sql)}
         assert named == {shard for token in fragment.tokens for shard in token.shards}
         assert (fragment.kind is FragmentKind.COLD) == fragment.candidates[0].is_cold
         for executor in fragment.candidates:
-            assert not executor.is_cold or "rollup_" not in fragment.sql
+            assert not executor.is_cold or "rollup_" not in sql
             assert set(_attachments(fragment.tokens)) <= executor.attachments
         assert fragment.candidates
 
@@ -180,6 +218,11 @@ def _attachments(tokens: tuple[EpochToken, ...]) -> list[Attachment]:
     return [
         Attachment(token.dataset, token.epoch, shard) for token in tokens for shard in token.shards
     ]
+
+
+def _sent(relation: duckdb.DuckDBPyRelation) -> pa.Table:
+    kinds, table = relation.types, relation.to_arrow_table()
+    return table.cast(with_types(table.schema, kinds))
 
 
 def _picked(parameters: tuple[int, ...] | None, values: list[object] | None) -> list[object] | None:

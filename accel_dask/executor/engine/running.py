@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 import duckdb
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
+from msgspec import structs
 
 from accel_dask.errors import (
     AccelError,
@@ -46,10 +47,11 @@ from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.executor.parts.gathered import Inputs, InputStats
 from accel_dask.executor.parts.inputs import Fetch, Peers
 from accel_dask.executor.parts.part_types import with_types
+from accel_dask.executor.parts.rounds import attached_tables, check_step
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.codec import encode
 from accel_dask.model.serving.measured import Measured
-from accel_dask.model.serving.ticket import Ticket
+from accel_dask.model.serving.ticket import Step, Ticket
 
 
 class QueryEngine(Protocol):
@@ -94,7 +96,6 @@ class RunningQuery:
     _stop_reason: StopReason | None = None
     _thread: EngineThread | None = None
     _fetch: Fetch | None = None
-    _inputs: Inputs | None = None
     _connection: PooledConnection | None = None
     _reader: pa.RecordBatchReader | None = None
     _sent: SentSchema | None = None
@@ -125,6 +126,7 @@ class RunningQuery:
         self._changes_connection = ticket.measure or ticket.describe_only
         self._pending: deque[pa.RecordBatch] = deque()
         self._cpu: Final = CpuAccount()
+        self._inputs: Final = Inputs(engine.peers.memory)
         self._started_at: Final = started_at
         # The tenant's quota applies to a final result. A partial result for another executor is
         # subject only to the limits in its ticket, if there are any.
@@ -224,8 +226,10 @@ class RunningQuery:
         self._engine.watchdog.add(self)
         self._thread = self._threads.acquire(self)
         self._queue_seconds = time.monotonic() - self._started_at
-        if self._ticket.inputs:
-            self._gather_seconds = self._run_metered(self._gather, None)
+        for round_ in sorted({source.round for source in self._ticket.inputs}):
+            self._gather_seconds += self._run_metered(partial(self._gather, round_), None)
+            for step in (step for step in self._ticket.steps if step.round == round_):
+                self._run_step(partial(self._compute_table, step))
         self._run_step(self._begin)
 
     def measured(self) -> Measured:
@@ -260,16 +264,17 @@ class RunningQuery:
             meter.end(self._cpu)
         return time.monotonic() - started_at
 
-    def _gather(self) -> None:
-        """Fetch the partial results that this query needs from other executors.
+    def _gather(self, round_: int) -> None:
+        """Fetch the partial results that one round of this query needs from other executors.
 
         The caller must already have acquired a query thread. This requirement limits how many
         queries can hold partial results in memory at once.
         """
-        fetch = self._fetch = Fetch(self._engine.peers, self._ticket)
+        earlier = self.input_stats or InputStats()
+        fetch = self._fetch = Fetch(self._engine.peers, self._ticket, round_, earlier)
         try:
             self.check_stopped()  # The query may have been stopped before `_fetch` was set.
-            inputs = fetch.run()
+            fetched = fetch.run(self._inputs.tables)
         except Exception as error:
             self.check_stopped()
             if is_duckdb_error(error):
@@ -278,9 +283,9 @@ class RunningQuery:
         finally:
             self._fetch = None
             fetch.close()
-        self.input_stats = inputs.stats
+        self.input_stats = fetched.stats
         with self._lock:
-            self._inputs = inputs
+            self._inputs.add(fetched.tables, fetched.reserved)
             if self._thread is None:  # The query has just been stopped.
                 self._free_result()
 
@@ -384,19 +389,52 @@ class RunningQuery:
         if self.is_complete:
             self._free_result(succeeded=True)
 
-    def _begin(self) -> None:
-        statement = check_select(self._ticket.sql)
-        values = bind_values(self._ticket.parameters)
+    def _connect(self, ticket: Ticket) -> tuple[duckdb.DuckDBPyConnection, list[Any] | None]:
+        """Check the SQL of `ticket`, and return a connection for it and its parameters' values."""
+        statement = check_select(ticket.sql)
+        values = bind_values(ticket.parameters)
+        if ticket.describe_only and values is None and statement.parameters:
+            values = [None] * statement.parameters
         self._changes_connection |= statement.changes_connection
-        tables = {} if self._inputs is None else self._inputs.take()
-        self._connection = self._engine.connections.acquire(tables)
+        self._connection = self._engine.connections.acquire(self._inputs.tables)
         cursor = self._connection.cursor
-        if self._ticket.measure:
+        if ticket.measure:
             enable_profiling(cursor)
-        self._engine.prepare(self._ticket, cursor, self.check_stopped)
+        self._engine.prepare(ticket, cursor, self.check_stopped)
+        return cursor, values
+
+    def _compute_table(self, step: Step) -> None:
+        """Run the SQL of `step`, and add its result to the query's tables."""
+        ticket = structs.replace(
+            self._ticket, sql=step.sql, parameters=step.parameters, measure=False
+        )
+        cursor, values = self._connect(ticket)
+        types: Sequence[DuckDBPyType]
+        if ticket.describe_only:
+            relation = cursor.sql(step.sql, params=values).limit(0)
+            self._reader, types = relation.to_arrow_reader(1), relation.types
+        else:
+            sql = self._engine.zone_offsets.expand(step.sql)
+            self._reader, types = open_stream(cursor, sql, values, READ_ROWS)
+        sent, batches = self._typed_schema(self._reader.schema, types), []
+        rows = size = 0
+        is_last = False
+        while not is_last:
+            batch, more, is_last = read_some(self._reader, sent, ticket.max_batch_bytes)
+            self.check_stopped()
+            if batch is not None:
+                check_step(step, ticket, rows := rows + batch.num_rows, size := size + more)
+                self._inputs.reserve(more)
+                batches.append(batch)
+        self._free_connection(succeeded=True)
+        self._inputs.add({step.name: pa.Table.from_batches(batches, sent.schema)}, 0)
+
+    def _begin(self) -> None:
+        if self._ticket.tables:
+            self._inputs.reserve(sum(map(len, self._ticket.tables.values())))
+            self._inputs.add(attached_tables(self._ticket), 0)
+        cursor, values = self._connect(self._ticket)
         if self._ticket.describe_only:
-            if values is None and statement.parameters:
-                values = [None] * statement.parameters
             self._describe(cursor.sql(self._ticket.sql, params=values))
         else:
             self._execute(cursor, values)
@@ -424,6 +462,10 @@ class RunningQuery:
             sent = self._engine.sent_schemas.of(schema, wide)
             unsigned = tuple(unsigned_paths(types))
             return replace(sent, unsigned=unsigned) if unsigned else sent
+        return self._typed_schema(schema, types)
+
+    def _typed_schema(self, schema: pa.Schema, types: Sequence[DuckDBPyType]) -> SentSchema:
+        """Return the schema from which another query can restore the DuckDB `types`."""
         sent = self._engine.sent_schemas.of(schema)
         typed = with_types(sent.schema, types)
         return SentSchema(typed, typed.serialize(), sent.is_unchanged, sent.intervals)
@@ -466,6 +508,10 @@ class RunningQuery:
 
     def _free_result(self, *, succeeded: bool = False) -> None:
         """Free the query's result, its DuckDB connection and any tables from other executors."""
+        self._free_connection(succeeded=succeeded)
+        self._inputs.release()
+
+    def _free_connection(self, *, succeeded: bool) -> None:
         reader, self._reader = self._reader, None
         connection, self._connection = self._connection, None
         if reader is not None:
@@ -483,8 +529,6 @@ class RunningQuery:
                 self._engine.connections.release(connection)
             else:
                 connection.close()
-        if self._inputs is not None:
-            self._inputs.release()
 
 
 def _start_thread(work: Callable[[], None]) -> bool:

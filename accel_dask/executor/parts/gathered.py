@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -60,30 +59,32 @@ class InputMemory:
 class InputStats:
     """Statistics about the data that one query fetched from other executors."""
 
-    rows: int
-    bytes: int
-    peers: int
+    rows: int = 0
+    bytes: int = 0
+    peers: int = 0
     parts: tuple[MeasuredPart, ...] = ()
 
 
 class Inputs:
-    """All tables that one query has fetched from other executors."""
+    """The tables that one query has fetched or computed so far, and their reserved memory."""
 
-    def __init__(
-        self, tables: dict[str, pa.Table], stats: InputStats, release: Callable[[], None]
-    ) -> None:
-        self.stats: Final = stats
-        self._tables = tables
-        self._release: Callable[[], None] | None = release
+    def __init__(self, memory: InputMemory) -> None:
+        self.tables: dict[str, pa.Table] = {}
+        self._memory: Final = memory
+        self._reserved = 0
 
-    def take(self) -> dict[str, pa.Table]:
-        """Return the tables by name, and drop this object's references to them."""
-        tables, self._tables = self._tables, {}
-        return tables
+    def add(self, tables: dict[str, pa.Table], reserved: int) -> None:
+        """Add tables for which the caller has reserved `reserved` bytes."""
+        self.tables = self.tables | tables
+        self._reserved += reserved
+
+    def reserve(self, size: int) -> None:
+        """Reserve `size` bytes until `release`, or raise `MemoryLimit`."""
+        self._memory.reserve(size)
+        self._reserved += size
 
     def release(self) -> None:
         """Free the tables and return their memory to the budget. Repeated calls are harmless."""
-        release, self._release = self._release, None
-        self._tables = {}
-        if release is not None:
-            release()
+        reserved, self._reserved, self.tables = self._reserved, 0, {}
+        if reserved:
+            self._memory.release(reserved)

@@ -4,6 +4,9 @@ An *input* is a table in the query's SQL whose rows come from other executors. E
 executors runs a partial query, called a *part*. The rows that one part returns are called a *piece*
 of the input.
 
+Inputs are fetched in *rounds*. The parts of a later round can read small tables that the query has
+computed from the earlier rounds; see `rounds`.
+
 Either an input is complete or the query fails. If a part's stream breaks, its rows are discarded
 and the entire part is requested from another executor that has the same data.
 
@@ -26,7 +29,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from itertools import islice
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
@@ -42,8 +46,9 @@ from accel_dask.errors import (
     StaleEpoch,
 )
 from accel_dask.executor.mailbox import Mailbox
-from accel_dask.executor.parts.gathered import InputMemory, Inputs, InputStats, input_memory_bytes
+from accel_dask.executor.parts.gathered import InputMemory, InputStats, input_memory_bytes
 from accel_dask.executor.parts.part_call import PartCall
+from accel_dask.executor.parts.rounds import Tables, requested, with_tables
 from accel_dask.model.serving.measured import MeasuredPart
 from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket
 from accel_dask.model.tenant import MIB, Quota
@@ -111,6 +116,7 @@ class _PieceFetch:
 
     def __init__(self, target: Input, piece: Piece, connections: Connections) -> None:
         self.target: Final = target
+        self.is_own: Final = piece.is_own
         # Peers that recently failed a ping are tried last, because waiting for a hung peer takes
         # seconds.
         self.sources: Final = deque(
@@ -142,6 +148,7 @@ class _PieceFetch:
             cpu_ms=measured.cpu_ms if measured else 0.0,
             scanned_rows=measured.scanned_rows if measured else None,
             alternatives=self.attempts - 1,
+            round=self.target.round,
         )
 
 
@@ -159,36 +166,45 @@ class _Stop:
     pass
 
 
+class Fetched(NamedTuple):
+    """The inputs of one round."""
+
+    tables: dict[str, pa.Table]
+    reserved: int
+    """The bytes of `Peers.memory` that the caller must release."""
+    stats: InputStats
+    """The totals of this round and the earlier ones."""
+
+
 class Fetch:
-    """Fetches the partial results that one query needs from other executors.
+    """Fetches the partial results that one round of a query needs from other executors.
 
     One thread calls `run`. Any thread may call `stop`.
     """
 
-    def __init__(self, peers: Peers, ticket: Ticket) -> None:
+    def __init__(self, peers: Peers, ticket: Ticket, round_: int, earlier: InputStats) -> None:
         self._peers: Final = peers
         self._ticket: Final = ticket
         self._mail: Mailbox[_Sent | _Stop] = Mailbox()
-        self._rows: dict[str, int] = dict.fromkeys((source.name for source in ticket.inputs), 0)
-        self._bytes: dict[str, int] = dict(self._rows)
-        self._pieces = [
-            _PieceFetch(source, piece, peers.connections)
-            for source in ticket.inputs
-            for piece in _pieces_to_request(source, ticket)
-        ]
+        self._inputs: Final = [source for source in ticket.inputs if source.round == round_]
+        self._rows, self._bytes = earlier.rows, earlier.bytes
+        """The data from other executors. The limits apply to the total over all inputs."""
+        self._reserved = self._ticket_bytes = 0
+        """The memory that is reserved for the received rows, and for tickets that have tables."""
+        self._pieces: list[_PieceFetch] = []
         self._streams: dict[int, tuple[_PieceFetch, PartCall]] = {}
         """The calls that are being read, by socket descriptor."""
         self._poll: select.poll | None = None
         """The poller for the current `_streams`, or None if it must be rebuilt."""
         self._checked_at = time.monotonic()
-        self._measured: list[MeasuredPart] = []
+        self._measured = [*earlier.parts]
 
     def stop(self) -> None:
         """Make `run` raise `QueryCancelled`. This does not block and is thread-safe."""
         self._mail.put(_Stop())
 
-    def run(self) -> Inputs:
-        """Fetch all inputs and return them.
+    def run(self, tables: Tables) -> Fetched:
+        """Fetch the round's inputs, given the `tables` of the earlier rounds.
 
         Raises:
             QueryCancelled: If `stop` was called.
@@ -196,15 +212,29 @@ class Fetch:
                 exceeded.
         """
         try:
+            for source in self._inputs:
+                self._add_pieces(source, tables)
             for piece_fetch in self._pieces:
                 self._request_next(piece_fetch)
-            while any(self._is_awaited(source) for source in self._ticket.inputs):
+            while any(self._is_awaited(source) for source in self._inputs):
                 self._handle_next(_TICK_SECONDS)
             self._end_unneeded()
-            return self._complete()
+            return self._complete(tables)
         except BaseException:
             self._abandon()
             raise
+        finally:
+            self._peers.memory.release(self._ticket_bytes)
+
+    def _add_pieces(self, source: Input, tables: Tables) -> None:
+        # If the query needs only the schema, one partial result is enough.
+        count = 1 if self._ticket.describe_only else None
+        for number, attached in islice(requested(source, len(source.pieces), tables), count):
+            piece = with_tables(source.pieces[number], attached, self._peers.keys)
+            size = len(piece.alternatives[0].ticket) if attached else 0
+            self._peers.memory.reserve(size)
+            self._ticket_bytes += size
+            self._pieces.append(_PieceFetch(source, piece, self._peers.connections))
 
     def close(self) -> None:
         """Release the message queue. Every `Fetch` must be closed, even if it was never run."""
@@ -360,25 +390,22 @@ class Fetch:
                 self._close_call(call)
                 self._fail_over(piece_fetch, call.unavailable())
 
-    def _complete(self) -> Inputs:
+    def _complete(self, earlier: Tables) -> Fetched:
         tables = {}
-        for source in self._ticket.inputs:
+        for source in self._inputs:
             pieces = [
                 piece_fetch
                 for piece_fetch in self._pieces
                 if piece_fetch.target is source and piece_fetch.is_complete
             ]
-            schema = pieces[0].schema
+            schema = pieces[0].schema if pieces else earlier[source.like].schema
             batches = [batch for piece_fetch in pieces for batch in piece_fetch.batches]
             tables[source.name] = pa.Table.from_batches(batches, schema)
-        size = sum(self._bytes.values())
-        stats = InputStats(
-            sum(self._rows.values()), size, len(self._measured), tuple(self._measured)
-        )
-        return Inputs(tables, stats, lambda: self._peers.memory.release(size))
+        stats = InputStats(self._rows, self._bytes, len(self._measured), tuple(self._measured))
+        return Fetched(tables, self._reserved, stats)
 
     def _abandon(self) -> None:
-        self._peers.memory.release(sum(self._bytes.values()))
+        self._peers.memory.release(self._reserved)
         for piece_fetch in self._pieces:
             call, piece_fetch.call = piece_fetch.call, None
             piece_fetch.batches = []
@@ -389,14 +416,17 @@ class Fetch:
         """Discard the rows received so far for one partial result, and free their memory."""
         batches, piece_fetch.batches, piece_fetch.schema = piece_fetch.batches, [], None
         size = sum(batch.nbytes for batch in batches)
-        self._rows[piece_fetch.target.name] -= sum(batch.num_rows for batch in batches)
-        self._bytes[piece_fetch.target.name] -= size
+        if not piece_fetch.is_own:
+            self._rows -= sum(batch.num_rows for batch in batches)
+            self._bytes -= size
+        self._reserved -= size
         self._peers.memory.release(size)
 
     def _admit(self, piece_fetch: _PieceFetch, size: int) -> None:
         """Check the limits before a buffer is allocated for a frame of `size` bytes."""
         content = size - _FRAME_SPARE_BYTES
-        self._check_limits(piece_fetch.target, 0, sum(self._bytes.values()) + content)
+        if not piece_fetch.is_own:
+            self._check_limits(piece_fetch.target, 0, self._bytes + content)
         self._peers.memory.check(content)
 
     def _take_schema(self, piece_fetch: _PieceFetch, schema: pa.Schema) -> bool:
@@ -427,12 +457,13 @@ class Fetch:
 
     def _take_batch(self, piece_fetch: _PieceFetch, batch: pa.RecordBatch) -> None:
         source, rows, size = piece_fetch.target, batch.num_rows, batch.nbytes
-        # The limits apply to the total over all inputs of the query.
-        total_rows, total_bytes = sum(self._rows.values()), sum(self._bytes.values())
-        self._check_limits(source, total_rows + rows, total_bytes + size)
+        if not piece_fetch.is_own:
+            self._check_limits(source, self._rows + rows, self._bytes + size)
         self._peers.memory.reserve(size)
-        self._rows[source.name] += rows
-        self._bytes[source.name] += size
+        self._reserved += size
+        if not piece_fetch.is_own:
+            self._rows += rows
+            self._bytes += size
         piece_fetch.batches.append(batch)
 
     def _check_limits(self, source: Input, rows: int, size: int) -> None:
@@ -451,14 +482,6 @@ class Fetch:
         except BaseException as error:  # noqa: BLE001 - raised again by `run`
             failure = error
         self._mail.put(_Sent(piece_fetch, call, failure))
-
-
-def _pieces_to_request(source: Input, ticket: Ticket) -> tuple[Piece, ...]:
-    """Return the partial results to request for the table `source`.
-
-    If the query needs only the schema, one partial result is enough.
-    """
-    return source.pieces[:1] if ticket.describe_only else source.pieces
 
 
 def _difference(schemas: list[pa.Schema]) -> str:

@@ -27,6 +27,7 @@ class MeasuredPart:
     scanned_rows: int | None = None
     alternatives: int = 0
     """How many executors failed to compute this part before another executor succeeded."""
+    round: int = 0
 
 
 # Created and encoded for every query. A dataclass would take twice as long.

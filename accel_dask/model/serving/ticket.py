@@ -36,6 +36,8 @@ from accel_dask.model.versions import PROTOCOL, are_compatible
 
 DATA_TABLE: Final = "data"
 """The name of the table that contains a shard file's rows."""
+PART_COLUMN: Final = "accel_n"
+"""The column that assigns a row to a piece; see `Input.divided`."""
 _SIGNATURE_BYTES = 32
 _SIZE = struct.Struct("<Q")
 HEAD_BYTES: Final = _SIGNATURE_BYTES + _SIZE.size + 32
@@ -75,6 +77,8 @@ class Piece:
     """The executors that can provide these rows. They are tried in order until one of them responds
     with data.
     """
+    is_own: bool = False
+    """Whether the rows come from the coordinator's own shards, and so do not count as gathered."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +105,33 @@ class Input:
     """The number of rows that the query needs from this input, or None if it needs all of them.
     Once the completed pieces contain this many rows, the executor can skip the remaining pieces.
     """
+    round: int = 0
+    """The inputs of one round are fetched together, after the steps of the earlier rounds."""
+    reads: tuple[str, ...] = ()
+    """The steps whose results the executor adds to the ticket of each piece."""
+    divided: str = ""
+    """A step whose rows are divided among the pieces by their `PART_COLUMN`, or ''.
+
+    A piece that gets no rows is not requested.
+    """
+    like: str = ""
+    """An earlier input whose schema this input has if no piece is requested, or ''."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """A small table that the coordinator computes after it has fetched the inputs of `round`.
+
+    The SQL can read the ticket's shards, the inputs fetched so far and the earlier steps. The
+    result must stay within `max_rows` and `max_bytes`.
+    """
+
+    name: str
+    sql: str
+    parameters: bytes = b""
+    round: int
+    max_rows: int
+    max_bytes: int
 
 
 class Ticket(Struct, frozen=True, kw_only=True):
@@ -138,6 +169,9 @@ class Ticket(Struct, frozen=True, kw_only=True):
     """Whether the executor only binds the query and returns its schema, with no rows."""
     inputs: tuple[Input, ...] = ()
     """The partial results that the executor fetches from other executors before it runs the SQL."""
+    steps: tuple[Step, ...] = ()
+    tables: dict[str, bytes] = {}
+    """In a part's ticket, the results of the steps that `sql` reads, as Arrow IPC streams."""
     is_part: bool = False
     """Whether this ticket computes a partial result for another executor. Such a ticket has no
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
@@ -303,14 +337,15 @@ def check_inputs(ticket: Ticket) -> None:
     Raises:
         InvariantViolated: If an input is malformed. This indicates a bug in the sender.
     """
-    if not ticket.inputs:
+    if not (ticket.inputs or ticket.steps or ticket.tables):
         return
-    if ticket.is_part:
+    if ticket.is_part and (ticket.inputs or ticket.steps):
         raise InvariantViolated(
             f"Ticket {ticket.query_id} computes a partial result, so it must not have inputs of "
             "its own."
         )
-    names = [source.name for source in ticket.inputs]
+    made: list[Input | Step] = [*ticket.inputs, *ticket.steps]
+    names = [*(one.name for one in made), *ticket.tables]
     if len(set(names)) != len(names) or not all(map(_INPUT_NAME.fullmatch, names)):
         raise InvariantViolated(
             f"The inputs of ticket {ticket.query_id} have invalid or duplicate names: {names}."
@@ -320,4 +355,10 @@ def check_inputs(ticket: Ticket) -> None:
             raise InvariantViolated(
                 f"Input {given.name} of ticket {ticket.query_id} lists no executor to fetch its "
                 "rows from."
+            )
+        earlier = {one.name for one in made if one.round < given.round}
+        if unknown := {*given.reads, given.divided, given.like} - {"", *earlier}:
+            raise InvariantViolated(
+                f"Input {given.name} of ticket {ticket.query_id} depends on {min(unknown)}, which "
+                "no earlier round provides."
             )

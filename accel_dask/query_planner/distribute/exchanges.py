@@ -40,6 +40,7 @@ from accel_dask.query_planner.distribute.samples import sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.distribute.templates import Placeholders, Template
 from accel_dask.query_planner.distribute.ties import tie_edits
+from accel_dask.query_planner.distribute.top_groups import Selection
 from accel_dask.query_planner.plan import Series
 from accel_dask.query_planner.series import guard_edits
 from accel_dask.sql.bind.columns import UsedColumns, least_width
@@ -93,6 +94,7 @@ class Exchange:
     """Whether the executors send at most one row for each row of the table."""
     row_bytes: int | None = None
     """If the executors send every row of the table, the minimum size of a row. Otherwise None."""
+    selection: Selection | None = None
 
 
 class Distribution(NamedTuple):
@@ -256,6 +258,7 @@ class _Splitter:
                 reason=reason,
                 enough_rows=merge.enough_rows,
                 row_bytes=merge.width if is_whole and merge.enough_rows is None else None,
+                selection=merge.selection(self._placeholders),
             )
         )
         self._text.edits.extend(merge.edits(rows))

@@ -6,7 +6,7 @@ the merge query, which combines the results of the parts.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from sqlglot import exp
@@ -28,10 +28,17 @@ from accel_dask.query_planner.distribute.items import (
 )
 from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
 from accel_dask.query_planner.distribute.templates import Placeholders
+from accel_dask.query_planner.distribute.thresholds import SCORE, may_be_wanted
 from accel_dask.query_planner.distribute.ties import (
     direction_of,
     first_rows,
     tie_breakers,
+)
+from accel_dask.query_planner.distribute.top_groups import (
+    BestGroups,
+    Selection,
+    needed_groups,
+    varied_columns,
 )
 from accel_dask.query_planner.distribute.two_phase import (
     KEY,
@@ -47,7 +54,7 @@ from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit
 
 _ITEM, _ORDER = "accel_c", "accel_o"
-_RESERVED: Final = frozenset([KEY, PARTIAL, _ITEM, _ORDER, "accel_t", "accel_u"])
+_RESERVED: Final = frozenset([KEY, PARTIAL, SCORE, _ITEM, _ORDER, "accel_t", "accel_u"])
 """The names that the generated SQL uses, without the numbers that follow them."""
 
 
@@ -105,20 +112,19 @@ class Merge:
         has_result_rows = block.kind in {BlockKind.ROWS, BlockKind.COMPLETE}
         is_limited = has_result_rows and block.limit is not None
         self.part_limit = block.limit if is_limited else self.enough_rows
-        self.part_sql = " ".join(self._part_clauses(placeholders))
+        self._with = f"WITH {', '.join(map(self._part_sql, block.ctes))} " * bool(block.ctes)
+        self.part_sql = self._with + " ".join(self._part_clauses(placeholders))
         """The query that each executor runs on its shards of the spread table."""
         self.received = ", ".join(self._states.get(name, name) for name in self._columns)
         """The select list with which the coordinator reads the results of the parts."""
 
     def _part_clauses(self, placeholders: Placeholders) -> Iterator[str]:
         block, select, text = self.block, self.block.select, self._part_text
-        if block.ctes:
-            yield f"WITH {', '.join(map(self._part_sql, block.ctes))}"
         if block.kind is BlockKind.COMPLETE:
             body = text.cut(*_select_span(select, text, without=("order", "limit", "offset")))
             yield f"SELECT * FROM ({body}) AS accel_t({', '.join(self._columns)})"  # noqa: S608 - the user's text
         elif block.kind is BlockKind.GROUPS:
-            yield " UNION ALL ".join(map(self._branch, self._branches))
+            yield self._grouped()
         else:
             yield "SELECT DISTINCT" if self._is_distinct else "SELECT"
             yield ", ".join(f"{sql} AS {name}" for name, sql in self._columns.items())
@@ -134,18 +140,57 @@ class Merge:
                 yield f"ORDER BY {', '.join(key for key, _ in self._order)}"
             yield f"LIMIT {self.part_limit}"
 
-    def _branch(self, own: Sequence[str]) -> str:
-        """Return the query that computes the grouping keys and the columns `own`."""
-        select, text, names = self.block.select, self._part_text, [*self._columns]
-        computed = {*names[: len(self.block.keys)], *own}
-        items = (f"{self._columns[n] if n in computed else 'NULL'} AS {n}" for n in names)
-        keys = [str(at) for at, n in enumerate(names, 1) if n in computed and n.startswith(KEY)]
-        clauses = [
-            f"SELECT {', '.join(items)}",
-            text.cut(*from_span(select, text)),
-            *map(self._part_sql, clauses_of(select, "where")),
+    def _grouped(self, conditions: Sequence[str] = ()) -> str:
+        """Return the query for the partial results of the rows that also satisfy `conditions`."""
+        keys, branches = [*self._columns][: len(self.block.keys)], []
+        for own in self._branches:
+            columns = {
+                n: sql if n in keys or n in own else None for n, sql in self._columns.items()
+            }
+            branches.append(self._branch(columns, conditions))
+        return " UNION ALL ".join(branches)
+
+    def _branch(self, columns: Mapping[str, str | None], conditions: Sequence[str] = ()) -> str:
+        """Return an aggregation that computes `columns`. Those without SQL are NULL."""
+        select, text = self.block.select, self._part_text
+        items = ", ".join(f"{sql or 'NULL'} AS {name}" for name, sql in columns.items())
+        keys = [str(at) for at, n in enumerate(columns, 1) if columns[n] and n.startswith(KEY)]
+        where = [self._part_sql(clause.this) for clause in clauses_of(select, "where")]
+        where = [*(f"({one})" for one in where), *conditions] if conditions else where
+        return (
+            f"SELECT {items} {text.cut(*from_span(select, text))}"
+            + f" WHERE {' AND '.join(where)}" * bool(where)
+            + f" GROUP BY {', '.join(keys)}" * bool(keys)
+        )
+
+    def selection(self, placeholders: Placeholders) -> Selection | None:
+        """Return the means to fetch only some groups, or None if the block might need all."""
+        block, names, count = self.block, self._names, len(self.block.keys)
+        is_plain = sum(name.startswith(KEY) for name in self._columns) == count
+        needed = needed_groups(block, names, self._part_sql, has_row_per_group=is_plain)
+        if needed is None:
+            return None
+        scored = wanted = slack = least = ""
+        if isinstance(needed, BestGroups):
+            columns, slack, least = [*self._columns.items()], needed.slack, needed.least
+            with_score = dict(columns if is_plain else columns[:count]) | {SCORE: needed.score}
+            candidates = placeholders.add(lambda run: run.candidates)
+            # Other keys could fail on rows that WHERE or a join removes.
+            tests = [
+                may_be_wanted(columns[at][1], at, candidates)
+                for at, key in enumerate(block.keys)
+                if isinstance(key, exp.Column) and (kind := names.type_of(key)) and not kind.parts
+            ]
+            scored = self._with + self._branch(with_score)
+            wanted = self._with + (
+                self._branch(with_score, tests) if is_plain else self._grouped(tests)
+            )
+        found = [
+            names.table_column(one) for key in block.keys for one in varied_columns(key, names)
         ]
-        return " ".join(clauses) + f" GROUP BY {', '.join(keys)}" * bool(keys)
+        used = frozenset((placeholders.index(one[0]), one[1].name) for one in found if one)
+        templates = map(placeholders.template, (scored, wanted, slack, least))
+        return Selection(needed, count, used if all(found) else None, is_plain, *templates)
 
     def edits(self, rows: str) -> list[Edit]:
         """Return the edits that turn the SELECT into the merge query.

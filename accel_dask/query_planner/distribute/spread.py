@@ -1,32 +1,28 @@
 """Plans one run of a statement whose shards are on several executors.
 
-`exchanges` compiles the statement. This module assigns the shards to the executors, checks the
-limits on gathered data, and fills in the compiled templates.
+`exchanges` compiles the statement. This module assigns the shards to the executors and checks the
+limits on gathered data, and `rounds` fills in the compiled templates.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import chain, count
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from accel_dask.errors import GatherLimit
-from accel_dask.model.counted import counted
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded
-from accel_dask.model.routing import ExecutorRoute
-from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.query_planner.distribute.clauses import partitioning_columns
 from accel_dask.query_planner.distribute.disjoint import disjoint_columns
 from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange, Layout, distribute
-from accel_dask.query_planner.distribute.templates import Run, Template
+from accel_dask.query_planner.distribute.rounds import Remote, Rounds, row_count
+from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.physical import kind_at
 from accel_dask.query_planner.plan import (
     Fragment,
-    Part,
-    PartInput,
     PlanContext,
     Series,
     SpreadRoute,
@@ -40,17 +36,8 @@ from accel_dask.sql.printers.duckdb import number_parameters
 
 _MAX_LAYOUTS: Final = 8
 """The number of layouts for which a statement stays compiled. Most statements have one or two."""
-_MAX_LOCAL_PART_ROWS: Final = 20_000
-"""The largest LIMIT for which the coordinator reads its own shards as a separate part.
-
-The coordinator stops waiting for the parts as soon as they have returned enough rows for the LIMIT.
-If its own shards are a part too, they may supply all the rows, and the statement can finish without
-waiting for other executors.
-"""
 
 _Shards = tuple[ShardId, ...]
-_Remote = list[tuple[tuple[ExecutorRoute, ...], Mapping[int, _Shards]]]
-"""For each part, the executors that can run it and its shards by the index of their scan."""
 
 
 class _Assignment(NamedTuple):
@@ -86,7 +73,7 @@ class SpreadQuery:
             GatherLimit: If the statistics show that the query would gather more data than allowed.
             UnsupportedQuery: If the result depends on the order of the rows.
         """
-        scans, quota = run.scans, context.quota
+        scans = run.scans
         assignments = [_assign(scan, route) for scan in scans]
         layout = self._layout(scans, assignments, route)
         compiled = self._compiled.get(compiled_key := (layout, guard_key(series)))
@@ -99,36 +86,17 @@ class SpreadQuery:
         free_names = (
             name for n in count() if not self._names.parsed.mentions(name := f"input_{n}")
         )
-        inputs: dict[Hashable, PartInput] = {}
-        unions, tables = [], set(compiled.sql.tables)
+        rounds = Rounds(run, route, context, free_names)
         for exchange in compiled.exchanges:
-            remote, enough = _remote(exchange, assignments, route), exchange.enough_rows
-            own = {table: assignments[table].local for table in exchange.tables}
-            local = any(own.values())
-            max_rows = min(_MAX_LOCAL_PART_ROWS, quota.max_gather_rows // (len(remote) + 1))
-            if local and enough is not None and enough <= max_rows:
-                local, remote = False, [((route.coordinator,), own), *remote]
-            parts = tuple(
-                _part(exchange.part, _reading(run, shards), executors)
-                for executors, shards in remote
-            )
-            # Identical queries run only once.
-            key = (enough, *((part.sql, part.parameters) for part in parts))
-            if key not in inputs:
-                name = next(free_names)
-                inputs[key] = _input(name, exchange, scans, remote, parts, context)
-            union = f'SELECT {exchange.columns} FROM "{inputs[key].name}"'  # noqa: S608 - generated names
-            if local:
-                union = f"{exchange.local.fill(run)} UNION ALL {union}"
-                tables |= exchange.local.tables
-            unions.append(union)
-        sql, parameters = number_parameters(compiled.sql.fill(replace(run, exchanges=unions)))
+            rounds.add(exchange, _remote(exchange, assignments, route))
+        sql, parameters = number_parameters(rounds.local_sql(compiled.sql))
         return Fragment(
             kind=kind_at((route.coordinator,)),
             sql=sql,
-            tokens=_tokens(run, tables),
+            tokens=rounds.tokens(),
             candidates=(route.coordinator,),
-            inputs=tuple(inputs.values()),
+            inputs=tuple(rounds.inputs),
+            steps=tuple(rounds.steps),
             parameters=parameters,
         )
 
@@ -201,67 +169,12 @@ def _assign(scan: Scan, route: SpreadRoute) -> _Assignment:
     return _Assignment(tuple(local), tuple(remote))
 
 
-def _remote(exchange: Exchange, assignments: Sequence[_Assignment], route: SpreadRoute) -> _Remote:
-    parts: _Remote = [
+def _remote(exchange: Exchange, assignments: Sequence[_Assignment], route: SpreadRoute) -> Remote:
+    parts: Remote = [
         (group.executors, {table: assignments[table].remote[n] for table in exchange.tables})
         for n, group in enumerate(route.groups)
     ]
     return [part for part in parts if any(part[1].values())]
-
-
-def _reading(run: Run, shards: Mapping[int, _Shards]) -> Run:
-    """Return `run` for an executor that reads the given shards of some tables."""
-    return replace(run, shards=[shards.get(n, own) for n, own in enumerate(run.shards)])
-
-
-def _tokens(run: Run, tables: Iterable[int]) -> tuple[EpochToken, ...]:
-    """Omit the tables of which the executor reads nothing, because it may lack their epochs."""
-    return run.tokens([table for table in tables if run.shards[table]])
-
-
-def _part(template: Template, run: Run, executors: tuple[ExecutorRoute, ...]) -> Part:
-    sql, parameters = number_parameters(template.fill(run))
-    return Part(
-        kind=kind_at(executors),
-        sql=sql,
-        tokens=_tokens(run, template.tables),
-        parameters=parameters,
-        candidates=executors,
-    )
-
-
-def _input(
-    name: str,
-    exchange: Exchange,
-    scans: Sequence[Scan],
-    remote: _Remote,
-    parts: tuple[Part, ...],
-    context: PlanContext,
-) -> PartInput:
-    senders = counted(len({executors[0].address for executors, _ in remote}), "executor")
-    reason = exchange.reason and f", because {exchange.reason}"
-    datasets = ", ".join(dict.fromkeys(str(scans[n].route.dataset_id) for n in exchange.tables))
-    return PartInput(
-        name=name,
-        parts=parts,
-        max_rows=context.quota.max_gather_rows,
-        max_bytes=context.quota.max_gather_bytes,
-        rows=_row_count(scans, remote) if exchange.has_table_rows else None,
-        because=f"{name}: {exchange.kind} of {datasets}{reason} from {senders}",
-        enough_rows=exchange.enough_rows,
-    )
-
-
-def _row_count(scans: Sequence[Scan], remote: _Remote) -> int | None:
-    """Return the number of rows in the shards of all parts, or None if it is unknown."""
-    counts = [
-        shard.rows
-        for _, tables in remote
-        for table, shards in tables.items()
-        for shard in scans[table].attachments.values()
-        if shard.shard_id in shards
-    ]
-    return None if None in counts else sum(filter(None, counts))
 
 
 def _check_gather_limits(
@@ -278,7 +191,7 @@ def _check_gather_limits(
         if exchange.row_bytes is None:
             continue
         (table,) = exchange.tables
-        scan, rows = scans[table], _row_count(scans, _remote(exchange, assignments, route))
+        scan, rows = scans[table], row_count(scans, _remote(exchange, assignments, route))
         if rows is None:
             continue
         # Two references to the same table may share one input, so count its rows only once.

@@ -36,6 +36,8 @@ class Run(Struct, frozen=True):
     """The columns that separately compiled filters read, by the index of their scan."""
     exchanges: Sequence[str] = ()
     """On the coordinator of a distributed query, the SQL that reads each `Exchange`."""
+    candidates: str = ""
+    """In the last round of a threshold algorithm, the name of `Tables.candidates`."""
 
     def columns(self, table: int, compiled: Sequence[Column]) -> Sequence[Column]:
         """Return the `compiled` columns of a scan together with those that its filters read."""

@@ -10,7 +10,7 @@ import pyarrow as pa
 from msgspec import structs
 
 from accel_dask.model.codec import encode
-from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket, sign, tenant_key
+from accel_dask.model.serving.ticket import Input, Piece, Source, Step, Ticket, sign, tenant_key
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.query_planner.plan import Part, PartInput, QueryPlan
 
@@ -63,10 +63,25 @@ def ticket_of(
             max_rows=source.max_rows,
             max_bytes=source.max_bytes,
             enough_rows=source.enough_rows,
+            round=source.round,
+            reads=source.reads,
+            divided=source.divided,
+            like=source.like,
         )
         for source in fragment.inputs
     )
-    return sign(encode(structs.replace(ticket, inputs=inputs)), key)
+    steps = tuple(
+        Step(
+            name=step.name,
+            sql=step.sql,
+            parameters=select_parameters(parameters, step.parameters),
+            round=step.round,
+            max_rows=limits.max_gather_rows,
+            max_bytes=limits.max_gather_bytes,
+        )
+        for step in fragment.steps
+    )
+    return sign(encode(structs.replace(ticket, inputs=inputs, steps=steps)), key)
 
 
 def is_worth_counting(plan: QueryPlan) -> bool:
@@ -79,7 +94,7 @@ def is_worth_counting(plan: QueryPlan) -> bool:
     rows = plan.verdict.scan_rows
     if (rows is not None and rows < COUNTED_ROWS) or any(used.rollup for used in plan.datasets):
         return False
-    engines = 1 + sum(len(source.parts) for source in plan.fragments[0].inputs)
+    engines = 1 + sum(len(source.parts) for source in plan.fragments[0].inputs if not source.round)
     return rows is None or rows >= COUNTED_ROWS * engines
 
 
@@ -102,7 +117,8 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, parameters: bytes, key
     return Piece(
         alternatives=tuple(
             Source(address=candidate.address, ticket=signed) for candidate in part.candidates
-        )
+        ),
+        is_own=part.is_own,
     )
 
 
