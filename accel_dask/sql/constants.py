@@ -63,6 +63,7 @@ _TIMESTAMP: Final = re.compile(
 _OFFSET: Final = re.compile(
     r"(.*:\d\d:\d\d(?:\.\d+)?)(?:Z|([+-])(0\d|1[0-4])(?::([0-5]\d))?)", re.ASCII
 )
+_UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _COUNT: Final = re.compile(r"-?\d{1,9}", re.ASCII)
 _SIGNED_NUMBER: Final = re.compile(r"-?\d+(?:\.(\d+))?", re.ASCII)
 _DECIMAL: Final = re.compile(r"(?=.{2,19}$)\d*\.\d*", re.ASCII)
@@ -793,8 +794,12 @@ def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Ran
             return _numbers(kind, scale, constants)
         if kind == "boolean":
             return _plain(constants, {"boolean"})
-        if kind == "text":
+        # ENUM and UUID columns have no usable bounds, but they can be distribution keys.
+        if kind in {"text", "enum"}:
             return _plain(constants, {"string", "text"})
+        if kind == "uuid":
+            are_plain = all(_UUID.fullmatch(str(one.value)) for one in constants)
+            return _plain(constants, {"string", "text"}) if are_plain else None
         return _instants(kind, constants)
     except (ValueError, OverflowError):
         return None

@@ -12,6 +12,7 @@ from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import ColumnStats, field_name
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.prune.buckets import key_buckets
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bounds
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.sql.constants import Value, calendar_day, instant, truncated
@@ -93,6 +94,8 @@ def _column_bounds(route: DatasetRoute, column: int, path: Sequence[str]) -> Bou
         lowers.append(lower)
         uppers.append(upper)
         nulls |= has_nulls << index
+    if not path and (buckets := key_buckets(route, column)):
+        return Bounds(lowers, uppers, nulls & buckets.nulls, buckets.containing)
     return Bounds(lowers, uppers, nulls)
 
 

@@ -182,13 +182,20 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
         return OPAQUE
     if on_right:
         operator, left, right = FLIPPED[operator], right, left
-    constant = evaluator(right)
     if not (on_left or on_right):
-        other = evaluator(left)
-        return lambda values: _constants_compared(operator, other(values), constant(values))
+        one, other = evaluator(left), evaluator(right)
+        return lambda values: _constants_compared(operator, one(values), other(values))
     if (operand := operand_of(left, resolve)) is None:
         return OPAQUE
+    constant = evaluator(_uncast(operand, right))
     return lambda values: _compared(operand, operator, constant(values))
+
+
+def _uncast(operand: Operand, node: exp.Expr) -> exp.Expr:
+    """Remove a cast to UUID from a constant, because comparing it with `operand` implies one."""
+    if operand.kind == "uuid" and type(node) is exp.Cast and node.to.this is exp.DType.UUID:
+        return node.this
+    return node
 
 
 def _constants_compared(operator: str, left: Constant | None, right: Constant | None) -> Predicate:
@@ -246,7 +253,7 @@ def _in(node: exp.Expr, resolve: Resolve) -> Condition:
     operand = operand_of(node.this, resolve)
     if operand is None or not has_only(node, "this", "expressions"):
         return OPAQUE
-    evaluate = list_evaluator(node.expressions)
+    evaluate = list_evaluator([_uncast(operand, item) for item in node.expressions])
 
     def predicate(values: Values) -> Predicate:
         items = evaluate(values)

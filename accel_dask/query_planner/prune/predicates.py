@@ -100,7 +100,15 @@ class Bounds:
     NULLs, its lower bound is HIGHEST and its upper bound is LOWEST.
     """
 
-    def __init__(self, lowers: Sequence[Bound], uppers: Sequence[Bound], nulls: int) -> None:
+    def __init__(
+        self,
+        lowers: Sequence[Bound],
+        uppers: Sequence[Bound],
+        nulls: int,
+        by_hash: Callable[[Range], int] | None = None,
+    ) -> None:
+        self.by_hash: Final = by_hash
+        """For a distribution key, returns the shards of the buckets that a constant can be in."""
         self.lowers: Final = lowers
         self.uppers: Final = uppers
         self.nulls: Final = nulls
@@ -196,7 +204,8 @@ class Comparison(_Strict, frozen=True):
             case ">":
                 return ~bounds.by_upper.below(low, or_equal=True)
             case "=":
-                return bounds.overlapping(low, high)
+                hashed = bounds.by_hash(self.constant) if bounds.by_hash else ALL_SHARDS
+                return bounds.overlapping(low, high) & hashed
             case _ if low == high:
                 return bounds.by_lower.below(low) | ~bounds.by_upper.below(low, or_equal=True)
             case _:
@@ -209,6 +218,12 @@ class Membership(_Strict, frozen=True):
     lows: tuple[Value, ...]
     highs: tuple[Value, ...]
     has_null: bool
+
+    def _by_values(self, truths: int, bounds: Bounds) -> int:
+        found = super()._by_values(truths, bounds)
+        if bounds.by_hash is None or truths & (NULL if self.has_null else FALSE):
+            return found
+        return found & reduce(or_, map(bounds.by_hash, zip(self.lows, self.highs, strict=True)), 0)
 
     def _truth(self, lower: Bound, upper: Bound) -> int:
         at = bisect_left(self.highs, lower)

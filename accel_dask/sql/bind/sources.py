@@ -22,6 +22,7 @@ _KINDS: Final = {
     **dict.fromkeys(["HUGEINT", "UHUGEINT"], "wide"),
     **{name: name.lower() for name in ("BOOLEAN", "DATE", "DOUBLE", "FLOAT", "TIMESTAMP")},
     "VARCHAR": "text",
+    "UUID": "uuid",
     "TIMESTAMP_NS": "timestamp_ns",
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
@@ -34,7 +35,9 @@ For a column of such a type, pruning uses only the null counts.
 
 def kind_of(kind: Type) -> str:
     """Return the category of a type, such as "integer". Pruning treats a category's types alike."""
-    return "decimal" if kind.kind is Kind.DECIMAL else _KINDS.get(kind.name, OPAQUE)
+    if kind.kind in {Kind.DECIMAL, Kind.ENUM}:
+        return kind.kind.name.lower()
+    return _KINDS.get(kind.name, OPAQUE)
 
 
 class Place(NamedTuple):
