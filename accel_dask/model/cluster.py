@@ -251,7 +251,8 @@ class ClusterView(View):
     @derived(Worker)
     def _placed_on(self, worker: WorkerId, /) -> frozenset[ShardId]:
         placements = self.indexed(PLACEMENTS_BY_HOST, worker)
-        merged = frozenset(merge.shard_id for merge in self.indexed(MERGES_BY_HOST, worker))
+        merges = self.indexed(MERGES_BY_HOST, worker)
+        merged = frozenset(shard_id for merge in merges for shard_id in merge.shards_on(worker))
         rollups = self.indexed(ROLLUPS_BY_HOST, worker)
         return merged.union(*rollups, *(placement.by_host[worker] for placement in placements))
 

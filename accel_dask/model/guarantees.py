@@ -195,7 +195,8 @@ def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
 def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
     files = {r.shard_id: r.file_bytes for r in view.records(Replica, worker) if r.file_bytes > 0}
     for merge in view.indexed(MERGES_BY_HOST, worker):
-        files.pop(merge.shard_id, None)  # a merge reserves no memory
+        for shard_id in merge.shards_on(worker):
+            files.pop(shard_id, None)  # a merge reserves no memory
     for shard_id in set[ShardId]().union(*view.indexed(ROLLUPS_BY_HOST, worker)):
         files.pop(shard_id, None)  # see `model.rollup_files`
     for placement in view.indexed(PLACEMENTS_BY_HOST, worker):

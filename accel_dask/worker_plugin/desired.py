@@ -118,6 +118,8 @@ class BuildMerge:
     """An instruction to merge small shards into a larger shard on this host."""
 
     merge: Merge
+    shards: tuple[ShardId, ...]
+    """The merged shards that this host has yet to build."""
 
 
 Instruction = (
@@ -250,9 +252,13 @@ def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[
     """Yield the merges to build, smallest first."""
     here = view.indexed(MERGES_BY_HOST, worker)
     for merge in sorted(here, key=lambda merge: merge.max_file_bytes):
-        is_known = merge.shard_id in facts.loads or merge.shard_id in dict(facts.files)
-        if not is_known and view.get(replica_path(worker, merge.shard_id)) is None:
-            yield BuildMerge(merge)
+        known = facts.loads.union(dict(facts.files))
+        if missing := tuple(
+            shard_id
+            for shard_id in merge.shards_on(worker)
+            if shard_id not in known and view.get(replica_path(worker, shard_id)) is None
+        ):
+            yield BuildMerge(merge, missing)
 
 
 def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset[ShardId]:

@@ -89,7 +89,8 @@ class Site:
 
     def build(self, merge: Merge) -> None:
         for worker in merge.workers:
-            self.world.load(worker, merge.shard_id, len(merge.parts) * MIB)
+            for shard_id in merge.shards_on(worker):
+                self.world.load(worker, shard_id, len(merge.parts) // len(merge.hosts) * MIB)
         self.world.settle()
 
 
@@ -221,6 +222,30 @@ def test_a_spread_dataset_stays_balanced_while_it_is_merged(site: Site) -> None:
     sizes = {shard.shard_id: shard.source_bytes // MIB for shard in site.serving.shards}
     one, other = (sum(sizes[shard] for shard in held) for held in site.world.files.values())
     assert abs(one - other) <= max(sizes.values())
+
+
+@pytest.mark.parametrize("is_refreshed", [False, True])
+def test_each_bucket_is_merged_on_its_own_hosts(site: Site, is_refreshed: bool) -> None:
+    site.world.host_up("host-2")
+    site.dataset = replace(site.dataset, distribute_by="n", buckets=3)
+
+    def homes() -> set[tuple[int | None, tuple[WorkerId, ...]]]:
+        placement = site.world.view.placement(site.dataset.dataset_id, site.serving.number)
+        assert placement is not None
+        return {(one.bucket, placement.workers_of(one.shard_id)) for one in site.serving.shards}
+
+    merge = site.begin(6)
+    before = homes()
+    assert (len(merge.parts), set(merge.buckets), len(merge.workers)) == (18, before, 2)
+    site.build(merge)
+    if is_refreshed:
+        site.refresh(8)
+    else:
+        site.step(301)
+        site.world.settle()
+    assert [one.bucket for one in site.serving.shards] == [0, 1, 2] * (2 + is_refreshed)
+    assert [one.shard_id for one in site.serving.shards[:3]] == list(merge.hosts)
+    assert (homes(), site.merge) == (before, None)
 
 
 def test_merged_epoch_does_not_count_for_retention_or_rollback(site: Site) -> None:

@@ -194,7 +194,8 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
 def _uncast(operand: Operand, node: exp.Expr) -> exp.Expr:
     """Remove a cast to UUID from a constant, because comparing it with `operand` implies one."""
     if operand.kind == "uuid" and type(node) is exp.Cast and node.to.this is exp.DType.UUID:
-        return node.this
+        inner: exp.Expr = node.this
+        return inner
     return node
 
 

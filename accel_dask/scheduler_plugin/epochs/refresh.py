@@ -2,7 +2,8 @@
 
 An existing shard is reused if all of its files still exist, and trimmed if a few files were
 removed. Trimming deletes the rows of those files. The remaining files become new shards. The
-`merges` package later combines small shards.
+`merges` package later combines small shards. With a distribution key, the same rules apply to
+groups of files, each of which has one shard per bucket.
 
 The functions in this module have no side effects.
 """
@@ -87,10 +88,12 @@ def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
     """Return a load task that merges several shards into one.
 
     `parts` contains the IDs of the shards to merge, which must be in the load plan `served`. The
-    new shard has the same ID as if it had been loaded directly from its source files.
+    new shard has the same ID as if it had been loaded directly from its source files. With a
+    distribution key, `parts` has all shards of some groups of files, and the result is one group.
     """
-    files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
-    return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
+    tasks = [task for task in served.tasks if task.shards[0].shard_id in parts]
+    merged = with_files(served.tasks[0], (file for task in tasks for file in task.files))
+    return replace(merged, made_of=tuple(task.shard_id for task in tasks), age=1)
 
 
 def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask, ...]:

@@ -56,7 +56,7 @@ def cut_reusing_served(
     merge = view.find(Merge, merge_path(dataset.dataset_id))
     if (
         merge
-        and view.ready_replicas(merge.shard_id)
+        and all(map(view.ready_replicas, merge.hosts))
         and (plan := _read_plan(store, merge.plan_digest))
     ):
         tasks = cut_refresh(dataset, snapshot, served, plan.tasks[0])

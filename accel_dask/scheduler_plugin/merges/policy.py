@@ -11,11 +11,13 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.model.datasets.dataset import Dataset, Spread
+from accel_dask.model.datasets.distribution import bucket_shard_id
 from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.ids import ShardId
 from accel_dask.model.tenant import MIB, Quota
 
 _MAX_PARTS: Final = 128
@@ -70,7 +72,7 @@ def merge_limits(
     budget = min(quota.shard_bytes_per_host, quota.max_scan_bytes)
     max_bytes = min(dataset.merged_shard_bytes, budget // _SHARDS_PER_LIMIT)
     target = dataset.shard_target_bytes
-    if dataset.spread is Spread.SPREAD:
+    if dataset.spread is Spread.SPREAD and not dataset.distribute_by:  # Buckets stay separate.
         total = sum(shard.source_bytes for shard in shards)
         max_bytes = min(max_bytes, max(target, total // (_SHARDS_PER_HOST * max(1, hosts))))
     # These shards cannot be trimmed, so a change to one file reloads the whole merged shard.
@@ -86,7 +88,34 @@ def choose_parts(
 
     Shards from the latest refresh are normally excluded, because the next refresh may replace them.
     If the dataset is idle (`is_at_rest` is True), all shards are considered.
+
+    If the shards have buckets, the result has all shards of a run of groups of files with the same
+    buckets. `limits` applies to each bucket.
     """
+    if not shards or shards[0].bucket is None:
+        return _longest_run(shards, limits, is_at_rest=is_at_rest)
+    groups: dict[ShardId, list[ShardSummary]] = {}
+    for shard in shards:
+        groups.setdefault(bucket_shard_id(shard.shard_id, 0), []).append(shard)
+    by_buckets: dict[tuple[int | None, ...], list[ShardSummary]] = {}
+    for group_id, own in groups.items():
+        size, rows = sum(one.source_bytes for one in own), max(one.rows or 0 for one in own)
+        whole = ShardSummary(shard_id=group_id, rows=rows, source_bytes=size, age=own[0].age)
+        by_buckets.setdefault(tuple(one.bucket for one in own), []).append(whole)
+    runs = (
+        _longest_run(
+            alike,
+            replace(limits, source_bytes=limits.source_bytes * len(buckets)),
+            is_at_rest=is_at_rest,
+        )
+        for buckets, alike in by_buckets.items()
+    )
+    return [shard for whole in max(runs, key=len) for shard in groups[whole.shard_id]]
+
+
+def _longest_run(
+    shards: Sequence[ShardSummary], limits: MergeLimits, *, is_at_rest: bool
+) -> Sequence[ShardSummary]:
     best: Sequence[ShardSummary] = ()
     for first in range(len(shards)):
         size = rows = largest = 0

@@ -78,7 +78,7 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
     dataset, serving, tenant = view.dataset(key), view.serving_epoch(key), view.tenant(key.tenant)
     if not (dataset and serving and tenant and dataset.merges_shards) or len(serving.shards) < 2:
         return None
-    if active_move(view, key.tenant) is not None or serving.distribution is not None:
+    if active_move(view, key.tenant) is not None:
         return None
     is_at_rest = _is_at_rest(round_, serving)
     merge = view.find(Merge, merge_path(key))
@@ -94,7 +94,9 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
         parts = choose_parts(serving.shards, limits, is_at_rest=is_at_rest)
         ids = tuple(part.shard_id for part in parts)
         return Begin(dataset, serving.plan_digest, ids) if ids else None
-    is_built = all(is_ready_on(view, worker, merge.shard_id) for worker in merge.workers)
+    is_built = all(
+        is_ready_on(view, w, shard) for shard, hosts in merge.hosts.items() for w in hosts
+    )
     if is_at_rest and is_built and _is_fully_replicated(view, serving):
         return Switch(dataset, serving.plan_digest, merge, next_number(view, key))
     return None
@@ -135,15 +137,17 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
         return None
     others = [shard for shard in serving.shards if shard.shard_id not in step.parts]
     ledger = Ledger(view, dataset.tenant)
-    size = ledger.bytes_of(step.parts)
-    as_served = replace(dataset, replicas=serving.replicas)
-    try:
-        workers = (
-            _bucket_hosts(view, serving, step.parts)
-            or (dict(place(view, as_served, [*others, _unnamed(size)]))[_UNNAMED])
-        )
-    except QuotaExceeded:
-        return None
+    buckets = _bucket_hosts(view, serving, step.parts)
+    if buckets:
+        workers = tuple(sorted({worker for _, hosts in buckets for worker in hosts}))
+        stored = ([part for part in step.parts if is_ready_on(view, w, part)] for w in workers)
+        size = max(map(ledger.bytes_of, stored))
+    else:
+        size, as_served = ledger.bytes_of(step.parts), replace(dataset, replicas=serving.replicas)
+        try:
+            workers = dict(place(view, as_served, [*others, _unnamed(size)]))[_UNNAMED]
+        except QuotaExceeded:
+            return None
     if not draining_hosts(view).isdisjoint(workers):
         return None
     merge = Merge(
@@ -153,7 +157,8 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
         parts=step.parts,
         workers=workers,
         # The rows may compress less well once they are sorted together.
-        max_file_bytes=size + size // 4 + 2 * MIB,
+        max_file_bytes=size + size // 4 + 2 * MIB * max(1, len(buckets)),
+        buckets=buckets,
         plan_digest="",
     )
     # A merged shard may exceed the usual size only if a refresh could still replace all of the
@@ -169,10 +174,15 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
 
 def _bucket_hosts(
     view: ClusterView, serving: Epoch, parts: Sequence[ShardId]
-) -> tuple[WorkerId, ...]:
-    """Return the hosts of the bucket that `parts` belong to, or nothing if there are no buckets."""
-    placement = view.placement(serving.dataset_id, serving.number)
-    return placement.workers_of(parts[0]) if placement and serving.distribution else ()
+) -> tuple[tuple[int, tuple[WorkerId, ...]], ...]:
+    """Return the buckets that `parts` belong to, each with its hosts."""
+    placement, ids = view.placement(serving.dataset_id, serving.number), set(parts)
+    hosts = {
+        shard.bucket: placement.workers_of(shard.shard_id)
+        for shard in serving.shards
+        if placement is not None and shard.bucket is not None and shard.shard_id in ids
+    }
+    return tuple(hosts.items())
 
 
 def _unnamed(size_bytes: int) -> ShardSummary:
@@ -232,7 +242,8 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
     assert serving is not None
     before = view.placement(key, serving.number)
     assert before is not None
-    because = f"{len(merge.parts)} shards of epoch {serving.number} were merged into one"
+    into = len(merge.hosts) if len(merge.hosts) > 1 else "one"
+    because = f"{len(merge.parts)} shards of epoch {serving.number} were merged into {into}"
     line = EpochEvent(at_ns=round_.now_ns, state=EpochState.LOADING, because=because)
     epoch = replace(
         serving,
@@ -247,7 +258,7 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
         is_made_good=True,  # If this epoch fails, all published data is still served.
         story=(*serving.story[:1], line),  # The first line records the age of the data.
     )
-    hosts = dict(before.hosts) | {merge.shard_id: merge.workers}
+    hosts = dict(before.hosts) | merge.hosts
     placement = Placement(
         tenant=epoch.tenant,
         dataset=epoch.dataset,
@@ -285,6 +296,18 @@ def end_merge(round_: Round, key: DatasetId) -> Iterator[Commit]:
         yield round_.commit(f"{merge} ends: {because}", (merge.path,), Delete(merge.path))
 
 
+def _why_not_built(view: ClusterView, shard_id: ShardId, workers: Iterable[WorkerId]) -> str:
+    """Return why `workers` cannot complete a merged shard, or an empty string if they can."""
+    for worker in workers:
+        if worker not in view.workers:
+            return f"host {worker} was lost"
+        replica = view.find(Replica, replica_path(worker, shard_id))
+        if replica is not None and replica.state is ReplicaState.FAILED:
+            return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
+    is_same = len({replica.row_checksum for replica in view.ready_replicas(shard_id)}) <= 1
+    return "" if is_same else "its hosts have different rows"
+
+
 def _why_obsolete(view: ClusterView, merge: Merge) -> str:
     key = merge.dataset_id
     dataset, serving = view.dataset(key), view.serving_epoch(key)
@@ -292,18 +315,17 @@ def _why_obsolete(view: ClusterView, merge: Merge) -> str:
         return "its dataset no longer needs merging"
     served = {shard.shard_id for shard in serving.shards}
     if not served.issuperset(merge.parts):
-        return f"{serving} {'serves it' if merge.shard_id in served else 'has different shards'}"
+        return (
+            f"{serving} {'serves it' if served >= merge.hosts.keys() else 'has different shards'}"
+        )
     if active_move(view, key.tenant) or not draining_hosts(view).isdisjoint(merge.workers):
         return "the tenant's replicas are moving to another host"
-    for worker in merge.workers:
-        if worker not in view.workers:
-            return f"host {worker} was lost"
-        replica = view.find(Replica, replica_path(worker, merge.shard_id))
-        if replica is not None and replica.state is ReplicaState.FAILED:
-            return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
-    has_moved = not set(merge.workers).issuperset(_bucket_hosts(view, serving, merge.parts))
-    if has_moved or len(merge.workers) != min(serving.replicas, len(open_hosts(view, key.tenant))):
-        return f"{serving} has a different number of replicas, or different hosts"
-    if len({replica.row_checksum for replica in view.ready_replicas(merge.shard_id)}) > 1:
-        return "its hosts have different rows"
+    if merge.buckets != _bucket_hosts(view, serving, merge.parts):
+        return f"the buckets of {serving} have different hosts"
+    replicas = min(serving.replicas, len(open_hosts(view, key.tenant)))
+    for shard_id, workers in merge.hosts.items():
+        if because := _why_not_built(view, shard_id, workers):
+            return because
+        if len(workers) != replicas:
+            return f"{serving} has a different number of replicas"
     return "" if _has_room(view, merge) else "its memory is needed"

@@ -431,8 +431,8 @@ class HostAgent:
             case RemoveReplica(shard_id):
                 self._replicas.remove(shard_id, view)
                 self._files.forget(shard_id)
-            case BuildMerge(merge):
-                self._merges.start(merge, view)
+            case BuildMerge(merge, shards):
+                self._merges.start(merge, shards, view)
             case BuildRollups():
                 self._rollups.start(instruction, view)
             case _:

@@ -155,7 +155,7 @@ class HostLoads:
         """Return the buckets to build together with the one of `order`, including that bucket."""
         task = order.task
         if len(task.buckets) < 2 or order.is_merge:
-            return ()
+            return order.buckets
         placement, _ = self._placement_of(order)
         own = [
             bucket
@@ -168,7 +168,7 @@ class HostLoads:
 
     def _without_loaded(self, order: LoadOrder) -> LoadOrder:
         """Return `order` for only the buckets that have no file, with a size limit for them all."""
-        if not order.buckets:
+        if not order.buckets or order.is_merge:
             return order
         view = self._view()
 
@@ -329,7 +329,7 @@ class HostLoads:
         path = merge_path(DatasetId(order.tenant, order.dataset))
         found = get_record(self._store, path)
         merge = found.record if found else None
-        if found is None or not isinstance(merge, Merge) or merge.shard_id != order.task.shard_id:
+        if found is None or not isinstance(merge, Merge) or order.task.shard_id not in merge.hosts:
             raise LoadError(
                 f"The load of {order} was skipped, because the shard was requested for a merge "
                 "and is no longer needed."

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Container
 from typing import Final
 
 from accel_dask.errors import AccelError
@@ -17,6 +18,7 @@ from accel_dask.metastore.blobs import get_blob
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
+from accel_dask.model.ids import ShardId
 from accel_dask.model.serving.merge import Merge
 from accel_dask.worker_plugin.agent.loads import HostLoads
 
@@ -34,24 +36,26 @@ class HostMerges:
         self._thread: threading.Thread | None = None
         self._not_before = 0.0
 
-    def start(self, merge: Merge, view: ClusterView) -> None:
-        """Start `merge`, unless another merge is running or has just failed."""
+    def start(self, merge: Merge, shards: Container[ShardId], view: ClusterView) -> None:
+        """Start to build `shards`, unless another merge is running or has just failed."""
         if (self._thread and self._thread.is_alive()) or time.monotonic() < self._not_before:
             return
         self._thread = threading.Thread(
-            target=self._build, args=(merge, view), name="merge", daemon=True
+            target=self._build, args=(merge, shards, view), name="merge", daemon=True
         )
         self._thread.start()
 
-    def _build(self, merge: Merge, view: ClusterView) -> None:
+    def _build(self, merge: Merge, shards: Container[ShardId], view: ClusterView) -> None:
         dataset = view.dataset(merge.dataset_id)
         try:
             plan = decode(get_blob(self._store, merge.plan_digest), LoadPlan)
+            tasks = [task for task in plan.shards if task.shard_id in shards]
             order = LoadOrder(
                 tenant=merge.tenant,
                 dataset=merge.dataset,
                 epoch=plan.epoch,
-                task=plan.tasks[0],
+                task=tasks[0],
+                buckets=tuple(task.bucket for task in tasks if task.bucket is not None),
                 threads=1,
                 max_file_bytes=merge.max_file_bytes,
                 source=dataset.source if dataset else None,

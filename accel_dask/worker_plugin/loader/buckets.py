@@ -117,7 +117,10 @@ def bucket_builder(
             if tasks[0].bucket == task.buckets[0]:  # One of the loaders of these files suffices.
                 contradictions += check_each_file(stage, source)
             bucket = BucketFunction(stage, task)
-            rows = filtered(task, source.select({column.name for column in task.columns}))
+            expected = source.count if task.row_filter is None else None
+            # Without a count to check, rows that wrong Parquet statistics hide would go unnoticed.
+            distrusted = {column.name for column in task.columns if expected is None}
+            rows = filtered(task, source.select(distrusted))
             rows = f"SELECT *, {bucket.sql} AS {column} FROM ({rows})"
             stage.execute(f"CREATE TABLE data AS FROM ({rows}) WHERE {column} IN ({wanted})")
             stage.execute("CHECKPOINT")
@@ -125,7 +128,7 @@ def bucket_builder(
         raise out_of_memory(order, error) from error
     check_unchanged(identities)
     counts = bucket.counts.tolist()
-    _check_counts(order, counts, source.count if task.row_filter is None else None)
+    _check_counts(order, counts, expected)
 
     def build_bucket(own: LoadOrder, file: Path) -> Loaded:
         assert own.task.bucket is not None
