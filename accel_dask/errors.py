@@ -564,6 +564,15 @@ class NotResident(RoutingError):
     )
     falls_back = True
 
+    @classmethod
+    def of_split_bucket(cls, tenant: str) -> Self:
+        """Return the error that replaces a `GatherLimit` while a bucket is on several hosts."""
+        return cls(
+            f"No executor of tenant {tenant} has all parts of a bucket that the query reads, so "
+            "the query would transfer too much data. This can happen during a repair or a "
+            "publish. Retry the query. If the error persists, run `accel-dask status`."
+        )
+
 
 class StaleEpoch(RoutingError):
     """The gateway sent a query for an epoch that the executor does not serve."""

@@ -237,6 +237,8 @@ class Fragment(Struct, frozen=True, kw_only=True):
 
     None means that `sql` uses all parameters in their original order.
     """
+    splits_bucket: bool = False
+    """See `SpreadRoute.splits_bucket`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -317,6 +319,8 @@ class SpreadRoute(Struct, frozen=True, kw_only=True):
 
     Each executor has all the shards that the query needs from these datasets.
     """
+    splits_bucket: bool = False
+    """Whether no executor has all required shards of some bucket, as during a repair."""
 
 
 class Assignment(Struct, frozen=True):

@@ -79,7 +79,8 @@ def route(
     # a coordinator that is not one of them.
     failed = context.avoid | _unreachable(placement.hot)
     avoid = failed if failed and may_skip_parts() else frozenset()
-    spread = _spread(_with_whole_buckets(placement, scans), missing, avoid)
+    whole, splits_bucket = _with_whole_buckets(placement, scans)
+    spread = replace(_spread(whole, missing, avoid), splits_bucket=splits_bucket)
     notes = Notes(lambda: [*reasons, _coordinated(scans, spread, context)])
     return Assignment(spread=spread, cold=missing, reasons=notes)
 
@@ -303,11 +304,12 @@ def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
         )
 
 
-def _with_whole_buckets(placement: _Placement, scans: Sequence[Scan]) -> _Placement:
+def _with_whole_buckets(placement: _Placement, scans: Sequence[Scan]) -> tuple[_Placement, bool]:
     """Return `placement` without the shards of buckets that their executors have only in part.
 
     One executor then reads each bucket of all colocated tables, even while the bucket moves to
-    another host. A bucket that no executor has in full stays as it is.
+    another host. A bucket that no executor has in full stays as it is. Also return whether there
+    is such a bucket.
     """
     attached, hot = dict(placement.attached), [one.address for one in placement.hot]
     buckets: dict[Hashable, set[Attachment]] = {}
@@ -316,11 +318,13 @@ def _with_whole_buckets(placement: _Placement, scans: Sequence[Scan]) -> _Placem
         if by_key is not None and not all(needed <= attached[address] for address in hot):
             for file, shard in scan.attachments.items():
                 buckets.setdefault((by_key.colocation_group, shard.bucket), set()).add(file)
+    is_split = False
     for files in buckets.values():
         partial = [address for address in hot if not files <= attached[address]]
+        is_split |= len(partial) == len(hot)
         for address in partial if len(partial) < len(hot) else ():
             attached[address] -= files
-    return replace(placement, attached=attached)
+    return replace(placement, attached=attached), is_split
 
 
 def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from accel_dask.errors import GatherLimit
+from accel_dask.errors import GatherLimit, NotResident
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.clauses import partitioning_columns
@@ -71,6 +71,7 @@ class SpreadQuery:
 
         Raises:
             GatherLimit: If the statistics show that the query would gather more data than allowed.
+            NotResident: Instead of `GatherLimit`, while a bucket is split between executors.
             UnsupportedQuery: If the result depends on the order of the rows.
         """
         scans = run.scans
@@ -81,7 +82,12 @@ class SpreadQuery:
             with compile_lock():
                 compiled = distribute(self._names, context.tenant, layout, series)
             self._compiled.put(compiled_key, compiled)
-        _check_gather_limits(compiled.exchanges, scans, assignments, route, context)
+        try:
+            _check_gather_limits(compiled.exchanges, scans, assignments, route, context)
+        except GatherLimit:
+            if route.splits_bucket:
+                raise NotResident.of_split_bucket(context.tenant) from None
+            raise
         run = replace(run, shards=[one.local for one in assignments])
         free_names = (
             name for n in count() if not self._names.parsed.mentions(name := f"input_{n}")
@@ -97,6 +103,7 @@ class SpreadQuery:
             candidates=(route.coordinator,),
             inputs=tuple(rounds.inputs),
             steps=tuple(rounds.steps),
+            splits_bucket=route.splits_bucket,
             parameters=parameters,
         )
 

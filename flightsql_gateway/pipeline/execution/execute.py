@@ -23,6 +23,7 @@ from accel_dask.errors import (
     ColdStoreUnavailable,
     DeadlineExceeded,
     ExecutorUnavailable,
+    GatherLimit,
     NotResident,
     ResourceExhausted,
     StaleEpoch,
@@ -316,6 +317,8 @@ class _Run:
                 self._clients.forget(route.address)
                 self._on_gone(route.address)
             error = _unavailable(route)
+        elif isinstance(error, GatherLimit) and plan.fragments[0].splits_bucket:
+            raise NotResident.of_split_bucket(route.tenant) from error
         elif not isinstance(error, _RETRYABLE):
             raise error
         self._failure = error

@@ -19,7 +19,7 @@ from keyed_queries import KEYED_TABLES, KEYS, REPLICATED, KeyedQueryWriter
 from planner_spread_world import ACME, SpreadWorld, world_of
 from query_results import difference, plain_result, result_of
 
-from accel_dask.errors import TextLimit
+from accel_dask.errors import GatherLimit, NotResident, TextLimit
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
@@ -133,6 +133,23 @@ def test_keys_with_different_hashes_are_not_joined_locally(
     context = replace(world.context, routing=RoutingTable(1, routes, {}, {}, b""))
     plan = checked_plan(replace(world, context=context), next(iter(COLOCATED)))
     assert transfers(plan) == ["rows", "rows"]
+
+
+def test_split_bucket_gives_the_same_result_or_a_temporary_error(world: SpreadWorld) -> None:
+    routes, orders = dict(world.context.routing.datasets), DatasetId(ACME, "orders")
+    count = routes[orders].distribution.buckets
+    shifted = tuple(replace(s, bucket=(s.bucket + 1) % count) for s in routes[orders].shards)
+    routes[orders] = replace(routes[orders], shards=shifted)
+    split = replace(world.context, routing=RoutingTable(1, routes, {}, {}, b""))
+    assert (
+        checked_plan(replace(world, context=split), next(iter(COLOCATED)))
+        .fragments[0]
+        .splits_bucket
+    )
+    for context, error in ((split, NotResident), (world.context, GatherLimit)):
+        small = replace(context, quota=replace(context.quota, max_gather_rows=3))
+        with pytest.raises(error):
+            replace(world, context=small).plan("FROM visits a, orders b WHERE a.v < b.v")
 
 
 @pytest.mark.parametrize("batch", divided(range(BATCHES), quick=2, slow=2))

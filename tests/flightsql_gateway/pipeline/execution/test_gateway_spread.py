@@ -22,11 +22,13 @@ from accel_dask.errors import (
     ExecutorUnavailable,
     GatherLimit,
     InvalidQuery,
+    NotResident,
     ReadOnly,
     UnknownTable,
     UnsupportedQuery,
 )
 from accel_dask.model.tenant import MIB, Quota
+from accel_dask.query_planner import route
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
 
@@ -161,7 +163,9 @@ def test_explain_returns_the_plan(site: Site) -> None:
         assert site.refusal(sql)[0] in {ReadOnly, UnsupportedQuery}
 
 
-def test_query_over_gather_limit_is_rejected_before_running(tmp_path: Path) -> None:
+def test_query_over_gather_limit_is_rejected_before_running(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     site = Site(tmp_path, Quota(executor_memory_bytes=192 * MIB, max_gather_rows=2_000))
     try:
         kind, message = site.refusal("select mad(id) from sales")
@@ -176,6 +180,10 @@ def test_query_over_gather_limit_is_rejected_before_running(tmp_path: Path) -> N
             assert kind is InvalidQuery
             assert '"stor"' in message
         assert site.ask("select count(*) n from sales")["n"].to_pylist() == [ROWS]
+        # While a bucket is split, the executor's refusal is reported as temporary.
+        site.app._execution.retry_seconds = 0
+        monkeypatch.setattr(route, "_with_whole_buckets", lambda placement, _: (placement, True))
+        assert site.refusal("select mad(id) m from sales where id % 9 > 0")[0] is NotResident
     finally:
         site.close()
 
