@@ -14,11 +14,12 @@ KEYED_TABLES: Final = {
         nullif(i % 5, 3)::INTEGER AS j, i * 3 AS v FROM range(25) t(i)""",
     "users": """SELECT nullif(i - 4, 7)::INTEGER AS k, (i % 4)::INTEGER AS j, i % 6 AS v
         FROM range(14) t(i)""",
+    "plans": "SELECT (i * 2 - 3)::INTEGER AS k, (i % 3)::INTEGER AS j, i AS v FROM range(9) t(i)",
     "kinds": "SELECT nullif(i, 3)::INTEGER AS k, (i % 3)::INTEGER AS j, i AS v FROM range(7) t(i)",
     "loose": "SELECT (i % 9 - 2)::INTEGER AS k, (i % 2)::INTEGER AS j, i AS v FROM range(12) t(i)",
 }
-"""Every table has the columns `k`, `j` and `v`."""
-KEYS: Final = dict.fromkeys(["visits", "orders", "users"], "k")
+"""Every table has the columns `k`, `j` and `v`. Only the key of `plans` has no NULLs."""
+KEYS: Final = dict.fromkeys(["visits", "orders", "users", "plans"], "k")
 REPLICATED: Final = frozenset(["kinds"])
 _JOINS: Final = ("JOIN", "JOIN", "LEFT JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "SEMI JOIN",
     "ANTI JOIN", ",")  # fmt: skip
@@ -42,6 +43,54 @@ class KeyedQueryWriter:
         body = self._total() if self._chance(0.6) else self._relation(2)
         return f"WITH {', '.join(definitions)} {body}" if definitions else body
 
+    def query_of_replicated_table(self) -> str:
+        """Return a statement in which a replicated table has an outer join or a subquery."""
+        self._ctes, choice = [], self._rng.choice
+        start = f"WITH c0(k, j, v) AS ({self._relation(0)}) SELECT"
+        self._ctes = ["c0"]
+        aliases, source = self._source(0)
+        one = choice(aliases)
+        if self._chance(0.4):
+            inner = f"{source} {'AND' if 'WHERE' in source else 'WHERE'} {self._match(one)}"
+            value = choice([
+                f"(SELECT {self._measures(aliases, 1)} {inner})",
+                f"(SELECT count(*) {inner} HAVING max({one}.v) > 9)",
+                f"(SELECT count(*) AS n {inner} GROUP BY {one}.j ORDER BY n LIMIT 1)",
+                f"EXISTS (SELECT * {inner})",
+                f"r.j IN (SELECT {one}.j {inner})",
+            ])  # fmt: skip
+            return f"{start} r.v, {value} AS m FROM kinds AS r"
+        (one, item), (other, later) = self._item(1), self._item(0)
+        on = choice([f"ON {self._match(one)}"] * 3 + ["USING (k)", "USING (j)"])
+        source = choice([
+            f"kinds AS r LEFT JOIN {item} {on}",
+            f"kinds AS r LEFT JOIN {item} {on}",
+            f"kinds AS q JOIN kinds AS r USING (j, k) LEFT JOIN {item} {on}",
+            f"{item} RIGHT JOIN kinds AS r {on}",
+        ])  # fmt: skip
+        if self._chance(0.3):
+            join = choice(["LEFT JOIN", "LEFT JOIN", "JOIN"])
+            source += f" {join} {later} ON {self._key(['r', one])} = {self._key([other])}"
+        if self._chance(0.4):
+            conditions = ["r.v > 1", f"{one}.v > 9", f"{one}.j IS NULL", f"{one}.j = 1 OR r.j = 1"]
+            source += f" WHERE {choice([*conditions, self._condition(['r', one], 0)])}"
+        by = choice(["r.k", "r.j", "r.k, r.j", f"{one}.j", "", ""])
+        items = f"{by}{', ' * bool(by)}{self._measures(['r', one, one], self._rng.randint(1, 3))}"
+        group = choice(["{}", "{}", "ROLLUP ({})"]).format(by)
+        limit = choice(["", "", " ORDER BY m0 DESC, r.k LIMIT 2"]) * (group == "r.k")
+        return f"{start} {items} FROM {source}" + f" GROUP BY {group}{limit}" * bool(by)
+
+    def _match(self, alias: str) -> str:
+        return self._rng.choice([
+            f"{alias}.k = r.k",
+            f"{alias}.j = r.j",
+            f"{alias}.j = r.k AND {alias}.v > 20",
+            f"{alias}.k = r.k AND r.j > 0",
+            f"{alias}.v % 9 BETWEEN r.v + 4 AND r.v + 5",
+            f"{alias}.j + r.j = 5",
+            f"{alias}.k IS NOT DISTINCT FROM r.k",
+        ])  # fmt: skip
+
     def _chance(self, probability: float) -> bool:
         return self._rng.random() < probability
 
@@ -50,6 +99,18 @@ class KeyedQueryWriter:
 
     def _total(self) -> str:
         aliases, source = self._source(2)
+        items, by = (
+            self._measures(aliases, self._rng.randint(1, 3)),
+            f"{self._rng.choice(aliases)}.j",
+        )
+        group = self._rng.choice(["", "{}", "{}", "ROLLUP ({})"]).format(by)
+        return (
+            f"SELECT {by}, {items} {source} GROUP BY {group}"
+            if group
+            else f"SELECT {items} {source}"
+        )
+
+    def _measures(self, aliases: list[str], count: int) -> str:
         key, one = self._key(aliases), self._rng.choice(aliases)
         measures = [
             "count(*)",
@@ -61,15 +122,12 @@ class KeyedQueryWriter:
             f"count(DISTINCT ({key}, {one}.j))",
             f"count(DISTINCT {one}.v)",
             f"sum(DISTINCT {key})",
+            f"count(*) FILTER (WHERE {self._condition(aliases, 0)})",
+            f"avg({one}.v) + (SELECT count(*) FROM users)",
+            f"regr_count({one}.v, {one}.j)",
         ]
-        chosen = self._rng.sample(measures, self._rng.randint(1, 3))
-        items = ", ".join(f"{sql} AS m{number}" for number, sql in enumerate(chosen))
-        group = self._rng.choice(["", "{}", "{}", "ROLLUP ({})"]).format(by := f"{one}.j")
-        return (
-            f"SELECT {by}, {items} {source} GROUP BY {group}"
-            if group
-            else f"SELECT {items} {source}"
-        )
+        chosen = self._rng.sample(measures, count)
+        return ", ".join(f"{sql} AS m{number}" for number, sql in enumerate(chosen))
 
     def _relation(self, depth: int) -> str:
         """Return a query with the columns `k`, `j` and `v`."""
@@ -82,6 +140,8 @@ class KeyedQueryWriter:
         return self._rng.choice([
             f"{head}, {one}.v AS v {source}",
             f"{head}, {one}.v AS v {source} OFFSET 0",
+            f"{head}, {one}.v AS v {source} ORDER BY 3",
+            f"SELECT * FROM (WITH own AS ({head}, {one}.v AS v {source}) SELECT * FROM own)",
             f"{head}, {one}.v AS v {source} ORDER BY ALL LIMIT 9",
             f"{head}, sum({one}.v) AS v {source} GROUP BY 1, 2",
             f"{head}, count(*) AS v {source} GROUP BY ALL HAVING count(*) > 1",
@@ -130,6 +190,8 @@ class KeyedQueryWriter:
             f"{key} IN {listed}",
             f"{key} NOT IN {listed}",
             f"({key} IN {listed}) IS NOT FALSE",
+            f"({key} IN {listed} OR {key} = 1)",
+            f"({key}, 1) IN (SELECT {self._key([alias])}, {alias}.j FROM {item})",
             f"EXISTS ({self._correlated('{}.v', aliases)})",
             f"NOT EXISTS ({self._correlated('{}.v', aliases)})",
             f"2 > ({self._correlated('count({}.v)', aliases)})",

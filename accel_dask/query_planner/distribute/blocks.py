@@ -10,7 +10,7 @@ rows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from types import MappingProxyType
@@ -29,8 +29,11 @@ from accel_dask.query_planner.distribute.clauses import (
     has_sets,
     source_parts,
     span_of,
+    subqueries,
     value_parts,
 )
+from accel_dask.query_planner.distribute.deferred import Deferred, correlation, outer_join
+from accel_dask.query_planner.distribute.gathering import ignores_duplicates
 from accel_dask.query_planner.distribute.partitioning import (
     Columns,
     Partitioning,
@@ -56,6 +59,7 @@ from accel_dask.sql.calls import calls_in
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.clock import reads_clock
 from accel_dask.sql.tree import called
 
 _CLAUSE_LIST: Final = """
@@ -106,6 +110,7 @@ class Block:
     """The grouping keys."""
     limit: int | None = None
     """The maximum number of rows needed from each executor: the sum of LIMIT and OFFSET."""
+    deferred: Deferred = field(default_factory=Deferred)
 
     @property
     def table(self) -> Scan | None:
@@ -139,10 +144,22 @@ class BlockReader:
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
         """
+        calls = [call for part in value_parts(select) for call in calls_in(part)]
+        is_grouped = bool(calls or clauses_of(select, "group", "having"))
+        values, scope = (
+            calls if is_grouped else select.expressions,
+            SelectScope(select, self._names),
+        )
+        self._check_clauses(scope, _BLOCK_CLAUSES)
+        deferred = outer_join(scope, self._partitioning, self._names) if is_grouped else None
+        if deferred is None and (is_grouped or ignores_duplicates(select, self._names)):
+            deferred = correlation(scope, self._names)
+        block, columns = self._block(
+            scope, [*source_parts(select), *values], deferred or Deferred()
+        )
+        self._partitioning.check_subqueries(values, columns)
         parts = [*source_parts(select), *select.expressions]
-        block, columns = self._rows_of(select, _BLOCK_CLAUSES, parts)
-        self._partitioning.check_subqueries(select.expressions, columns)
-        self._check_whole(block.scope, parts)
+        self._check_whole(scope, parts, block.deferred.conditions)
         if (keys := _keys_of(block.scope)) is not None:
             block.kind, block.keys = BlockKind.GROUPS, keys
         block.limit = _limit(select)
@@ -160,6 +177,9 @@ class BlockReader:
         self._check_clauses(scope, _CLAUSES - {"qualify"})
         self._check_whole(scope, parts := [*source_parts(select), *select.expressions])
         check_repeatable(parts)
+        calls = [call for part in value_parts(select) for call in calls_in(part)]
+        if not scope.is_plain or any(one.find(exp.Query) for one in (*select.expressions, *calls)):
+            raise NotMergeable("a subquery has no name, or is in the select list or an aggregate")
         _limit(select)
         keys, group = _keys_of(scope), select.args.get("group")
         is_grouped = group or select.args.get("having") or any(map(calls_in, value_parts(select)))
@@ -167,11 +187,13 @@ class BlockReader:
             raise NotMergeable("the query does not have exactly one level of groups")
         return keys
 
-    def _check_whole(self, scope: SelectScope, parts: list[exp.Expr]) -> None:
+    def _check_whole(
+        self, scope: SelectScope, parts: list[exp.Expr], deferred: Sequence[exp.Expr] = ()
+    ) -> None:
         select = scope.select
         self._check_deterministic(_without_with(select))
         self._check_functions(*_without_with(select))
-        self._check_columns(scope, parts)
+        self._check_columns(scope, parts, deferred)
         if aggregates_in_subquery(select, self._names):
             raise NotMergeable("a subquery aggregates rows of the outer query")
 
@@ -220,21 +242,34 @@ class BlockReader:
         """
         scope = SelectScope(select, self._names)
         self._check_clauses(scope, clauses)
+        return self._block(scope, parts, Deferred())
+
+    def _block(
+        self, scope: SelectScope, parts: list[exp.Expr], deferred: Deferred
+    ) -> tuple[Block, Columns]:
         partitioning = self._partitioning
-        columns, reads = partitioning.rows(scope), partitioning.reads(parts)
+        columns = partitioning.rows(scope, deferred=deferred.outer_join)
+        reads = partitioning.reads(parts)
         block = Block(
-            select,
+            scope.select,
             scope,
             partitioning.scans(reads, are_partitioned=True),
             partitioning.scans(reads, are_partitioned=False),
-            self._ctes(reads),
+            self._ctes(reads, parts),
             lambda node: partitioning.has_values_apart(node, scope, columns),
+            deferred=deferred,
         )
         return block, columns
 
-    def _ctes(self, reads: Reads) -> tuple[exp.CTE, ...]:
-        """Check that the executors can evaluate the CTEs of `reads`, and return those CTEs."""
-        ctes = sorted(reads.ctes.values(), key=lambda cte: span_of(cte, self._text))
+    def _ctes(self, reads: Reads, parts: list[exp.Expr]) -> tuple[exp.CTE, ...]:
+        """Check that the executors can evaluate the CTEs of `reads`, and return those CTEs.
+
+        A CTE is omitted if it is defined inside another one or inside `parts`.
+        """
+        bodies = (*parts, *(cte.this for cte in reads.ctes.values()))
+        nested = {id(cte) for body in bodies for cte in body.find_all(exp.CTE)}
+        outermost = (cte for node, cte in reads.ctes.items() if node not in nested)
+        ctes = sorted(outermost, key=lambda cte: span_of(cte, self._text))
         if len({folded(cte.alias) for cte in ctes}) < len(ctes):
             raise NotMergeable("the query has two CTEs with the same name")
         for cte in ctes:
@@ -262,7 +297,7 @@ class BlockReader:
             raise NotMergeable("the query uses DISTINCT ON")
         if self._text.start_of(select) is None or select.args.get("from_") is None:
             raise NotMergeable("the query uses syntax that cannot be rewritten")
-        if not scope.is_plain:
+        if not scope.is_simple:
             raise NotMergeable("the FROM clause is not a simple join of tables and subqueries")
         group = select.args.get("group")
         if group is not None and has_sets(group) and _repeats_key(group, scope):
@@ -274,7 +309,8 @@ class BlockReader:
             if isinstance(node, exp.Distinct):
                 continue
             span_of(node, self._text)
-            if unrepeatable := UNREPEATABLE.intersection(map(called, node.walk())):
+            calls = (one for one in node.walk() if called(one) != "age" or reads_clock(one))
+            if unrepeatable := UNREPEATABLE.intersection(map(called, calls)):
                 raise NotMergeable(
                     f"the value of {min(unrepeatable)} might differ between executors"
                 )
@@ -286,18 +322,29 @@ class BlockReader:
             if isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
                 raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
 
-    def _check_columns(self, scope: SelectScope, parts: list[exp.Expr]) -> None:
+    def _check_columns(
+        self, scope: SelectScope, parts: list[exp.Expr], deferred: Sequence[exp.Expr] = ()
+    ) -> None:
         """Check that the SELECT uses only the columns of its own tables.
 
         `parts` lists the clauses to check. They must not refer to aliases of the select list.
+        The conditions in `deferred` are exempt.
         """
-        if not self._names.is_closed(scope.select, ignores_with=True):
+        if not self._names.is_closed(scope.select, [*clauses_of(scope.select, "with_"), *deferred]):
             raise NotMergeable("the table that a column belongs to cannot be determined")
+        exempt = {id(node) for condition in deferred for node in condition.walk()}
         for part in parts:
-            for node in own_nodes(part):
+            for node in (one for one in own_nodes(part) if id(one) not in exempt):
                 is_column = isinstance(node, exp.Column) and not isinstance(node.this, exp.Star)
                 if is_column and scope.resolve(node) is None:
                     raise NotMergeable(f"{node.name} is not a column of the query's tables")
+
+
+def merged_subqueries(select: exp.Select) -> list[exp.Expr]:
+    """Return the subqueries that an aggregating SELECT evaluates after it has aggregated."""
+    parts = value_parts(select)
+    inside = {id(one) for part in parts for call in calls_in(part) for one in subqueries(call)}
+    return [one for part in parts for one in subqueries(part) if id(one) not in inside]
 
 
 def _without_with(select: exp.Select) -> list[exp.Expr]:
@@ -316,8 +363,8 @@ def _keys_of(scope: SelectScope) -> list[exp.Expr] | None:
         if select.args.get("distinct") is None:
             return None
         keys = [bare(item) for item in select.expressions]
-    if any(key.find(exp.Star, exp.Window) for key in keys):
-        raise NotMergeable("a grouping key contains * or a window function")
+    if any(key.find(exp.Star, exp.Window, exp.Query) for key in keys):
+        raise NotMergeable("a grouping key contains *, a window function or a subquery")
     if any(key.find(exp.Placeholder) for key in keys):
         raise NotMergeable("the query groups by a parameter")
     return keys

@@ -86,6 +86,8 @@ def group_keys(group: exp.Expr, scope: SelectScope) -> list[exp.Expr]:
         if group.expressions or scope.select.args.get("qualify"):
             raise NotMergeable("GROUP BY ALL is combined with other keys or with QUALIFY")
         keys = [bare(item) for item in scope.select.expressions if not any(calls_in(item))]
+        if any(key.find(exp.Column) for key in keys):  # DuckDB does not group by literals.
+            keys = [key for key in keys if not isinstance(key, exp.Literal | exp.Boolean)]
         if not all(key.find(exp.Column) for key in keys):
             raise NotMergeable("the query groups by a constant")
     else:
@@ -133,6 +135,14 @@ def source_parts(select: exp.Select) -> list[exp.Expr]:
 def value_parts(select: exp.Select) -> list[exp.Expr]:
     """Return the select-list items and the clauses of `select` in which aggregates can occur."""
     return clauses_of(select, "expressions", "having", "qualify", "order")
+
+
+def subqueries(part: exp.Expr) -> list[exp.Expr]:
+    """Return the outermost queries in `part`."""
+    if isinstance(part, exp.Query):
+        return [part]
+    children = (child for node in own_nodes(part) for child in node.iter_expressions())
+    return [child for child in children if isinstance(child, exp.Query)]
 
 
 def _is_set(element: exp.Expr) -> bool:

@@ -45,6 +45,14 @@ def disjoint_columns(
     )
 
 
+def may_have_nulls(route: DatasetRoute, name: str) -> bool:
+    """Return whether the statistics allow NULLs in the column called `name`."""
+    if route.table != DATA_TABLE:
+        return True
+    (number,) = (n for n, column in enumerate(route.columns) if column.name == name)
+    return bool(bounds_of(route, number).nulls)
+
+
 def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
     lowers, uppers = bounds.lowers, bounds.uppers
     with_nulls = {executor for index, executor in shards if bounds.nulls >> index & 1}

@@ -25,7 +25,12 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
-from accel_dask.query_planner.distribute.blocks import Block, BlockKind, BlockReader
+from accel_dask.query_planner.distribute.blocks import (
+    Block,
+    BlockKind,
+    BlockReader,
+    merged_subqueries,
+)
 from accel_dask.query_planner.distribute.clauses import NotMergeable, from_clauses, source_parts
 from accel_dask.query_planner.distribute.gathering import (
     Condition,
@@ -44,7 +49,7 @@ from accel_dask.query_planner.distribute.top_groups import Selection
 from accel_dask.query_planner.plan import Series
 from accel_dask.query_planner.series import guard_edits
 from accel_dask.sql.bind.columns import UsedColumns, least_width
-from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of, opaque_part, own_select
+from accel_dask.sql.bind.nodes import conjuncts_of, opaque_part, own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
@@ -65,8 +70,8 @@ class Layout(NamedTuple):
     """Whether every executor has all of the table's shards."""
     disjoint: tuple[frozenset[str], ...]
     """The table's `partitioning_columns` in which no value occurs on two executors."""
-    keys: tuple[tuple[str, int] | None, ...]
-    """The table's lowercase distribution key and its `Placed.colocation`.
+    keys: tuple[tuple[str, Placed] | None, ...]
+    """The table's lowercase distribution key, and what is known about its values.
 
     The element is None if the table has no key, or if one of its buckets is on two executors.
     """
@@ -132,7 +137,7 @@ class _Splitter:
         self._spread = frozenset(compress(tables, layout.is_spread))
         self._everywhere = frozenset(compress(tables, layout.is_everywhere))
         self._partitioned = {
-            table: dict.fromkeys(disjoint, Placed(None)) | ({key[0]: Placed(key[1])} if key else {})
+            table: dict.fromkeys(disjoint, Placed(None)) | dict([key] if key else [])
             for table, disjoint, key in zip(tables, layout.disjoint, layout.keys, strict=True)
             if table not in self._everywhere
         }
@@ -140,6 +145,7 @@ class _Splitter:
         """The node IDs of the tables and CTEs that the coordinator evaluates outside any block."""
         self._columns = UsedColumns(names)
         self._placeholders = Placeholders(names.scans.values())
+        self._conditions = Conditions(text, names, self._everywhere, self._placeholders)
         self._gather_reasons: dict[int, str] = {}
         """Maps a table's node ID to the reason why its rows must be sent to the coordinator."""
         self._exchanges: list[Exchange] = []
@@ -194,7 +200,12 @@ class _Splitter:
                 for table in clause.find_all(exp.Table):
                     self._gather_reasons.setdefault(id(table), str(error))
             return None
-        is_spread = any(id(scan.reference.node) in self._spread for scan in merge.block.partitioned)
+        block = merge.block
+        if block.deferred.conditions and block.table and self._conditions.of_joins(block.table):
+            reason = "the enclosing query needs only some of them"
+            self._gather_reasons[id(block.table.reference.node)] = reason
+            return None
+        is_spread = any(id(scan.reference.node) in self._spread for scan in block.partitioned)
         return (merge, reason) if is_spread else None
 
     def _unused_ctes(self) -> Iterator[Edit]:
@@ -265,9 +276,8 @@ class _Splitter:
 
     def _add_tables(self, scans: list[Scan]) -> None:
         """Replace each table in `scans` with its local shards and any rows from other executors."""
-        reader = Conditions(self._text, self._names, self._everywhere, self._placeholders)
         spread = [scan for scan in scans if id(scan.reference.node) in self._spread]
-        gathered = {id(scan): reader.of(scan) for scan in spread}
+        gathered = {id(scan): self._conditions.of(scan) for scan in spread}
         spans = [one.span for found in gathered.values() for one in found if one.span is not None]
         remaining = UsedColumns(self._names, spans)
         for scan in scans:
@@ -313,7 +323,7 @@ class _Splitter:
                 reason=self._gather_reasons.get(id(scan.reference.node), ""),
                 enough_rows=enough,
                 has_table_rows=True,
-                row_bytes=row_bytes,
+                row_bytes=None if is_distinct else row_bytes,
             )
         )
         return f"({rows if sample is None else sample.of_all(rows)})"
@@ -332,7 +342,7 @@ def _coordinator_clauses(block: Block) -> list[exp.Expr]:
     """
     select = block.select
     if block.kind is BlockKind.GROUPS:
-        return clauses_of(select, "having", "qualify", "order")
+        return merged_subqueries(select)
     if block.kind is BlockKind.SOURCE:
         done = {id(part) for part in source_parts(select)}
         return [part for part in select.iter_expressions() if id(part) not in done]

@@ -6,7 +6,7 @@ this condition uses are then not sent.
 
 The sending executors can also apply a join, in the form `key IN (SELECT ...)`. They do so only if
 every executor has the other table of the join, and that table is filtered. The filter can be a
-condition or another such join.
+condition or another such join. `key IN (SELECT ...)` in the statement counts as a join.
 """
 
 from __future__ import annotations
@@ -22,7 +22,14 @@ from accel_dask.model.names import quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery
 from accel_dask.query_planner.distribute.row_filters import row_filters
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes, own_select, unparenthesized
+from accel_dask.sql.bind.nodes import (
+    bare,
+    conjuncts_of,
+    has_only,
+    own_nodes,
+    own_select,
+    unparenthesized,
+)
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in
@@ -31,6 +38,7 @@ from accel_dask.sql.types import Type
 
 _MAX_DEPTH: Final = 4
 _INEXACT: Final = ("FLOAT", "DOUBLE", "INTERVAL")
+_FILTERED: Final = ("distinct", "expressions", "from_", "joins", "where")
 _AGGREGATED: Final = ("group", "having", "qualify", "limit", "offset")
 
 
@@ -67,7 +75,11 @@ class Conditions:
 
     def of(self, scan: Scan) -> list[Condition]:
         """Return the conditions on `scan`. Their SQL uses the query's alias for the table."""
-        return [*self._own(scan), *self._joined(scan, frozenset([id(scan.reference.node)]))]
+        return [*self._own(scan), *self.of_joins(scan)]
+
+    def of_joins(self, scan: Scan) -> list[Condition]:
+        """Return those conditions on `scan` that stand for joins."""
+        return [*self._joined(scan, frozenset([id(scan.reference.node)]))]
 
     def _own(self, scan: Scan) -> Iterator[Condition]:
         for row_filter in row_filters(scan, self._names):
@@ -89,21 +101,26 @@ class Conditions:
         selects = {id(one): one for one in (select, *_outer(select))}
         if not all(SelectScope(one, self._names).is_plain for one in selects.values()):
             return
-        for left, right in self._equal_columns(select):
+        for left, right, listed in self._equal_columns(select):
             for mine, other in ((left, right), (right, left)):
                 column, partner = map(self._names.table_column, (mine, other))
                 if column is None or column[0] is not scan or partner is None:
                     continue
                 table = partner[0].reference.node
-                is_near = id(own_select(table)) in selects
+                is_near = id(own_select(table)) in {*selects, id(listed or select)}
                 if not is_near or id(table) not in self._everywhere - seen:
                     continue
                 condition = self._condition(*column, *partner, seen)
                 if condition is not None:
                     yield condition
 
-    def _equal_columns(self, select: exp.Select) -> Iterator[tuple[exp.Column, exp.Column]]:
-        """Yield the pairs of columns that are equal in every row of `select`."""
+    def _equal_columns(
+        self, select: exp.Select
+    ) -> Iterator[tuple[exp.Column, exp.Column, exp.Select | None]]:
+        """Yield the pairs of columns that are equal in every row of `select`.
+
+        For `a IN (SELECT b ...)`, the third element is the subquery, which has a row with `a = b`.
+        """
         where = select.args.get("where")
         conditions = [
             condition.expression for condition in self._names.bindings.scopes[id(select)].certain
@@ -112,7 +129,15 @@ class Conditions:
             if isinstance(node, exp.EQ):
                 left, right = unparenthesized(node.left), unparenthesized(node.right)
                 if isinstance(left, exp.Column) and isinstance(right, exp.Column):
-                    yield left, right
+                    yield left, right, None
+            elif isinstance(node, exp.In) and has_only(node, "this", "query"):
+                query = node.args["query"].this if node.args.get("query") else None
+                if not isinstance(query, exp.Select) or not has_only(query, *_FILTERED):
+                    continue
+                if SelectScope(query, self._names).is_plain:
+                    left, right = unparenthesized(node.this), bare(query.expressions[0])
+                    if isinstance(left, exp.Column) and isinstance(right, exp.Column):
+                        yield left, right, query
 
     def _condition(
         self, scan: Scan, column: Column, partner: Scan, other: Column, seen: frozenset[int]
@@ -140,8 +165,12 @@ def is_for_existence(scan: Scan, names: Names) -> bool:
     if select is None or select.args.get("sample"):
         return False
     join = table.parent
-    if isinstance(join, exp.Join) and join.kind.upper() in {"SEMI", "ANTI"}:
-        return True
+    is_semi = isinstance(join, exp.Join) and join.kind.upper() in {"SEMI", "ANTI"}
+    return is_semi or ignores_duplicates(select, names)
+
+
+def ignores_duplicates(select: exp.Select, names: Names) -> bool:
+    """Return whether `select` is a subquery of IN or EXISTS that only filters and projects."""
     body: exp.Expr = select
     while isinstance(body.parent, exp.Subquery) and has_only(body.parent, "this"):
         body = body.parent

@@ -12,7 +12,7 @@ from accel_dask.query_planner.distribute.blocks import Block
 from accel_dask.query_planner.distribute.clauses import NotMergeable, span_of
 from accel_dask.sql.bind.columns import least_width
 from accel_dask.sql.bind.identity import same_expression
-from accel_dask.sql.bind.nodes import own_nodes, unparenthesized
+from accel_dask.sql.bind.nodes import clauses_of, has_only, own_nodes, unparenthesized
 from accel_dask.sql.bind.scopes import Key, Names, SelectScope
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
@@ -24,26 +24,42 @@ from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 
 _COLUMN: Final = "accel_c"
+_UNKNOWN_NAME: Final = "the name of a result column is unknown (add an alias with AS)"
 
 
 def is_star(item: exp.Expr) -> bool:
-    """Return whether `item` is an unqualified `*`."""
-    return type(item) is exp.Star
+    """Return whether `item` is `*` or `name.*`."""
+    return type(item.this if isinstance(item, exp.Column) else item) is exp.Star
 
 
-def star_names(block: Block) -> list[str]:
-    """Return the quoted names of the columns that `*` expands to."""
-    stars = [item for item in block.select.expressions if is_star(item)]
-    if len(block.scope.sources) != 1 or any(any(star.args.values()) for star in stars):
-        raise NotMergeable(
-            "the select list has a * that covers several tables or uses EXCLUDE, REPLACE or RENAME"
-        )
-    if (table := next(iter(block.scope.scans.values()), None)) is not None:
-        return [quoted(column.name) for column in table.route.columns]
-    output = block.scope.sources[0].output
-    if not output.is_complete or not all(column.spelling for column in output.columns):
-        raise NotMergeable("the name of a result column is unknown (add an alias with AS)")
-    return [quoted(column.spelling) for column in output.columns]
+def star_columns(item: exp.Expr, select: exp.Select, names: Names) -> list[tuple[str, str]]:
+    """Return the SQL and the quoted name of each column that `*` or `name.*` expands to.
+
+    Raises:
+        NotMergeable: If the columns or their names are unknown.
+    """
+    star = item.this if isinstance(item, exp.Column) else item
+    scope, excluded = names.bindings.scopes.get(id(select)), clauses_of(star, "except_")
+    if scope is None or not has_only(star, "except_") or any(one.text("table") for one in excluded):
+        raise NotMergeable("the select list has a * with REPLACE, RENAME or a qualified EXCLUDE")
+    sources = [member.source for member in scope.members]
+    columns = [*scope.starred()]
+    if item is not star:
+        named = (one for one in sources if one.name == folded(item.text("table")))
+        columns = [(name, (one, name)) for one in named for name in one.output.names]
+    left_out, found = {folded(one.name) for one in excluded}, []
+    is_known = all(one.output.is_complete for one in sources) and names.columns_of(select).are_all
+    if not (columns and is_known):
+        raise NotMergeable("the columns that * stands for are unknown")
+    for name, key in columns:
+        if name not in left_out:
+            if not (spelling := scope.column(name, key).spelling):
+                raise NotMergeable(_UNKNOWN_NAME)
+            table = f"{quoted(key[0].name)}." if key and key[0].name and sources[1:] else ""
+            if not table and (key is None or scope.unqualified(name) != key):
+                raise NotMergeable(f"the table that {spelling} belongs to cannot be determined")
+            found.append((table + quoted(spelling), quoted(spelling)))
+    return found
 
 
 def item_name(item: exp.Expr, scope: SelectScope, text: SplicedText) -> str:
@@ -62,7 +78,7 @@ def item_name(item: exp.Expr, scope: SelectScope, text: SplicedText) -> str:
         return given
     name = derived_name(text.cut(*span))
     if name is None:
-        raise NotMergeable("the name of a result column is unknown (add an alias with AS)")
+        raise NotMergeable(_UNKNOWN_NAME)
     return quoted(name)
 
 
@@ -127,6 +143,9 @@ class SourceWriter:
         fields = [key for key in self._known if "\0" in key[1]]
         if any((source, name.partition("\0")[0]) in self._known for source, name in fields):
             raise NotMergeable("the query uses both a struct and one of its fields")
+        shared = {name for source, name in self._known if not source}
+        if any(source and name in shared for source, name in self._known):
+            raise NotMergeable("the query refers to a USING column with and without its table")
         return names
 
     @property
@@ -174,7 +193,7 @@ class SourceWriter:
                 # In `name.upper()`, `name` is not parsed as a column, so it cannot be replaced.
                 raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
             elif isinstance(node, exp.Column):
-                key = scope.resolve(node)
+                key = scope.underlying(node)
                 is_alias = not node.table and folded(node.name) in scope.aliases
                 if key is None and not is_alias:
                     raise NotMergeable(f"{node.name} is not a column of the query's tables")

@@ -18,13 +18,14 @@ from accel_dask.query_planner.distribute.clauses import (
     sort_elements,
     span_of,
 )
-from accel_dask.query_planner.distribute.gathering import is_for_existence
+from accel_dask.query_planner.distribute.deferred import Deferred
+from accel_dask.query_planner.distribute.gathering import ignores_duplicates
 from accel_dask.query_planner.distribute.items import (
     SourceWriter,
     check_order,
     is_star,
     item_name,
-    star_names,
+    star_columns,
 )
 from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
 from accel_dask.query_planner.distribute.templates import Placeholders
@@ -50,11 +51,14 @@ from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.calls import calls_and_columns
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit
 
 _ITEM, _ORDER = "accel_c", "accel_o"
-_RESERVED: Final = frozenset([KEY, PARTIAL, SCORE, _ITEM, _ORDER, "accel_t", "accel_u"])
+_UNREAD: Final = ([exp.Star()], [exp.Literal.number(1)])
+"""The select lists for which EXISTS can return any column."""
+_RESERVED: Final = frozenset([KEY, PARTIAL, SCORE, _ITEM, _ORDER, "accel_m", "accel_t", "accel_u"])
 """The names that the generated SQL uses, without the numbers that follow them."""
 
 
@@ -79,7 +83,10 @@ class Merge:
             table_edit(scan.reference, placeholders.table(scan, columns.of(scan)))
             for scan in (*block.partitioned, *block.replicated)
         ]
-        self._part_text = SplicedText(text.parsed, [*text.edits, *tables])
+        self._part_text = SplicedText(text.parsed, [*text.edits, *tables, *self._deferring_edits()])
+        self._keys = [*block.keys]
+        """The grouping keys of the block, followed by the other `Deferred.operands`."""
+        self._operands = [*map(self._operand_column, block.deferred.operands)]
         self._columns: dict[str, str] = {}
         """Maps the name of each column of the partial query to its expression."""
         self._states: dict[str, str] = {}
@@ -104,9 +111,7 @@ class Merge:
             if word.partition(":")[0].rstrip("0123456789_") in _RESERVED:
                 raise NotMergeable(f"the query uses the name {word}, which is reserved")
         is_unordered = block.kind is BlockKind.ROWS and not self._order
-        self._is_distinct = bool(
-            is_unordered and (one := block.table) and is_for_existence(one, names)
-        )
+        self._is_distinct = is_unordered and ignores_duplicates(block.select, names)
         self.enough_rows = None if self._is_distinct else _enough_rows(block)
         """See `PartInput.enough_rows`."""
         has_result_rows = block.kind in {BlockKind.ROWS, BlockKind.COMPLETE}
@@ -117,14 +122,49 @@ class Merge:
         """The query that each executor runs on its shards of the spread table."""
         self.received = ", ".join(self._states.get(name, name) for name in self._columns)
         """The select list with which the coordinator reads the results of the parts."""
+        self._padded_sql = self._padded(columns, placeholders) if block.deferred.outer_join else ""
+
+    def _deferring_edits(self) -> Iterator[Edit]:
+        """Yield the edits that remove the deferred decision from the partial query."""
+        deferred = self.block.deferred
+        for start, end in (span_of(one, self._text) for one in deferred.conditions):
+            yield Edit(start=start, end=end, replacement="true")
+        if (join := deferred.outer_join) is not None:
+            start, end = (span_of(node, self._text)[0] for node in (join, join.this))
+            yield Edit(start=start, end=end, replacement="JOIN ")
+
+    def _operand_column(self, node: exp.Expr) -> str:
+        """Return the column of the partial query for `node`, and add a key if it is new."""
+        is_same = [same_expression(key, node, self.block.scope) for key in self._keys]
+        self._keys += [] if any(is_same) else [node]
+        return f"{KEY}{[*is_same, True].index(True)}"
+
+    def _padded(self, columns: UsedColumns, placeholders: Placeholders) -> str:
+        """Return the partial query for the case that the outer join finds no match at all."""
+        block = self.block
+        tables = [
+            table_edit(scan.reference, relation(scan, columns.of(scan)))
+            for scans, relation in (
+                (block.partitioned, placeholders.no_rows),
+                (block.replicated, placeholders.table),
+            )
+            for scan in scans
+        ]
+        text = SplicedText(self._text.parsed, [*self._text.edits, *tables])
+        ctes = ", ".join(text.cut(*span_of(cte, text)) for cte in block.ctes)
+        return f"WITH {ctes} " * bool(ctes) + self._grouped(text)
 
     def _part_clauses(self, placeholders: Placeholders) -> Iterator[str]:
         block, select, text = self.block, self.block.select, self._part_text
         if block.kind is BlockKind.COMPLETE:
-            body = text.cut(*_select_span(select, text, without=("order", "limit", "offset")))
+            start, end = _select_span(select, text, without=("order", "limit", "offset"))
+            body = text.cut(start, end)
+            if more := "".join(f", {sql}" for sql in self._columns.values() if sql):
+                at = span_of(select.expressions[-1], text)[1]
+                body = text.cut(start, at) + more + text.cut(at, end)
             yield f"SELECT * FROM ({body}) AS accel_t({', '.join(self._columns)})"  # noqa: S608 - the user's text
         elif block.kind is BlockKind.GROUPS:
-            yield self._grouped()
+            yield self._grouped(text)
         else:
             yield "SELECT DISTINCT" if self._is_distinct else "SELECT"
             yield ", ".join(f"{sql} AS {name}" for name, sql in self._columns.items())
@@ -140,22 +180,24 @@ class Merge:
                 yield f"ORDER BY {', '.join(key for key, _ in self._order)}"
             yield f"LIMIT {self.part_limit}"
 
-    def _grouped(self, conditions: Sequence[str] = ()) -> str:
+    def _grouped(self, text: SplicedText, conditions: Sequence[str] = ()) -> str:
         """Return the query for the partial results of the rows that also satisfy `conditions`."""
-        keys, branches = [*self._columns][: len(self.block.keys)], []
+        keys, branches = [*self._columns][: len(self._keys)], []
         for own in self._branches:
             columns = {
                 n: sql if n in keys or n in own else None for n, sql in self._columns.items()
             }
-            branches.append(self._branch(columns, conditions))
+            branches.append(self._branch(text, columns, conditions))
         return " UNION ALL ".join(branches)
 
-    def _branch(self, columns: Mapping[str, str | None], conditions: Sequence[str] = ()) -> str:
+    def _branch(
+        self, text: SplicedText, columns: Mapping[str, str | None], conditions: Sequence[str] = ()
+    ) -> str:
         """Return an aggregation that computes `columns`. Those without SQL are NULL."""
-        select, text = self.block.select, self._part_text
+        select = self.block.select
         items = ", ".join(f"{sql or 'NULL'} AS {name}" for name, sql in columns.items())
         keys = [str(at) for at, n in enumerate(columns, 1) if columns[n] and n.startswith(KEY)]
-        where = [self._part_sql(clause.this) for clause in clauses_of(select, "where")]
+        where = [text.cut(*span_of(clause.this, text)) for clause in clauses_of(select, "where")]
         where = [*(f"({one})" for one in where), *conditions] if conditions else where
         return (
             f"SELECT {items} {text.cut(*from_span(select, text))}"
@@ -168,7 +210,7 @@ class Merge:
         block, names, count = self.block, self._names, len(self.block.keys)
         is_plain = sum(name.startswith(KEY) for name in self._columns) == count
         needed = needed_groups(block, names, self._part_sql, has_row_per_group=is_plain)
-        if needed is None:
+        if needed is None or block.deferred != Deferred():
             return None
         scored = wanted = slack = least = ""
         if isinstance(needed, BestGroups):
@@ -181,9 +223,11 @@ class Merge:
                 for at, key in enumerate(block.keys)
                 if isinstance(key, exp.Column) and (kind := names.type_of(key)) and not kind.parts
             ]
-            scored = self._with + self._branch(with_score)
+            scored = self._with + self._branch(self._part_text, with_score)
             wanted = self._with + (
-                self._branch(with_score, tests) if is_plain else self._grouped(tests)
+                self._branch(self._part_text, with_score, tests)
+                if is_plain
+                else self._grouped(self._part_text, tests)
             )
         found = [
             names.table_column(one) for key in block.keys for one in varied_columns(key, names)
@@ -198,6 +242,12 @@ class Merge:
         `rows` is a query that returns the results of the partial query from all executors. The
         subqueries that the coordinator evaluates must already have been rewritten.
         """
+        if self._padded_sql:
+            equal = (f"accel_t.{n} IS NOT DISTINCT FROM accel_m.{n}" for n in self._operands)
+            rows = (
+                f"WITH accel_m AS MATERIALIZED ({rows}) FROM accel_m UNION ALL "
+                f"FROM ({self._padded_sql}) AS accel_t ANTI JOIN accel_m ON {' AND '.join(equal)}"
+            )
         select, source = self.block.select, f"FROM ({rows}) AS accel_u"
         if self.block.kind is not BlockKind.SOURCE:
             start, end = _select_span(select, self._text)
@@ -215,6 +265,10 @@ class Merge:
         # The partial query can have more columns, for the sort keys.
         yield ", ".join(f"{a} AS {b}" for a, b in zip(items, self._result_names, strict=False))
         yield source
+        if block.deferred.conditions:
+            for operand, name in zip(block.deferred.operands, self._operands, strict=True):
+                self._replace_node(operand, name)
+            yield f"WHERE ({') AND ('.join(map(self._merge_sql, block.deferred.conditions))})"
         if block.has_sets:
             yield self._merge_sql(select.args["group"])
         elif block.keys:
@@ -239,35 +293,34 @@ class Merge:
     # Each of the `_write` methods returns the quoted names of the result columns.
 
     def _write_rows(self) -> list[str]:
-        block, items = self.block, self.block.select.expressions
-        if is_star(items[0]) and len(items) == 1:
-            # EXISTS (SELECT * ...) reads no columns.
-            is_whole = (
-                not block.table or id(block.table.reference.node) in self._names.bindings.whole
-            )
-            names = star_names(block) if is_whole else ['"1"']
-            expressions = names if is_whole else ["1"]
-        elif any(item.find(exp.Star) for item in items):
-            raise NotMergeable("* is combined with other columns")
-        else:
-            names = [item_name(item, block.scope, self._text) for item in items]
-            expressions = [self._part_sql(bare(item)) for item in items]
-        self._columns = {f"{_ITEM}{number}": sql for number, sql in enumerate(expressions)}
-        self._sort(len(names), self._add_sort_column)
-        return names
+        select = self.block.select
+        is_unread = isinstance(select.parent, exp.Exists) and select.expressions in _UNREAD
+        columns = [("1", '"1"')] if is_unread else self._result_columns()
+        if not (is_unread and self._keys):
+            self._columns = {f"{_ITEM}{number}": sql for number, (sql, _) in enumerate(columns)}
+        self._columns |= {f"{KEY}{n}": self._part_sql(key) for n, key in enumerate(self._keys)}
+        self._sort(len(columns), self._add_sort_column)
+        return [name for _, name in columns]
 
     def _write_complete(self) -> list[str]:
-        names: list[str] = []
-        for item in self.block.select.expressions:
-            if is_star(item):
-                names += star_names(self.block)
-            elif isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
-                raise NotMergeable("the query uses a qualified *, such as t.*")
-            else:
-                names.append(item_name(item, self.block.scope, self._text))
+        names = [name for _, name in self._result_columns()]
         self._columns = {f"{_ITEM}{number}": "" for number in range(len(names))}
         self._sort(len(names), self._selected_expression)
         return names
+
+    def _result_columns(self) -> list[tuple[str, str]]:
+        """Return the SQL and the quoted name of each result column."""
+        block, columns = self.block, list[tuple[str, str]]()
+        select = block.select
+        for item in select.expressions:
+            if is_star(item):
+                columns += star_columns(item, select, self._names)
+            elif block.kind is BlockKind.ROWS and any(map(is_star, own_nodes(item))):
+                raise NotMergeable("* is part of an expression")
+            else:
+                name = item_name(item, block.scope, self._text)
+                columns.append((self._part_sql(bare(item)), name))
+        return columns
 
     def _write_source(self) -> list[str]:
         writer = SourceWriter(self.block, self._text, self._names)
@@ -303,10 +356,19 @@ class Merge:
         for position, item in enumerate(items, 1):
             if not any(map(is_star, items)) and same_expression(bare(item), by, self.block.scope):
                 return str(position), str(position)
-        raise NotMergeable("an ORDER BY expression is not in the select list")
+        # Another column must change neither DISTINCT nor GROUP BY ALL.
+        parts = calls_and_columns(by)
+        is_aggregated = parts and not any(isinstance(part, exp.Column) for part in parts)
+        groups = clauses_of(self.block.select, "group")
+        is_key = not is_aggregated and any(group.args.get("all") for group in groups)
+        if is_key or self.block.select.args.get("distinct"):
+            raise NotMergeable("an ORDER BY expression is not in the select list")
+        return self._add_sort_column(by)
 
     def _add_sort_column(self, by: exp.Expr) -> tuple[str, str]:
-        if by.find(exp.Query, exp.Star):
+        if by.find(exp.Query) or any(
+            not isinstance(n.parent, exp.Count) for n in by.find_all(exp.Star)
+        ):
             raise NotMergeable("ORDER BY contains a subquery or *")
         for node in own_nodes(by):
             is_unknown = isinstance(node, exp.Column) and self.block.scope.resolve(node) is None
@@ -320,10 +382,10 @@ class Merge:
         block = self.block
         phases = TwoPhaseAggregation(
             block.scope,
-            block.keys,
+            self._keys,
             self._part_text,
             self._names,
-            has_values_apart=block.has_values_apart,
+            has_values_apart=lambda node: self._keys == block.keys and block.has_values_apart(node),
         )
         self._columns = phases.keys | phases.partials
         self._branches, self._states, self._edits = phases.branches, phases.states, phases.edits

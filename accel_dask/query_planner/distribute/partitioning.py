@@ -24,6 +24,7 @@ from accel_dask.query_planner.distribute.clauses import (
     from_clauses,
     group_keys,
     has_sets,
+    subqueries,
     value_parts,
     window_keys,
 )
@@ -33,7 +34,7 @@ from accel_dask.sql.bind.nodes import (
     conjuncts_of,
     count_of,
     has_only,
-    own_nodes,
+    own_select,
     unparenthesized,
 )
 from accel_dask.sql.bind.scans import Scan
@@ -48,6 +49,7 @@ _NEEDS_ALL_ROWS: Final = "a join needs all rows of a table that is spread over e
 _NOT_COMPLETE: Final = "the rows of one group or window can be on several executors"
 _SUBQUERY_CLAUSES: Final = (
     "distinct", "expressions", "from_", "group", "having", "joins", "qualify", "where", "windows",
+    "with_",
 )  # fmt: skip
 
 
@@ -61,6 +63,7 @@ class Placed(NamedTuple):
     """
     has_nulls_together: bool = True
     """Whether one executor has all NULLs. An outer join can add NULLs on every executor."""
+    may_be_null: bool = True
 
 
 Columns = Mapping[Key, Placed]
@@ -116,36 +119,39 @@ class Partitioning:
             if node in reads.tables and (node in self._tables) is are_partitioned
         )
 
-    def _is_replicated(self, part: exp.Expr) -> bool:
+    def is_replicated(self, part: exp.Expr) -> bool:
+        """Return whether `part` reads no partitioned table, and check that it is repeatable."""
         reads = self.reads([part])
         if not self._tables.keys().isdisjoint(reads.tables):
             return False
         check_repeatable([part, *reads.ctes.values()])
         return True
 
-    def rows(self, scope: SelectScope, outer: Columns = _NO_COLUMNS) -> Columns:
+    def rows(
+        self, scope: SelectScope, outer: Columns = _NO_COLUMNS, deferred: exp.Join | None = None
+    ) -> Columns:
         """Check that the rows that pass FROM and WHERE are partitioned, and return their columns.
 
         `outer` has the partitioning columns of the enclosing SELECTs, for correlated subqueries.
+        `deferred` is an outer join whose unmatched rows the caller adds.
         """
-        if not scope.is_plain:
+        if not scope.is_simple:
             raise NotMergeable("the FROM clause is not a simple join of tables and subqueries")
-        joins, select = _Joins(self._names), scope.select
+        joins, select = _Joins(self._names, deferred), scope.select
         for clause, source in zip(from_clauses(select), scope.sources, strict=True):
             on = clause.args.get("on")
-            if on is not None and not self._is_replicated(on):
+            if on is not None and not self.is_replicated(on):
                 raise NotMergeable("a join condition reads a table that is spread over executors")
             joins.add(clause, source, self._source(clause.this, source))
         where = select.args.get("where")
         conditions = conjuncts_of(where.this) if where else []
         columns = joins.finish(conditions)
-        visible = {**outer, **columns}
-        self.check_subqueries([one for one in conditions if not self._is_in(one, visible)], visible)
+        self.check_subqueries(conditions, {**outer, **columns})
         return columns
 
     def _source(self, item: exp.Expr, source: Source) -> Mapping[str, Placed] | None:
         """Return the partitioning columns of a FROM item by name, or None if it is replicated."""
-        if self._is_replicated(item):
+        if self.is_replicated(item):
             return None
         if id(item) in self._tables:
             return self._tables[id(item)]
@@ -167,12 +173,14 @@ class Partitioning:
 
     def _analyze(self, query: exp.Expr) -> dict[int, Placed]:
         if isinstance(query, exp.SetOperation) and has_only(
-            query, "this", "expression", "distinct"
+            query, "this", "expression", "distinct", "with_"
         ):
             return self._set_operation(query)
         # Row policies end in OFFSET 0, which only keeps the optimizer from moving conditions.
         offset = query.args.get("offset")
         clauses = (*_SUBQUERY_CLAUSES, *["offset"] * bool(offset and count_of(offset) == 0))
+        if query.args.get("order") and _is_order_ignored(query):
+            clauses += ("order",)
         if not isinstance(query, exp.Select) or not has_only(query, *clauses):
             raise NotMergeable("a subquery sorts or limits rows that are spread over executors")
         scope = SelectScope(query, self._names)
@@ -196,7 +204,11 @@ class Partitioning:
     def _set_operation(self, query: exp.SetOperation) -> dict[int, Placed]:
         left, right = self._result(query.this), self._result(query.expression)
         result = {
-            at: Placed(one.colocation, one.has_nulls_together and right[at].has_nulls_together)
+            at: Placed(
+                one.colocation,
+                one.has_nulls_together and right[at].has_nulls_together,
+                one.may_be_null or right[at].may_be_null,
+            )
             for at, one in left.items()
             if _are_colocated(one, right.get(at))
         }
@@ -214,10 +226,11 @@ class Partitioning:
     def check_subqueries(self, parts: Iterable[exp.Expr], columns: Columns) -> None:
         """Check that an executor has all the rows that the subqueries in `parts` need for its rows.
 
-        A subquery must be replicated, or be correlated with one of `columns` by an equality.
+        A subquery must be replicated, be correlated with one of `columns` by an equality, or be
+        compared with one of them by IN.
         """
-        for query in (query for part in parts for query in _subqueries(part)):
-            if self._is_replicated(query):
+        for query in (query for part in parts for query in subqueries(part)):
+            if self.is_replicated(query) or self._is_in(query, columns):
                 continue
             select, scans = _unwrapped(query), self.scans(self.reads([query]), are_partitioned=True)
             reason = f"a second table, {scans[0].reference.table}, is spread over executors"
@@ -230,20 +243,28 @@ class Partitioning:
                 raise NotMergeable(reason)
             self.check_values(select, {**columns, **own})
 
-    def _is_in(self, condition: exp.Expr, columns: Columns) -> bool:
-        """Return whether a condition of WHERE is `x IN (SELECT y ...)` with colocated columns.
+    def _is_in(self, query: exp.Expr, columns: Columns) -> bool:
+        """Return whether `query` is the list of `x IN (SELECT y ...)`, with colocated columns.
 
-        A NULL on another executor could turn false into NULL, but WHERE treats the two alike.
+        A NULL on another executor would turn false into NULL. Either neither column has NULLs, or
+        the statement must treat false and NULL alike.
         """
-        if not isinstance(condition, exp.In) or not has_only(condition, "this", "query"):
-            return False
-        query, own = condition.args.get("query"), self.placed(condition.this, columns)
-        if query is None or own is None or self._is_replicated(query):
+        test = query.parent
+        if not isinstance(test, exp.In) or query.arg_key != "query":
             return False
         try:
-            return _are_colocated(own, self._result(query).get(0))
+            theirs = self._result(query) if has_only(test, "this", "query") else {}
         except NotMergeable:
             return False
+        left = unparenthesized(test.this)
+        is_row = isinstance(left, exp.Tuple)
+        for at, value in enumerate(left.expressions if is_row else [left]):
+            if (own := self.placed(value, columns)) and _are_colocated(own, theirs.get(at)):
+                if not is_row and not (own.may_be_null or theirs[at].may_be_null):
+                    return True
+                if not is_row or (own.has_nulls_together and theirs[at].has_nulls_together):
+                    return _treats_null_as_false(test)
+        return False
 
     def placed(self, node: exp.Expr, columns: Columns) -> Placed | None:
         """Return how `node` is placed, if it refers to one of `columns`."""
@@ -297,8 +318,8 @@ class _Joins:
     Until then, the sources belong to different *components*.
     """
 
-    def __init__(self, names: Names) -> None:
-        self._names = names
+    def __init__(self, names: Names, deferred: exp.Join | None) -> None:
+        self._names, self._deferred = names, deferred
         self._columns: dict[Key, Placed] = {}
         self._components: dict[Key, Source] = {}
         """For each of `_columns`, a source on whose executor its values are."""
@@ -315,7 +336,12 @@ class _Joins:
         pairs = self._pairs(clause, source)
         if kind not in {"SEMI", "ANTI"}:
             self._visible.append(source)
-        if kind == "INNER":
+        if clause is self._deferred:
+            # The join's equalities do not hold for the unmatched rows.
+            self._columns = _padded(self._columns)
+            self._add_columns(_padded(own), source)
+            self._open |= set() if columns is None else {source}
+        elif kind == "INNER":
             self._add_columns(own, source)
             self._open |= set() if columns is None else {source}
             self._equalities += pairs
@@ -410,6 +436,29 @@ def check_repeatable(parts: Iterable[exp.Expr]) -> None:
                 raise NotMergeable(f"{row.name} depends on the row order")
 
 
+def _treats_null_as_false(condition: exp.Expr) -> bool:
+    while isinstance(condition.parent, exp.And | exp.Or | exp.Paren):
+        condition = condition.parent
+    owner = condition.parent
+    if isinstance(owner, exp.If) and condition.arg_key == "this":
+        return not (isinstance(owner.parent, exp.Case) and owner.parent.this)
+    return isinstance(owner, exp.Where)
+
+
+def _is_order_ignored(query: exp.Expr) -> bool:
+    """Return whether only SELECTs that aggregate the rows of `query` in any order read them."""
+    while isinstance(query.parent, exp.Subquery) and has_only(query.parent, "this", "alias"):
+        query = query.parent
+    sources = [query]
+    if isinstance(cte := query.parent, exp.CTE):
+        sources = [table for table in query.root().find_all(exp.Table) if cte_of(table) is cte]
+    for reader in map(own_select, sources):
+        calls = [call for part in value_parts(reader) for call in calls_in(part)] if reader else []
+        if not calls or not all(row and row.ignores_order for row in map(row_of, calls)):
+            return False
+    return True
+
+
 def _are_colocated(one: Placed | None, other: Placed | None) -> bool:
     return bool(one and other and one.colocation is not None and one.colocation == other.colocation)
 
@@ -419,7 +468,7 @@ def _has_whole_groups(columns: Mapping[int, Placed]) -> bool:
 
 
 def _padded(columns: Columns) -> dict[Key, Placed]:
-    return {key: one._replace(has_nulls_together=False) for key, one in columns.items()}
+    return {key: Placed(one.colocation, has_nulls_together=False) for key, one in columns.items()}
 
 
 def _equalities(conditions: Iterable[exp.Expr], names: Names) -> list[tuple[Key, Key]]:
@@ -435,14 +484,6 @@ def _equalities(conditions: Iterable[exp.Expr], names: Names) -> list[tuple[Key,
 def _both_ways(pairs: Iterable[tuple[Key, Key]]) -> Iterator[tuple[Key, Key]]:
     for one, other in pairs:
         yield from ((one, other), (other, one))
-
-
-def _subqueries(part: exp.Expr) -> list[exp.Expr]:
-    """Return the outermost queries in `part`."""
-    if isinstance(part, exp.Query):
-        return [part]
-    children = (child for node in own_nodes(part) for child in node.iter_expressions())
-    return [child for child in children if isinstance(child, exp.Query)]
 
 
 def _unwrapped(query: exp.Expr) -> exp.Expr:

@@ -7,10 +7,12 @@ shards, `SpreadQuery` divides the statement among several executors.
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
+from contextlib import suppress
 
 from accel_dask.errors import QueryError
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
+from accel_dask.query_planner.distribute.aliases import alias_edits
 from accel_dask.query_planner.distribute.ranges import range_edits
 from accel_dask.query_planner.distribute.spread import SpreadQuery
 from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
@@ -72,7 +74,9 @@ class Printer:
         if assignment.spread is not None:
             if self._spread is None:
                 with compile_lock():
-                    self._spread = SpreadQuery(self.rebound(run.scans, context))
+                    self._spread = SpreadQuery(
+                        _without_aliases(self.rebound(run.scans, context), run.scans, context)
+                    )
             return self._spread.fragment(run, assignment.spread, series, context, compile_lock)
         key = guard_key(series)
         template = self._local.get(key) or self._local.put(
@@ -110,15 +114,34 @@ class Printer:
         if self._rejection:
             raise RewriteRejected(self._rejection)
         try:
-            parsed = rewritten(self._names.parsed, self._edits, context.tenant, context.quota)
+            names = _edited(self._names, self._edits, scans, context)
         except QueryError as error:
             self._rejection = str(error)
             raise RewriteRejected(self._rejection) from error
-        if len(parsed.series) != len(self._names.parsed.series):
+        if len(names.parsed.series) != len(self._names.parsed.series):
             raise RewriteRejected("it repeats a series")
-        routes = (scan.route for scan in scans)
-        names = bound(parsed, routes, has_definitions=self._names.has_definitions)
-        return names.with_edits(workaround_edits(names)[0])
+        return names
+
+
+def _edited(
+    names: Names, edits: Sequence[Edit], scans: Sequence[Scan], context: PlanContext
+) -> Names:
+    """Apply `edits`, which must keep the statement's tables, and bind the result.
+
+    Raises:
+        QueryError: If the gate rejects the new statement.
+    """
+    parsed = rewritten(names.parsed, edits, context.tenant, context.quota)
+    names = bound(parsed, (scan.route for scan in scans), has_definitions=names.has_definitions)
+    return names.with_edits(workaround_edits(names)[0])
+
+
+def _without_aliases(names: Names, scans: Sequence[Scan], context: PlanContext) -> Names:
+    if edits := alias_edits(names):
+        with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
+            edited = _edited(names, edits, scans, context)
+            return edited if len(edited.parsed.series) == len(names.parsed.series) else names
+    return names
 
 
 def _local_template(

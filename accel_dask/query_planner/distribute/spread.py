@@ -16,8 +16,9 @@ from accel_dask.errors import GatherLimit, NotResident
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.clauses import partitioning_columns
-from accel_dask.query_planner.distribute.disjoint import disjoint_columns
+from accel_dask.query_planner.distribute.disjoint import disjoint_columns, may_have_nulls
 from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange, Layout, distribute
+from accel_dask.query_planner.distribute.partitioning import Placed
 from accel_dask.query_planner.distribute.rounds import Remote, Rounds, row_count
 from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.physical import kind_at
@@ -127,7 +128,7 @@ class SpreadQuery:
 
 def _keys(
     scans: Sequence[Scan], assignments: Sequence[_Assignment], route: SpreadRoute
-) -> Iterator[tuple[str, int] | None]:
+) -> Iterator[tuple[str, Placed] | None]:
     """Yield the elements of `Layout.keys`.
 
     The result relies on this run's assignment, not on the placement, in which buckets can be
@@ -157,7 +158,8 @@ def _keys(
         if (number := next(agreeing, len(known))) == len(known):
             known.append((group, {}))
         known[number][1].update(places)
-        yield folded(by_key.column), number
+        has_nulls = may_have_nulls(scan.route, by_key.column)
+        yield folded(by_key.column), Placed(number, may_be_null=has_nulls)
 
 
 def _partitioning(scan: Scan, names: Names) -> set[str]:

@@ -93,6 +93,11 @@ class Placeholders:
         index = self._tables[_FIRST + len(self._writers)] = self.index(scan)
         return self.add(partial(_table, index, columns))
 
+    def no_rows(self, scan: Scan, columns: Sequence[Column]) -> str:
+        """Return a placeholder for a FROM item that has the given columns of `scan` but no rows."""
+        index = self.index(scan)
+        return self.add(lambda run: scan_relation(run.scans[index], (), columns))
+
     def from_statistics(self, scan: Scan, write: Callable[[Scan], str]) -> str:
         """Return a placeholder for SQL that depends on the statistics of the shards of `scan`.
 

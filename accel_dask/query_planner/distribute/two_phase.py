@@ -94,10 +94,6 @@ class TwoPhaseAggregation:
             self._add_key(key)
         calls = [call for part in value_parts(select) for call in calls_in(part)]
         self._add_calls(calls, has_values_apart)
-        if any(
-            part.find(exp.Query) for part in (*select.expressions, *clauses_of(select, "group"))
-        ):
-            raise NotMergeable("the select list or GROUP BY of an aggregation contains a subquery")
         if not (self.keys or self.partials):
             raise NotMergeable("the query has neither grouping keys nor aggregates")
         for item in select.expressions:
@@ -129,8 +125,6 @@ class TwoPhaseAggregation:
         by_value: list[tuple[exp.Expr, list[exp.Expr]]] = []
         needs_whole_groups = False
         for number, call in enumerate(calls):
-            if call.find(exp.Query):
-                raise NotMergeable("an aggregate contains a subquery")
             # Distinct counts can be added only if the partial query has exactly the user's groups.
             phases = None if self._has_sets else added_count(call, has_values_apart)
             if phases := phases or aggregate_of(call, self._names.type_of):

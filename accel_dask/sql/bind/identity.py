@@ -46,7 +46,7 @@ def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:
             yield node.lower() if isinstance(node, str) else node
         elif isinstance(node, exp.Column) and isinstance(node.this, exp.Identifier):
             # The names in a subquery belong to another scope.
-            key = None if is_nested else scope.resolve(node)
+            key = None if is_nested else scope.underlying(node)
             yield key or (exp.Column, *(folded(part.name) for part in node.parts))
         elif isinstance(node, exp.Placeholder):
             yield exp.Placeholder, node.this or id(node)  # each `?` is a different parameter

@@ -107,23 +107,27 @@ class Names:
             if first is not None and table is not None:
                 yield Edit(start=first[0], end=table[0], replacement="")
 
-    def is_closed(self, query: exp.Expr, *, ignores_with: bool = False) -> bool:
+    def is_closed(self, query: exp.Expr, without: Iterable[exp.Expr] = ()) -> bool:
         """Return whether the subquery `query` is certainly independent of its outer queries.
 
-        With `ignores_with`, the caller must check the CTEs in the query's own WITH clause.
+        The nodes in `without` are not examined.
         """
-        ignored = query.args.get("with_") if ignores_with else None
+        ignored = {*map(id, without)}
         pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
         while pending:
             node, scopes = pending.pop()
-            if node is ignored:
+            if id(node) in ignored:
                 continue
             if isinstance(node, exp.Select):
                 scope = SelectScope(node, self)
-                if not scope.is_plain:
+                if not scope.is_simple:
                     return False
                 scopes = (scope, *scopes)
-            elif isinstance(node, exp.With | exp.Lateral | exp.Unnest) and not is_joined_list(node):
+            elif isinstance(node, exp.With):
+                if node.recursive:
+                    return False
+                scopes = ()
+            elif isinstance(node, exp.Lateral | exp.Unnest) and not is_joined_list(node):
                 return False
             column = column_at(node)
             is_name = column is not None and isinstance(column.this, exp.Identifier)
@@ -166,13 +170,19 @@ class SelectScope:
 
     @property
     def is_plain(self) -> bool:
+        """Whether the FROM clause `is_simple`, and either has one source or names each of them."""
+        return self.is_simple and (len(self._nodes) == 1 or all(s.name for s in self.sources))
+
+    @property
+    def is_simple(self) -> bool:
         """Whether the FROM clause is simple enough to analyze and rewrite.
 
-        Each table or subquery must have a unique name, unless it is the only one. The clause must
-        not contain a PIVOT, a sample or a nested join.
+        No two tables or subqueries may have the same name. The clause must not contain a PIVOT, a
+        sample or a nested join.
         """
-        return len({source.name for source in self.sources}) == len(self._nodes) and all(
-            (node.alias_or_name or (len(self._nodes) == 1 and _is_query(node)))
+        names = [source.name for source in self.sources if source.name]
+        return len({*names}) == len(names) and all(
+            (node.alias_or_name or _is_query(node))
             and not any(node.args.get(name) for name in ("joins", "pivots", "sample"))
             and (
                 source.output.is_complete
@@ -229,6 +239,12 @@ class SelectScope:
         if id(column) not in self._resolved:
             self._resolved[id(column)] = column, self._resolve(column)
         return self._resolved[id(column)][1]
+
+    def underlying(self, column: exp.Expr) -> Key | None:
+        """Return the result of `resolve`, but for a USING column the column that supplies it."""
+        key, joined = self.resolve(column), self._names.bindings.scopes.get(id(self.select))
+        found = joined.unqualified(key[1]) if key and not key[0] and joined else None
+        return (found[0].name, found[1]) if found else key
 
     def _resolve(self, column: exp.Column) -> Key | None:
         key = self._all.key_of(column)

@@ -166,3 +166,28 @@ def test_random_statements_on_keyed_tables(plain: duckdb.DuckDBPyConnection, bat
                 inputs = checked_plan(world, sql).fragments[0].inputs
                 joined += any(one.because.count("acme.") > 1 for one in inputs)
     assert batch % 4 > 1 or joined > count // 10
+
+
+@pytest.mark.parametrize("batch", divided(range(BATCHES), quick=1, slow=2))
+def test_random_statements_on_a_replicated_table(
+    plain: duckdb.DuckDBPyConnection, batch: int
+) -> None:
+    seed, split, count = SEED * BATCHES + batch, 0, QUERIES // BATCHES
+    world, writer = keyed_world(plain, seed, 4 - batch % 3), KeyedQueryWriter(seed)
+    with closing(world.sharded):
+        for sql in (writer.query_of_replicated_table() for _ in range(count)):
+            try:
+                plain.sql(sql).fetchall()
+            except (duckdb.BinderException, duckdb.NotImplementedException):
+                continue
+            split += "ANTI JOIN accel_m" in checked_plan(world, sql).fragments[0].sql
+    assert batch % 3 or split > count // 20
+
+
+@pytest.mark.parametrize("listed", ["plans", "users"])
+@pytest.mark.parametrize("tested", ["plans", "users"])
+def test_not_in_runs_on_each_executor_only_if_no_key_is_null(
+    world: SpreadWorld, tested: str, listed: str
+) -> None:
+    sql = f"SELECT count(*) FROM {tested} WHERE k NOT IN (SELECT k FROM {listed} WHERE v < 6)"
+    assert (transfers(checked_plan(world, sql)) == [PARTIAL]) == (tested == listed == "plans")

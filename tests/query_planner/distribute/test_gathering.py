@@ -78,7 +78,7 @@ select s.note from sales s join returns r on s.id = r.sale where s.day < s.sent|
 select s.note from sales s, returns r, stores t where s.id = r.sale and r.store = t.store and t.city = 'Bern'|returns|"r"."store" IN (SELECT "t"."store" FROM|reason
 select s.note from sales s, returns r, stores t where s.id = r.sale and r.store = t.store|returns|SELECT "sale", "store"|IN (
 select s.note from sales s join returns r on s.id = r.sale left join stores t on t.store = s.store and t.city = 'x'|sales|SELECT|IN (
-select s.id from sales s where exists (select * from returns r where r.sale = s.id and r.reason = 'late')|returns|SELECT DISTINCT "sale"|"day"
+select s.id from sales s where exists (select * from returns r where r.sale = s.id and r.reason = 'late')|returns|SELECT DISTINCT r.sale AS|"day"
 select s.id from sales s where s.id in (select sale from returns where day > date '2024-01-01')|returns|SELECT DISTINCT sale AS|"reason"
 select s.id from sales s where s.id in (select sale from returns order by day, sale limit 3)|returns|LIMIT 3|DISTINCT
 select s.id from sales s where (select max(sale) from returns r where r.store = s.store) in (1, 2)|returns|SELECT|DISTINCT

@@ -1,0 +1,70 @@
+"""Replaces aliases in WHERE and in the select list with the expressions that they name.
+
+DuckDB accepts `SELECT a + 1 AS b, b * 2 FROM t WHERE b > 0`. The query that an executor runs for
+such a SELECT has another select list, so the alias would mean nothing there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.sql.bind.nodes import clauses_of, opaque_part, own_nodes
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.compose import Sql
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.rewrites.inlining import can_replace
+from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
+from accel_dask.sql.tree import Edit, called
+
+_NOT_COPIED: Final = (exp.Query, exp.Window, exp.Unnest, exp.Explode, exp.Lambda, exp.Dot)
+
+
+def alias_edits(names: Names) -> list[Edit]:
+    """Return the edits for each SELECT in which all such aliases can be replaced."""
+    edits: list[Edit] = []
+    for select in names.parsed.find_all(exp.Select) if names.bindings.is_complete else ():
+        with suppress(Unsafe):
+            edits += _edits(SelectScope(select, names), names)
+    return edits
+
+
+def _edits(scope: SelectScope, names: Names) -> list[Edit]:
+    select, edits, values = scope.select, list[Edit](), dict[str, str]()
+    if not any(_references(part, scope) for part in clauses_of(select, "expressions", "where")):
+        return []
+    require(scope.is_simple and scope.is_known)
+    require(not opaque_part(select) and not is_part_of_name(select))
+    text = SplicedText(names.parsed, numbered_marks(names.parsed))
+    aliases = [folded(item.alias) for item in select.expressions]
+    for part in clauses_of(select, "expressions", "where"):
+        edits += _replaced(part, values, scope, names)
+        # Aliases that refer to each other can double the text with each item.
+        require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
+        if isinstance(part, exp.Alias) and aliases.count(name := folded(part.alias)) == 1:
+            calls = {name, *map(called, part.walk())}
+            if not part.find(*_NOT_COPIED) and calls.isdisjoint(UNREPEATABLE | SESSION_WORDS):
+                values[name] = Sql("({})", text.cut(*required_span(part.this), edits))
+    return [*edits, *name_edits(select, edits, text, names)]
+
+
+def _references(part: exp.Expr, scope: SelectScope) -> list[exp.Column]:
+    nodes = () if isinstance(part, exp.Query) else own_nodes(part)
+    columns = (node for node in nodes if isinstance(node, exp.Column))
+    return [node for node in columns if scope.is_alias(node) and scope.resolve(node) is None]
+
+
+def _replaced(
+    part: exp.Expr, values: Mapping[str, str], scope: SelectScope, names: Names
+) -> Iterator[Edit]:
+    for column in _references(part, scope):
+        require(folded(column.name) in values and can_replace(column, scope.select, names))
+        start, end = required_span(column)
+        yield Edit(start=start, end=end, replacement=values[folded(column.name)])
