@@ -168,14 +168,16 @@ def refusal(text: str) -> Refused:
     return Refused(error)
 
 
-def publish_all(cluster: LocalAccelCluster, datasets: Iterable[Dataset]) -> None:
+def publish_all(
+    cluster: LocalAccelCluster, datasets: Iterable[Dataset], timeout_seconds: float = 120.0
+) -> None:
     """Declare and publish `datasets` concurrently, and wait until all gateways serve them."""
     datasets = tuple(datasets)
     for dataset in datasets:
         cluster.create_dataset(dataset)
     requested = [admin.publish(cluster.store, one.dataset_id, by="test") for one in datasets]
     for one in requested:
-        admin.wait_published(cluster.mirror, one, 120.0)
+        admin.wait_published(cluster.mirror, one, timeout_seconds)
     cluster.wait_routed()
 
 

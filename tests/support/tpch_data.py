@@ -32,6 +32,11 @@ FACTS: Final[Mapping[str, str]] = MappingProxyType(
 DIMENSIONS: Final = ("customer", "nation", "part", "partsupp", "region", "supplier")
 TABLES: Final = (*FACTS, *DIMENSIONS)
 
+LEAN_SCALE: Final = 5
+"""From this scale factor on, the tables lack the comments that no query reads, and plain DuckDB
+reads the Parquet files. The data would otherwise not fit in memory twice."""
+_UNREAD: Final = {"lineitem": "l_comment", "part": "p_comment", "partsupp": "ps_comment"}
+
 QUERIES: Final[Mapping[str, Path]] = MappingProxyType(
     {file.stem: file for file in sorted((Path(__file__).parent / "tpch").glob("q*.sql"))}
 )
@@ -59,7 +64,7 @@ def tpch_directory(scale: float) -> Path:
     staging = Path(tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent))
     try:
         _generate(scale, staging / "raw")
-        _lay_out(staging / "raw", staging / "done")
+        _lay_out(staging / "raw", staging / "done", _UNREAD if scale >= LEAN_SCALE else {})
         (staging / "done").rename(directory)
     except OSError:
         if not directory.is_dir():
@@ -76,19 +81,22 @@ def _generate(scale: float, target: Path) -> None:
     subprocess.run([*command, "--no-progress"], check=True, timeout=600)
 
 
-def _lay_out(raw: Path, target: Path) -> None:
+def _lay_out(raw: Path, target: Path, omitted: Mapping[str, str]) -> None:
+    def rows(table: str) -> str:
+        excluded = f" EXCLUDE ({omitted[table]})" if table in omitted else ""
+        return f"SELECT *{excluded} FROM '{raw}/{table}.parquet'"
+
     for table in TABLES:
         (target / table).mkdir(parents=True)
-    with duckdb.connect(config={"threads": 2}) as engine:
+    with duckdb.connect(config={"threads": 2, "temp_directory": f"{raw}/spill"}) as engine:
         for table in DIMENSIONS:
             # Rewrite the file with DuckDB, because the generator's Arrow schema may use
             # string_view.
             file = target / table / f"{table}.parquet"
-            engine.execute(f"COPY (FROM '{raw}/{table}.parquet') TO '{file}' (CODEC snappy)")
+            engine.execute(f"COPY ({rows(table)}) TO '{file}' (CODEC snappy)")
         for table, day in FACTS.items():
             engine.execute(
-                f"CREATE TABLE fact AS FROM '{raw}/{table}.parquet' "
-                f"ORDER BY {day}, {table[0]}_orderkey"
+                f"CREATE TABLE fact AS {rows(table)} ORDER BY {day}, {table[0]}_orderkey"
             )
             months = engine.execute(
                 f"SELECT DISTINCT date_trunc('month', {day})::DATE FROM fact ORDER BY 1"
@@ -104,10 +112,12 @@ def _lay_out(raw: Path, target: Path) -> None:
             engine.execute("DROP TABLE fact")
 
 
-def tpch_datasets(tenant: str, scale: float, *, shards: int = 16) -> tuple[Dataset, ...]:
+def tpch_datasets(
+    tenant: str, scale: float, *, shards: int = 16, has_keys: bool = False
+) -> tuple[Dataset, ...]:
     """Return all eight datasets, with facts distributed and dimensions on every host.
 
-    `lineitem` has about `shards` shards.
+    `lineitem` has about `shards` shards. With `has_keys`, the facts are distributed by order key.
     """
     directory = tpch_directory(scale)
     lineitem = sum(file.stat().st_size for file in (directory / "lineitem").rglob("*.parquet"))
@@ -118,6 +128,7 @@ def tpch_datasets(tenant: str, scale: float, *, shards: int = 16) -> tuple[Datas
             source=SourceSpec(connector="parquet", options=(("path", str(directory / table)),)),
             sort_by=(FACTS[table],) if table in FACTS else (),
             spread=Spread.SPREAD if table in FACTS else Spread.EVERYWHERE,
+            distribute_by=f"{table[0]}_orderkey" if has_keys and table in FACTS else "",
             # A shard can be up to twice the target size.
             shard_target_bytes=max(1, lineitem // shards * 2 // 3),
             merged_shard_bytes=0,
@@ -130,6 +141,20 @@ def tpch_quota(scale: float) -> Quota:
     """Return the default quota with enough memory for all tables on one host."""
     return Quota(
         memory_bytes_per_host=Quota().executor_memory_bytes + int(MIB * (64 + 512 * scale))
+    )
+
+
+def keyed_tpch_quota(scale: float) -> Quota:
+    """Return a quota with enough memory and time, and the default limits on gathered data."""
+    executor, default = int(MIB * (384 + 256 * scale)), Quota()
+    return Quota(
+        executor_memory_bytes=executor,
+        memory_bytes_per_host=executor + int(MIB * (64 + 512 * scale)),
+        memory_bytes_on_all_hosts=max(default.memory_bytes_on_all_hosts, int(2048 * MIB * scale)),
+        deadline_ms=300_000,
+        max_cpu_ms=300_000,
+        max_scan_rows=max(default.max_scan_rows, int(30_000_000 * scale)),
+        max_scan_bytes=max(default.max_scan_bytes, int(2048 * MIB * scale)),
     )
 
 
@@ -155,10 +180,10 @@ class PlainTpch:
     @classmethod
     def open(cls, scale: float) -> PlainTpch:
         engine = duckdb.connect(config={"threads": 2})
-        directory = tpch_directory(scale)
+        directory, kind = tpch_directory(scale), "VIEW" if scale >= LEAN_SCALE else "TABLE"
         for table in TABLES:
             engine.execute(
-                f"CREATE TABLE {table} AS FROM "
+                f"CREATE {kind} {table} AS FROM "
                 f"read_parquet('{directory}/{table}/**/*.parquet', hive_partitioning=false)"
             )
         return cls(engine)

@@ -23,7 +23,7 @@ from tpch_data import FACTS, QUERIES, PlainTpch, tpch_datasets, tpch_quota
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import ColdPolicy
-from accel_dask.model.tenant import Quota
+from accel_dask.model.tenant import MIB, Quota
 
 ORDER_BY: Final[Mapping[str, tuple[int, ...]]] = MappingProxyType(
     {
@@ -72,23 +72,31 @@ class Outcome:
 
 @contextmanager
 def tpch_cluster(
-    hosts: int, scale: float, quota: Quota | None = None, hot_shards: int | None = None
+    hosts: int,
+    scale: float,
+    quota: Quota | None = None,
+    hot_shards: int | None = None,
+    *,
+    has_keys: bool = False,
 ) -> Iterator[TpchSite]:
     """Start a cluster with all tables.
 
     `quota` defaults to `tpch_quota`. If `hot_shards` is given, the remaining shards of the fact
-    tables are cold.
+    tables are cold. With `has_keys`, the fact tables are distributed by order key.
     """
-    with LocalAccelCluster(LocalOptions(workers=hosts)) as cluster:
-        token = cluster.create_tenant("tpch", quota or tpch_quota(scale))
+    quota = quota or tpch_quota(scale)
+    memory = quota.memory_bytes_per_host + 1024 * MIB if has_keys else 0
+    with LocalAccelCluster(LocalOptions(workers=hosts, host_memory_bytes=memory)) as cluster:
+        token = cluster.create_tenant("tpch", quota)
         publish_all(
             cluster,
             (
                 replace(one, cold=ColdPolicy.ALLOW, hot_shards=hot_shards)
                 if hot_shards is not None and one.name in FACTS
                 else one
-                for one in tpch_datasets("tpch", scale)
+                for one in tpch_datasets("tpch", scale, has_keys=has_keys)
             ),
+            timeout_seconds=120 * max(1, scale),
         )
         assert len(hosts_of(cluster, "tpch", "lineitem")) == hosts
         with gateway_client(cluster, "tpch", token) as client:
@@ -101,11 +109,13 @@ def run(
     rounds: int = 1,
     quota: Quota | None = None,
     hot_shards: int | None = None,
+    *,
+    has_keys: bool = False,
 ) -> list[Outcome]:
     """Run every query on a new cluster and return the best of `rounds` runs for each."""
     plain = PlainTpch.open(scale).engine
     try:
-        with tpch_cluster(hosts, scale, quota, hot_shards) as site:
+        with tpch_cluster(hosts, scale, quota, hot_shards, has_keys=has_keys) as site:
             return run_on(site, plain, rounds)
     finally:
         plain.close()
