@@ -98,16 +98,18 @@ def visits(tmp_path_factory: pytest.TempPathFactory) -> Dataset:
     return replace(dataset(str(lake)), distribute_by="K", buckets=3, sort_by=("id",))
 
 
+def rows_of(directory: Path, task: LoadTask, columns: str) -> list[Any]:
+    with duckdb.connect(directory / "shards" / f"{task.shard_id}.duckdb", read_only=True) as shard:
+        return shard.sql(f"SELECT {columns} FROM data AS t").fetchall()
+
+
 def loaded(declared: Dataset, directory: Path) -> list[tuple[int | None, list[Any]]]:
     """Load every group of files in one pass, and return the bucket and the rows of each shard."""
     found = []
     for group in cut_shards(declared, plan(declared)):
         order = replace(load_order(declared, group.shards[0], directory), buckets=group.buckets)
         assert not load_shard(order).contradictions
-        for task in group.shards:
-            file = directory / "shards" / f"{task.shard_id}.duckdb"
-            with duckdb.connect(file, read_only=True) as shard:
-                found.append((task.bucket, shard.sql("SELECT id, k, day FROM data").fetchall()))
+        found += [(task.bucket, rows_of(directory, task, "id, k, day")) for task in group.shards]
     assert not list((directory / "spill").iterdir())
     return found
 
@@ -122,6 +124,33 @@ def test_shards_have_the_sorted_rows_of_their_buckets(
     assert loaded(replace(visits, distribute_by=key, row_filter=where), tmp_path) == [
         (bucket, [row for row in rows if oracle(LONG, row[at], 3) == bucket]) for bucket in range(3)
     ]
+
+
+def test_buckets_have_the_same_values_as_a_shard_without_a_key(tmp_path: Path) -> None:
+    (tmp_path / "lake").mkdir()
+    duckdb.connect().execute(
+        "COPY (SELECT bool, ubigint, date, time, timestamp_tz, float, double, dec_4_1, dec38_10, "
+        "uuid, varchar, blob, double_array, struct_of_arrays, array_of_structs, map, "
+        """'[1]'::JSON AS "C0", {'a': [NULL, uuid]} AS bucket FROM test_all_types(), range(3)) """
+        f"TO '{tmp_path}/lake/all.parquet'"
+    )
+    plain = replace(dataset(str(tmp_path / "lake")), sort_by=("uuid",))
+    found = []
+    for declared in (plain, replace(plain, distribute_by="uuid", buckets=3)):
+        (group,) = cut_shards(declared, plan(declared))
+        load_shard(replace(load_order(declared, group.shards[0], tmp_path), buckets=group.buckets))
+        found.append([row for task in group.shards for row in rows_of(tmp_path, task, "t::TEXT")])
+    assert sorted(found[0]) == sorted(found[1])
+
+
+def test_error_in_a_late_row_keeps_its_class(visits: Dataset, tmp_path: Path) -> None:
+    lake = tmp_path / "lake"
+    lake.mkdir()
+    duckdb.connect().execute(f"COPY (FROM range(400000) t(id)) TO '{lake}/0.parquet'")
+    where = "CAST(CASE WHEN id < 399999 THEN '1' ELSE 'x' END AS INTEGER) = 1"
+    declared = replace(visits, source=dataset(str(lake)).source, distribute_by="id")
+    with pytest.raises(SchemaUnsupported):
+        loaded(replace(declared, row_filter=where), tmp_path)
 
 
 def test_size_limit_applies_to_all_buckets_together(visits: Dataset, tmp_path: Path) -> None:

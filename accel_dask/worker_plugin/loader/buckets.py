@@ -1,25 +1,28 @@
 """Build the shards of several buckets from one pass over their source files.
 
-The pass hashes every row, and copies the rows of the wanted buckets to an uncompressed DuckDB file
-in the spill directory. Each shard is then built from that file.
+The pass hashes every row, and appends the rows of each wanted bucket to an Arrow file in the spill
+directory. Each shard is then built from its bucket's file.
 
 The pass also counts the rows of every bucket. These counts must add up to the source's row count,
-and each shard must have the count of its bucket. No row is therefore lost or duplicated.
+and each shard must have the count and the checksum of its bucket. No row is therefore lost,
+duplicated or changed.
 """
 
 # ruff: noqa: S608 - SQL is built from quoted names and numbers
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import duckdb
 import numpy as np
 import pyarrow as pa
+from numpy.typing import NDArray
 from pyiceberg_core import transform  # type: ignore[import-untyped]
 
 from accel_dask.errors import ValidationFailed
@@ -32,14 +35,17 @@ from accel_dask.readers.source_rows import open_rows
 from accel_dask.sql.types import Kind, Type
 from accel_dask.worker_plugin.loader.build_shard import (
     build,
-    build_from_query,
+    build_from_arrow,
     new_database,
     out_of_memory,
 )
 from accel_dask.worker_plugin.loader.source_statistics import check_each_file
-from accel_dask.worker_plugin.loader.validate import Loaded
+from accel_dask.worker_plugin.loader.validate import Loaded, row_checksum
 
-_UNLIMITED_BYTES: Final = 2**62
+_BATCH_BYTES: Final = 1024 * 1024
+"""The size of a batch of rows in the source files. DuckDB's memory limit does not cover batches."""
+_MIN_BATCH_ROWS: Final = 2048
+_MAX_BATCH_ROWS: Final = 65_536
 
 
 class BucketFunction:
@@ -53,6 +59,7 @@ class BucketFunction:
         self.counts: Final = np.zeros(task.distribution.buckets, np.int64)
         """The number of rows in each bucket for which `sql` has been evaluated."""
         self._lock = threading.Lock()
+        connection.execute("SET arrow_lossless_conversion = true")
         # With side effects, DuckDB calls the function exactly once for each row.
         connection.create_function(  # type: ignore[call-overload]
             "accel_bucket",
@@ -68,8 +75,10 @@ class BucketFunction:
         array = keys.chunk(0) if keys.num_chunks == 1 else keys.combine_chunks()
         if pa.types.is_timestamp(array.type):
             array = array.view(pa.int64())
+        elif isinstance(array, pa.ExtensionArray):  # a UUID
+            array = array.storage
         buckets = transform.bucket(array, len(self.counts))
-        numbers = np.frombuffer(buckets.buffers()[1], np.int32, len(buckets), 4 * buckets.offset)
+        numbers = _numbers(buckets, np.int32)
         if buckets.null_count:
             bits = np.unpackbits(np.frombuffer(buckets.buffers()[0], np.uint8), bitorder="little")
             numbers = np.where(bits[buckets.offset :][: len(buckets)], numbers, NULL_BUCKET)
@@ -93,7 +102,7 @@ def _hashed(key: str, kind: Type) -> tuple[str, str]:
         case Kind.ENUM:
             return key, "VARCHAR"
         case _:
-            return key, "BLOB" if kind.name == "UUID" else kind.name
+            return key, kind.name
 
 
 def bucket_builder(
@@ -105,42 +114,99 @@ def bucket_builder(
     """
     if len(order.task.buckets) == 1:
         return partial(_build_whole, spill=spill, path_of=path_of)
-    task, staged = order.task, spill / "staged.duckdb"
-    column = quoted("_" * (1 + max(len(column.name) for column in task.columns)))
-    wanted = ", ".join(str(one.bucket) for one in tasks)
-    identities = file_identities(task.files)
+    task, identities = order.task, file_identities(order.task.files)
+    buckets = (one.bucket for one in tasks if one.bucket is not None)
+    staged = {bucket: _Staged(spill / f"{bucket}.arrow") for bucket in buckets}
     try:
-        with new_database(replace(order, max_file_bytes=_UNLIMITED_BYTES), staged, spill) as stage:
-            stage.execute("SET force_compression = 'uncompressed'")
-            source = open_rows(stage, task, path_of=path_of)
+        with new_database(order, spill / "pass.duckdb", spill) as connection:
+            source = open_rows(connection, task, path_of=path_of)
             contradictions = [*source.contradictions]
-            if tasks[0].bucket == task.buckets[0]:  # One of the loaders of these files suffices.
-                contradictions += check_each_file(stage, source)
-            bucket = BucketFunction(stage, task)
+            if task.buckets[0] in staged:  # One of the loaders of these files suffices.
+                contradictions += check_each_file(connection, source)
             expected = source.count if task.row_filter is None else None
             # Without a count to check, rows that wrong Parquet statistics hide would go unnoticed.
             distrusted = {column.name for column in task.columns if expected is None}
-            rows = filtered(task, source.select(distrusted))
-            rows = f"SELECT *, {bucket.sql} AS {column} FROM ({rows})"
-            stage.execute(f"CREATE TABLE data AS FROM ({rows}) WHERE {column} IN ({wanted})")
-            stage.execute("CHECKPOINT")
+            counts = _divide(connection, order, filtered(task, source.select(distrusted)), staged)
     except duckdb.OutOfMemoryException as error:
         raise out_of_memory(order, error) from error
     check_unchanged(identities)
-    counts = bucket.counts.tolist()
     _check_counts(order, counts, expected)
 
     def build_bucket(own: LoadOrder, file: Path) -> Loaded:
         assert own.task.bucket is not None
-        count = counts[own.task.bucket]
+        count, rows = counts[own.task.bucket], staged[own.task.bucket]
         size = task.source_bytes * len(task.buckets) * count // max(1, sum(counts))
         own = replace(own, task=replace(own.task, rows=count, source_bytes=size))
-        rows = f"SELECT * EXCLUDE ({column}) FROM staged.data WHERE {column} = {own.task.bucket}"
-        loaded = build_from_query(own, file, spill, staged, rows)
+        with pa.memory_map(str(rows.file)) as mapped:
+            loaded = build_from_arrow(own, file, spill, pa.ipc.open_stream(mapped).read_all())
+        rows.file.unlink()
+        if loaded.row_checksum != row_checksum(rows.hash_xor, rows.hash_sum):
+            raise ValidationFailed(f"{own}: the rows differ from those in the source files.")
         found = one_per_column((*loaded.contradictions, *contradictions))
         return replace(loaded, contradictions=found)
 
     return build_bucket
+
+
+@dataclass(slots=True)
+class _Staged:
+    """The file with the rows of one bucket, and the parts of their checksum."""
+
+    file: Path
+    hash_xor: int = 0
+    hash_sum: int = 0
+
+
+def _divide(
+    connection: duckdb.DuckDBPyConnection,
+    order: LoadOrder,
+    rows: str,
+    staged: Mapping[int, _Staged],
+) -> list[int]:
+    """Write the `rows` of the `staged` buckets to their files, and return all buckets' counts."""
+    task, function = order.task, BucketFunction(connection, order.task)
+    # Generated names cannot collide, and Arrow does not support every name.
+    names = ", ".join(f"c{number}" for number in range(len(task.columns)))
+    values = ", ".join(f"CAST({quoted(column.name)} AS {column.type})" for column in task.columns)
+    query = (
+        f"SELECT bucket, hash({names}), {names} FROM (SELECT {function.sql}, {values} FROM "
+        f"({rows})) AS hashed(bucket, {names}) WHERE bucket IN ({', '.join(map(str, staged))})"
+    )
+    connection.execute("SET arrow_large_buffer_size = true")
+    size, count = sum(f.size_bytes for f in task.files), sum(f.record_count for f in task.files)
+    batch_rows = min(max(_BATCH_BYTES * count // max(1, size), _MIN_BATCH_ROWS), _MAX_BATCH_ROWS)
+    try:
+        _write(connection.sql(query).to_arrow_reader(batch_rows), staged)
+    except (OSError, pa.ArrowException) as error:
+        # Arrow drops the class of DuckDB's errors, so let DuckDB raise such an error again.
+        connection.execute(f"SELECT sum(hash({values})) FROM ({rows})").fetchall()
+        raise duckdb.IOException(str(error)) from error
+    counts: list[int] = function.counts.tolist()
+    return counts
+
+
+def _write(batches: pa.RecordBatchReader, staged: Mapping[int, _Staged]) -> None:
+    """Append each row to its bucket's file. The first columns are its bucket and its hash."""
+    schema = batches.schema.remove(0).remove(0)
+    with ExitStack() as files:
+        writers = {
+            bucket: files.enter_context(pa.ipc.new_stream(str(one.file), schema))
+            for bucket, one in staged.items()
+        }
+        for batch in batches:
+            buckets, hashes = _numbers(batch[0], np.int32), _numbers(batch[1], np.uint64)
+            rows = batch.select(range(2, batch.num_columns))
+            for bucket, one in staged.items():
+                own = np.flatnonzero(buckets == bucket)
+                indexes = pa.Array.from_buffers(pa.int64(), len(own), [None, pa.py_buffer(own)])
+                writers[bucket].write(rows.take(indexes))
+                one.hash_xor ^= int(np.bitwise_xor.reduce(hashes[own]))
+                one.hash_sum += int(hashes[own].sum())
+
+
+def _numbers(array: pa.Array, dtype: type[np.integer[Any]]) -> NDArray[Any]:
+    """Return the values of an integer array. `to_numpy` would import pandas, which is slow."""
+    return np.frombuffer(array.buffers()[1], dtype)[array.offset :][: len(array)]
 
 
 def _build_whole(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:

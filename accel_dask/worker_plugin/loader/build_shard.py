@@ -35,7 +35,7 @@ from accel_dask.model.datasets.measurements import (
 )
 from accel_dask.model.datasets.parquet_types import CONVERSION_ERROR_MARKER
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import quoted, quoted_text
+from accel_dask.model.names import quoted
 from accel_dask.readers.source_files import (
     PathOf,
     check_unchanged,
@@ -53,6 +53,8 @@ logger = logging.getLogger(__name__)
 
 _WATCH_SECONDS = 0.2
 _MIN_MEMORY_BYTES = 128 * 1024 * 1024
+_MIN_BUCKET_MEMORY_BYTES = 512 * 1024 * 1024
+"""Each slice leaves unused blocks in a file, which adds up if a loader builds several buckets."""
 _MEMORY_PER_SOURCE_BYTE = 3.75
 _SORT_OVERHEAD = 1.35
 _MAX_SLICES = 32
@@ -100,17 +102,18 @@ def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
     return _build_within_memory(order, file, spill, partial(_from_source, order.task, path_of))
 
 
-def build_from_query(
-    order: LoadOrder, file: Path, spill: Path, database: Path, rows: str
-) -> Loaded:
-    """Build a shard from the query `rows`, which reads the file `database` as `staged`.
-
-    The query must return `order.task.rows` rows.
-    """
+def build_from_arrow(order: LoadOrder, file: Path, spill: Path, table: object) -> Loaded:
+    """Build a shard from an Arrow table, which must have the task's columns and row count."""
+    columns = enumerate(order.task.columns)
+    values = ", ".join(f"CAST(#{n + 1} AS {c.type}) AS {quoted(c.name)}" for n, c in columns)
 
     def fill(connection: duckdb.DuckDBPyConnection, slices: int) -> _Filled:
-        connection.execute(f"ATTACH {quoted_text(str(database))} AS staged (READ_ONLY)")
-        _insert_sorted(connection, order.task, rows, slices)
+        # Arrow would evaluate the filters, and it compares some types differently.
+        connection.execute("SET disabled_optimizers = 'filter_pushdown,join_filter_pushdown'")
+        connection.register("staged", table)
+        _insert_sorted(
+            connection, order.task, f"SELECT * FROM (SELECT {values} FROM staged)", slices
+        )
         return _Filled(order.task.rows)
 
     return _build_within_memory(order, file, spill, fill)
@@ -180,7 +183,8 @@ def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
     attempt uses all the allowed memory. Later attempts use smaller slices, because sorting wide
     rows needs a lot of memory even with spilling.
     """
-    tight = max(_MIN_MEMORY_BYTES, int(_MEMORY_PER_SOURCE_BYTE * order.task.source_bytes))
+    least = _MIN_BUCKET_MEMORY_BYTES if len(order.task.buckets) > 1 else _MIN_MEMORY_BYTES
+    tight = max(least, int(_MEMORY_PER_SOURCE_BYTE * order.task.source_bytes))
     slices = _slices_within(order.task, min(tight, order.memory_bytes))
     attempts = [_Attempt(tight, slices)] if tight < order.memory_bytes else []
     attempts.append(_Attempt(order.memory_bytes, slices))
