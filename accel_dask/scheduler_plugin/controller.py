@@ -436,6 +436,7 @@ class Controller:
             task=shards[wanted.index],
             threads=tenant.quota.load_threads,
             max_file_bytes=wanted.max_file_bytes,
+            buckets=wanted.buckets,
             source=dataset.source if dataset is not None else None,
         )
 

@@ -97,4 +97,5 @@ def _direct(load: Load) -> DirectLoad:
         index=load.wanted.index,
         threads=load.order.threads,
         max_file_bytes=load.order.max_file_bytes,
+        buckets=load.order.buckets,
     )

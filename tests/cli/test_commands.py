@@ -137,6 +137,22 @@ def test_set_changes_only_the_named_settings(run: Run, store: MemoryStore) -> No
     assert run("dataset", "set", "acme.orders", "poll=5m").output == "poll: 60 -> 300\n"
 
 
+def test_distribution_key_implies_spread(run: Run, store: MemoryStore) -> None:
+    create = ("dataset", "create", "acme.orders", "--parquet", "/data", "--no-check")
+    change = ("dataset", "set", "acme.orders", "--no-check")
+    assert "together" in error_message(run(*create, "--distribute-by", "k", "--spread", "together"))
+    assert run(*create, "--spread", "everywhere").exit_code == 0
+    assert run(*change, "distribute_by=k", "buckets=8").exit_code == 0
+    keyed = declared(store)
+    assert (keyed.distribute_by, keyed.buckets, keyed.spread) == ("k", 8, "spread")
+    for setting in ("spread=together", "spread=everywhere", "cold=allow"):
+        assert setting in error_message(run(*change, setting))
+    assert run(*change, "distribute_by=").exit_code == 0
+    assert declared(store) == replace(keyed, distribute_by="", buckets=None)
+    assert run(*create, "--replace", "--distribute-by", "k", "--buckets", "8").exit_code == 0
+    assert declared(store) == keyed
+
+
 def test_set_omits_publish_hint_for_immediate_settings(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     assert run("dataset", "set", "acme.orders", "poll=60").output == "poll: 0 -> 60\n"
@@ -152,6 +168,8 @@ def test_set_omits_publish_hint_for_immediate_settings(run: Run, store: MemorySt
         ("fallback=x", "accel-dask dataset fallback"),
         ("replicas=0", "replicas.* 1"),
         ("poll", "KEY=VALUE"),
+        ("buckets=8", "buckets.*distribute_by"),
+        ("buckets=257", "buckets.*256.*257"),
     ],
 )
 def test_set_rejects_invalid_setting(

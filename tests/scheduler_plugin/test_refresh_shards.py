@@ -14,7 +14,7 @@ from simulated_world import make_dataset
 
 from accel_dask.model.datasets.dataset import ColdPolicy, Spread
 from accel_dask.model.datasets.load_plan import LoadTask
-from accel_dask.model.datasets.snapshot import ColumnStats, DataFile, DeletionVector
+from accel_dask.model.datasets.snapshot import ColumnStats, DataFile, DeletionVector, SourceBucket
 from accel_dask.model.ids import EpochNumber
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.scheduler_plugin.epochs.opening import load_plan, shard_summaries
@@ -190,3 +190,39 @@ def test_in_any_history_a_shard_is_made_of_exactly_the_rows_of_its_files(seed: i
                 made = rows(*(before[part] for part in task.made_of))
                 assert [row for row in made if row[1] not in gone] == rows(task)
     assert derived > 10
+
+
+def test_refresh_with_a_key_reads_only_new_files_and_keeps_few_shards() -> None:
+    history, files = History(distribute_by="n", buckets=2), [*DAYS]
+    assert [shard.bucket for shard in history.plan.shards] == [0, 1]
+    for day in range(100, 130):
+        files.append(day_file(day))
+        assert history.refresh(files, history.merge()) == {files[-1]}
+        assert len(history.plan.shards) <= 2 * 8
+    for day in range(130, 160):  # Merging has fallen behind.
+        files.append(day_file(day))
+        history.refresh(files)
+        assert len(history.plan.shards) <= 2 * 11
+
+
+def test_buckets_of_the_source_are_refreshed_and_merged_separately() -> None:
+    def files(days: range) -> list[DataFile]:
+        return [
+            replace(day_file(day, str(n)), source_buckets=(SourceBucket("n", 8, n),))
+            for day in days
+            for n in range(8)
+        ]
+
+    history = History(files(range(3)), distribute_by="n", buckets=4)
+    assert history.refresh(files(range(4))) == set(files(range(3, 4)))
+    history.rest()
+    found = [{f.source_buckets[0].number for f in shard.files} for shard in history.plan.shards]
+    assert found == [{0, 4}, {1, 5}, {2, 6}, {3, 7}]
+    assert [shard.bucket for shard in history.plan.shards] == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("change", [{"buckets": 4}, {"distribute_by": ""}])
+def test_another_distribution_reuses_no_shard(change: dict[str, Any]) -> None:
+    history = History(distribute_by="n")
+    history.dataset = replace(history.dataset, **change)
+    assert history.refresh(DAYS) == set(DAYS)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from daily_files import day_file, snapshot_of
 from simulated_world import World, make_dataset, shard_task
 
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.tenant import MIB, Quota, Tenant
+from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.scheduler_plugin.placement.wanted import wanted_loads
 
 
@@ -62,3 +64,19 @@ def test_no_loads_for_lost_hosts_or_finished_epochs() -> None:
     assert len(wanted_loads(world.view)) == 1
     world.write(delete=[flights.path])
     assert wanted_loads(world.view) == ()
+
+
+def test_one_load_builds_several_buckets_of_the_same_files() -> None:
+    world = World().begin(hosts=2, memory_bytes=8192 * MIB, memory_bytes_per_host=4096 * MIB)
+    flights = make_dataset(distribute_by="n")
+    world.declare(flights)
+    (group,) = cut_shards(flights, snapshot_of([day_file(0, size_bytes=1024 * MIB)]))
+    world.publish(flights, [group])
+    loads = wanted_loads(world.view)
+    assert [len(load.buckets) for load in loads] == [4] * 4
+    assert sorted(bucket for load in loads for bucket in load.buckets) == list(range(16))
+    own = [load.max_file_bytes for load in loads if load.worker == loads[0].worker]
+    assert sum(own) == 4096 * MIB - Quota().executor_memory_bytes
+    world.load(loads[0].worker, loads[0].shard_id)
+    rest = [loads[0].buckets[1:], *(load.buckets for load in loads[1:])]
+    assert [load.buckets for load in wanted_loads(world.view)] == rest

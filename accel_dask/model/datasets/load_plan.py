@@ -154,6 +154,11 @@ class LoadOrder:
     """
     is_resident: bool = False
     """Whether to build `rollups` from the host's shard file, rather than from the source files."""
+    buckets: tuple[int, ...] = ()
+    """The buckets to build from one pass over the task's files. The default is the task's bucket.
+
+    `max_file_bytes` limits the total size of their shard files.
+    """
 
     # The host fills in the remaining fields.
     shard_dir: str = ""
@@ -164,11 +169,6 @@ class LoadOrder:
     This is never the shard directory.
     """
     memory_bytes: int = 0
-    buckets: tuple[int, ...] = ()
-    """The buckets to build from one pass over the task's files. The default is the task's bucket.
-
-    `max_file_bytes` limits the total size of their shard files.
-    """
 
     @property
     def tasks(self) -> tuple[LoadTask, ...]:

@@ -21,6 +21,8 @@ class DirectLoad:
     """The shard's zero-based position in the load plan."""
     threads: int
     max_file_bytes: int
+    buckets: tuple[int, ...] = ()
+    """See `LoadOrder.buckets`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

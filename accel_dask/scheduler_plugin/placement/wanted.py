@@ -7,13 +7,14 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy
-from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.distribution import bucket_shard_id
+from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.moves import active_move
 from accel_dask.model.serving.placement import Placement
@@ -23,11 +24,16 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import is_declared, missing_pairs
 
 _LOADED_STATES = frozenset({EpochState.LOADING, EpochState.VALIDATING, EpochState.READY})
+_BYTES_PER_PASS = 256 * 1024 * 1024
+_MIN_BUCKETS_PER_PASS = 4
+"""One loader builds as many buckets as fit in `_BYTES_PER_PASS` of source files, but at least this
+many. There is a limit because the loader stores their uncompressed rows in the spill directory.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WantedLoad:
-    """One shard to build on one host."""
+    """One shard, or several buckets of the same source files, to build on one host."""
 
     worker: WorkerId
     shard_id: ShardId
@@ -38,6 +44,8 @@ class WantedLoad:
     plan_digest: str
     max_file_bytes: int
     """The maximum size of the shard file, given the tenant's remaining memory budget."""
+    buckets: tuple[int, ...] = ()
+    """See `LoadOrder.buckets`. The first bucket is that of `shard_id`."""
     is_loading: bool = False
     """Whether the host reports that it is loading the shard."""
 
@@ -48,7 +56,7 @@ class WantedLoad:
 
 
 def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
-    """Return all shard loads that should be running, one per host and shard.
+    """Return all shard loads that should be running.
 
     The list alternates between tenants, so that a tenant with many loads does not delay the others.
 
@@ -109,8 +117,8 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
     loading: dict[WorkerId, int] = {}
     for worker, _ in missing:
         loading[worker] = loading.get(worker, 0) + 1
-    # One loader builds a host's buckets of a group of files, so start with different groups.
-    for worker, shard_id in sorted(missing, key=lambda p: epoch.shards[index[p[1]]].bucket or 0):
+    for worker, shards in _passes(epoch, placement, missing):
+        shard_id = shards[0].shard_id
         replica = view.find(Replica, replica_path(worker, shard_id))
         # Loads run concurrently. Each can grow by its share of the remaining memory, so that
         # together they stay within the budget.
@@ -123,9 +131,32 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
             epoch=epoch.number,
             index=index[shard_id],
             plan_digest=epoch.plan_digest,
-            max_file_bytes=ledger.sizes[shard_id] + max(0, left) // loading[worker],
+            max_file_bytes=ledger.bytes_of(shard.shard_id for shard in shards)
+            + len(shards) * max(0, left) // loading[worker],
+            buckets=tuple(shard.bucket for shard in shards if shard.bucket is not None),
             is_loading=replica is not None and replica.state is ReplicaState.LOADING,
         )
+
+
+def _passes(
+    epoch: Epoch, placement: Placement, missing: Sequence[tuple[WorkerId, ShardId]]
+) -> Iterator[tuple[WorkerId, list[ShardSummary]]]:
+    """Divide the `missing` replicas into sets that one loader builds from one pass over files."""
+    if epoch.distribution is None:
+        by_id = {shard.shard_id: shard for shard in epoch.shards}
+        yield from ((worker, [by_id[shard_id]]) for worker, shard_id in missing)
+        return
+    # Loaded shards take part in the division, so that the sets do not change as loads finish.
+    groups: dict[tuple[WorkerId, ShardId], list[ShardSummary]] = {}
+    for shard in epoch.shards:
+        for worker in placement.workers_of(shard.shard_id):
+            groups.setdefault((worker, bucket_shard_id(shard.shard_id, 0)), []).append(shard)
+    pending = set(missing)
+    for (worker, _), own in groups.items():
+        size = max(_MIN_BUCKETS_PER_PASS, _BYTES_PER_PASS // max(1, own[0].source_bytes))
+        for at in range(0, len(own), size):
+            if shards := [one for one in own[at : at + size] if (worker, one.shard_id) in pending]:
+                yield worker, shards
 
 
 def _interleave(queues: list[list[WantedLoad]]) -> Iterator[WantedLoad]:

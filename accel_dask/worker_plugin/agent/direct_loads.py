@@ -85,5 +85,6 @@ class HostDirectLoads:
             task=plan.shards[load.index],
             threads=load.threads,
             max_file_bytes=load.max_file_bytes,
+            buckets=load.buckets,
             source=dataset.source if dataset else None,
         )

@@ -33,16 +33,12 @@ from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import get_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Unchanged
-from accel_dask.model.datasets.distribution import bucket_shard_id
-from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.load_plan import (
     LoadOrder,
-    LoadTask,
     ShardManifest,
     no_room_for_rollup,
 )
 from accel_dask.model.freshness import urgency
-from accel_dask.model.guarantees import expected_bytes
 from accel_dask.model.ids import DatasetId, ShardId, WorkerId
 from accel_dask.model.memory_limits import loader_limit_bytes
 from accel_dask.model.serving.merge import Merge, merge_path
@@ -70,11 +66,6 @@ _URGENT_SECONDS: Final = 2.0
 
 This applies only to builds that an epoch is waiting for. The epoch waits only briefly for its
 rollups, so such a build must gain CPU priority quickly.
-"""
-_BYTES_PER_PASS: Final = 256 * 1024 * 1024
-_MIN_BUCKETS_PER_PASS: Final = 4
-"""One loader builds as many buckets as fit in `_BYTES_PER_PASS` of source files, but at least this
-many. There is a limit because the loader stores their uncompressed rows in the spill directory.
 """
 
 _T = TypeVar("_T")
@@ -133,7 +124,7 @@ class HostLoads:
     def load(self, order: LoadOrder) -> ShardManifest:
         """Run a loader to build the shard file for `order`. Return the file's manifest.
 
-        The same loader builds the host's other buckets of the same source files.
+        The same loader builds the files of all `order.buckets`.
 
         Raises:
             LoadError: If the shard is no longer needed on this host, or the load failed.
@@ -141,7 +132,6 @@ class HostLoads:
                 started.
         """
         shard_id = order.task.shard_id
-        order = replace(order, buckets=self._buckets_with(order))
         with ExitStack() as loading:
             loading.callback(self._on_change)
             for task in order.tasks:  # Every load locks the buckets in ascending order.
@@ -149,42 +139,11 @@ class HostLoads:
                 loading.callback(self._files.end_load, task.shard_id)
             if existing := self._files.manifest(shard_id):  # A concurrent load has just written it.
                 return existing
-            return self._load(self._without_loaded(order))
-
-    def _buckets_with(self, order: LoadOrder) -> tuple[int, ...]:
-        """Return the buckets to build together with the one of `order`, including that bucket."""
-        task = order.task
-        if len(task.buckets) < 2 or order.is_merge:
-            return order.buckets
-        placement, _ = self._placement_of(order)
-        own = [
-            bucket
-            for bucket in task.buckets
-            if self._worker in placement.workers_of(bucket_shard_id(task.shard_id, bucket))
-        ]
-        size = max(_MIN_BUCKETS_PER_PASS, _BYTES_PER_PASS // max(1, task.source_bytes))
-        passes = (tuple(own[at : at + size]) for at in range(0, len(own), size))
-        return next(buckets for buckets in passes if task.bucket in buckets)
-
-    def _without_loaded(self, order: LoadOrder) -> LoadOrder:
-        """Return `order` for only the buckets that have no file, with a size limit for them all."""
-        if not order.buckets or order.is_merge:
-            return order
-        view = self._view()
-
-        def expected(task: LoadTask) -> int:
-            shard = ShardSummary(shard_id=task.shard_id, rows=None, source_bytes=task.source_bytes)
-            return expected_bytes(view, shard)
-
-        tasks = zip(order.buckets, order.tasks, strict=True)
-        missing = {b: task for b, task in tasks if not self._files.manifest(task.shard_id)}
-        spare = order.max_file_bytes - expected(order.task)
-        limit = sum(expected(task) + spare for task in missing.values())
-        return replace(order, buckets=tuple(missing), max_file_bytes=limit)
+            return self._load(order)
 
     def _load(self, order: LoadOrder) -> ShardManifest:
         ids = [task.shard_id for task in order.tasks]
-        placement = self._merge_of(order) if order.is_merge else self._placement_of(order)[1]
+        placement = self._merge_of(order) if order.is_merge else self._placement_of(order)
         for shard_id in ids:
             self._replicas.load_started(shard_id, placement, f"loading {order} on {self._worker}")
         try:
@@ -336,10 +295,10 @@ class HostLoads:
             )
         return Unchanged(path, found.mod_revision)
 
-    def _placement_of(self, order: LoadOrder) -> tuple[Placement, Unchanged]:
+    def _placement_of(self, order: LoadOrder) -> Unchanged:
         """Check that the epoch's placement assigns the shard to this host.
 
-        Return the placement, and a transaction precondition that fails if it changes.
+        Return a transaction precondition that fails if the placement changes.
 
         Raises:
             LoadError: If no placement assigns the shard to this host.
@@ -356,7 +315,7 @@ class HostLoads:
                 f"The load of {order} was skipped, because the epoch's placement does not assign "
                 f"the shard to worker {self._worker}."
             )
-        return placement, Unchanged(path, found.mod_revision)
+        return Unchanged(path, found.mod_revision)
 
 
 class ProgressReporter:
