@@ -183,6 +183,8 @@ DATASET_FIELDS = {
     "sort_by": LISTS,
     "replicas": st.integers(1, 5),
     "spread": st.sampled_from(Spread),
+    "distribute_by": st.just("") | TEXTS,
+    "buckets": st.none() | st.integers(1, 256),
     "shard_target_bytes": SIZES,
     "merged_shard_bytes": st.just(0) | SIZES,
     "rollups": st.lists(ROLLUPS, max_size=3, unique_by=lambda rollup: rollup.name).map(tuple),
@@ -217,6 +219,10 @@ QUOTA_FIELDS = {field.name: SIZES for field in fields(Quota)} | {
 
 def consistent(dataset: Dataset) -> Dataset:
     """Clear the settings that exclude each other."""
+    if dataset.spread is Spread.EVERYWHERE or dataset.cold is ColdPolicy.ALLOW:
+        dataset = replace(dataset, distribute_by="")
+    if not dataset.distribute_by:
+        dataset = replace(dataset, buckets=None)
     unpinned = replace(dataset, pin_where=None, guaranteed_bytes=0)
     if dataset.cold is ColdPolicy.REFUSE:
         return replace(unpinned, hot_shards=None)
