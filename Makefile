@@ -22,7 +22,11 @@ TEST = $(BIN)/python -m pytest -m "not (slow or soak or chaos or tools or deploy
 DURATIONS = build/durations.jsonl
 
 .DEFAULT_GOAL := help
-.PHONY: help demo web examples test test-fast test-slow soak plans durations coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
+ENGINE_TESTS := tests/executor/test_olap_answers.py tests/sql/fallback/test_olap_random_queries.py \
+	tests/connectors/test_olap_engines.py tests/connectors/test_olap_schema_changes.py \
+	tests/connectors/test_olap_trino_and_mysql.py
+
+.PHONY: help demo web examples test test-fast test-slow soak plans durations coverage parity check chaos catalogs engines tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
@@ -88,6 +92,11 @@ catalogs: ## test a Hive metastore and emulators of Glue, Azure and Google (need
 	@scripts/setup.sh $(VENV) test
 	@scripts/catalogs.sh $(VENV)
 	ACCEL_CATALOGS=1 $(BIN)/python -m pytest tests/connectors/test_catalog_servers.py $(ARGS)
+
+engines: ## test Trino and MySQL 8 as fallback engines and as sources (needs micromamba and openssl)
+	@scripts/setup.sh $(VENV) test
+	@scripts/engines.sh $(VENV)
+	ACCEL_ENGINES=trino,mysql $(BIN)/python -m pytest -n 0 --timeout 900 $(ENGINE_TESTS) $(ARGS)
 
 tools: ## test third-party BI tools and drivers (needs Java, npm and Chromium; installs several GB)
 	@scripts/setup.sh $(VENV) test

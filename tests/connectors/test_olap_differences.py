@@ -85,8 +85,6 @@ REFUSED = (
      "select extract(hour from date '2020-01-01')", None),
     ("select k, count(*) as n from fact group by rollup(k)", "mariadb",
      "select count(*) from t group by rollup(k)", None),
-    ("select id from fact qualify row_number() over (order by id) = 1", "postgresql",
-     "select k from t qualify row_number() over (order by k) = 1", None),
     ("select try_cast(s as integer) as i from fact", "postgresql",
      "select try_cast('a' as integer)", None),
     ("select cast(s as integer) as i from fact", "mariadb", "select cast('1a' as signed)",
@@ -183,8 +181,8 @@ def test_rejected_construct_differs_in_engine(
     with_facts: Worlds,
     plain: duckdb.DuckDBPyConnection,
 ) -> None:
-    with pytest.raises(NotPortable):
-        compile_sql(refused, with_facts.tables)
     world = with_facts.start(kind)
+    with pytest.raises(NotPortable):
+        world.sql(compile_sql(refused, with_facts.tables))
     theirs = asked(lambda: world.raw(sql))
     assert theirs != asked(lambda: plain.execute(ours or sql).fetchall())

@@ -19,13 +19,16 @@ from freezing import frozen
 from olap_world import (
     KINDS,
     LIMITS,
+    USERS,
     EngineWorld,
     Worlds,
     busy_seconds,
     compile_sql,
+    running_on_trino,
     schema_of,
     start_world,
 )
+from waiting import wait_until
 
 from accel_dask.connectors.olap.registry import open_engine
 from accel_dask.connectors.olap.settings import EngineSettings
@@ -52,6 +55,9 @@ ENDS_WITHIN_SECONDS = 45.0
 
 def check_idle(world: EngineWorld) -> None:
     """Check that the server becomes idle, so the query is no longer running."""
+    if world.name == "trino":  # a JVM also compiles and collects garbage while it has no query
+        wait_until(lambda: not running_on_trino(world), LIMITS.seconds / 2)
+        return
     deadline = time.monotonic() + ENDS_WITHIN_SECONDS
     while True:
         before = busy_seconds(world)
@@ -59,6 +65,14 @@ def check_idle(world: EngineWorld) -> None:
         if busy_seconds(world) - before < 0.04:  # allows for other load on the machine
             return
         assert time.monotonic() < deadline, f"{world.name} goes on computing"
+
+
+def wait_busy(world: EngineWorld) -> None:
+    if world.name == "trino":
+        wait_until(lambda: "RUNNING" in running_on_trino(world), 10)
+    else:
+        before = busy_seconds(world)
+        wait_until(lambda: busy_seconds(world) - before >= 0.3, 10)
 
 
 def read_all(stream: EngineStream) -> None:
@@ -88,11 +102,7 @@ def test_a_cancel_reaches_the_engine(engine_world: EngineWorld, worlds: Worlds) 
 
     reader = threading.Thread(target=read)
     reader.start()
-    before = busy_seconds(engine_world)
-    deadline = time.monotonic() + 10
-    while busy_seconds(engine_world) - before < 0.3:
-        assert time.monotonic() < deadline, "it did not begin"
-        threading.Event().wait(0.05)
+    wait_busy(engine_world)
     stream.cancel()
     reader.join(10)
     stream.close()
@@ -157,7 +167,7 @@ def test_connections_are_bounded(engine_world: EngineWorld, worlds: Worlds) -> N
     settings = EngineSettings(
         kind=engine_world.server.kind,
         uri=engine_world.server.uri,
-        user={"mariadb": "root", "postgresql": "accel"}.get(engine_world.name, ""),
+        user=USERS[engine_world.name],
         pool_size=1,
     )
     query = compile_sql(MANY, worlds.tables)
@@ -173,12 +183,14 @@ def test_connections_are_bounded(engine_world: EngineWorld, worlds: Worlds) -> N
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_engine_that_is_down_is_unavailable(kind: str, worlds: Worlds) -> None:
-    uri = {"sail": "grpc", "mariadb": "mysql", "postgresql": "postgresql"}[kind]
     wire, dialect = {
         "sail": ("flightsql", "spark"),
         "mariadb": ("mysql", "mariadb"),
         "postgresql": ("postgresql", "postgres"),
+        "mysql": ("mysql", "mysql"),
+        "trino": ("trino", "trino"),
     }[kind]
+    uri = "grpc" if kind == "sail" else wire
     settings = EngineSettings(kind=wire, uri=f"{uri}://127.0.0.1:{free_port()}", user="nobody")
     engine = open_engine(settings, dialect)
     with closing(engine):
@@ -188,7 +200,7 @@ def test_an_engine_that_is_down_is_unavailable(kind: str, worlds: Worlds) -> Non
             engine.ping()
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=[kind for kind in KINDS if kind != "trino"])  # Trino starts too slowly
 def killable(
     request: pytest.FixtureRequest, worlds: Worlds, tmp_path: Path
 ) -> Iterator[EngineWorld]:

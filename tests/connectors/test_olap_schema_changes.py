@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterator
-from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -16,30 +14,26 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 import pytest
-from olap_world import TENANT, EngineWorld, compile_sql
+from olap_world import KINDS, TENANT, EngineWorld, Worlds, compile_sql, schema_of
 from pyiceberg.table import Table as IcebergTable
 from pyiceberg.types import DecimalType, DoubleType, LongType
 from test_source_iceberg import Lake, rows_of
 
-from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.settings import EngineSettings
-from accel_dask.demo.servers.sail import SailServer
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.model.ids import DatasetId
+from accel_dask.sql.fallback.dialects import dialect_named
 from accel_dask.sql.fallback.engine_types import check_columns
 from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.fallback.write import EngineTable
 
 pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 CHANGES = ("swap", "rename", "drop and add again", "add", "append", "move")
 
 
-@pytest.fixture(scope="module")
-def sail(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EngineWorld]:
-    server = SailServer()
-    engine = open_engine(EngineSettings(kind="flightsql", uri=server.uri), "spark")
-    with closing(EngineWorld("sail", server, engine, {})) as world:
-        yield world
+@pytest.fixture(scope="module", params=[kind for kind in KINDS if kind in {"sail", "trino"}])
+def pinned(request: pytest.FixtureRequest, worlds: Worlds) -> EngineWorld:
+    return worlds.start(request.param)
 
 
 def change(table: IcebergTable, kind: str, draw: random.Random) -> None:
@@ -79,7 +73,7 @@ def change(table: IcebergTable, kind: str, draw: random.Random) -> None:
     ids=", ".join,
 )
 def test_the_pinned_engine_reads_what_memory_holds(
-    sail: EngineWorld, tmp_path: Path, kinds: tuple[str, ...]
+    pinned: EngineWorld, tmp_path: Path, kinds: tuple[str, ...]
 ) -> None:
     lake, draw = Lake(tmp_path), random.Random(repr(kinds))
     start = pa.table({"price": [10, 20], "cost": [60, 70], "tax": [1, None]})
@@ -90,11 +84,11 @@ def test_the_pinned_engine_reads_what_memory_holds(
     planned = lake.plan()
     names = [column.name for column in planned.columns]
     memory = rows_of(lake.load(planned))
-    assert_the_same(sail, table, planned, names, memory)
+    assert_the_same(pinned, table, planned, names, memory)
 
 
 def test_the_pinned_engine_reads_promoted_columns_as_memory_does(
-    sail: EngineWorld, tmp_path: Path
+    pinned: EngineWorld, tmp_path: Path
 ) -> None:
     """The engine sees the columns with their earlier types."""
     lake = Lake(tmp_path)
@@ -112,27 +106,28 @@ def test_the_pinned_engine_reads_promoted_columns_as_memory_does(
     memory = lake.load(planned)
     asked = ["i", "f", "d", "i + i AS i2", "f * f AS f2", "d + d AS d2"]
     expected = duckdb.from_arrow(memory).query("t", f"SELECT {', '.join(asked)} FROM t")
-    assert_the_same(sail, table, planned, asked, expected.fetchall())
+    assert_the_same(pinned, table, planned, asked, expected.fetchall())
 
 
 def assert_the_same(
-    sail: EngineWorld, table: IcebergTable, planned: SourceSnapshot, asked: list[str],
+    pinned: EngineWorld, table: IcebergTable, planned: SourceSnapshot, asked: list[str],
     expected: list[tuple[Any, ...]],
 ) -> None:  # fmt: skip
     """Assert that the engine and memory return the same result."""
     name = f"t{abs(hash(table.location()))}"
-    sail.server.register(name, table.location())
-    sail.names[name] = (name,)
-    sail.snapshots[name] = planned.snapshot_id.snapshot
-    sail.renamed[name] = planned.names_in_snapshot
+    pinned.server.register(name, table.location())
+    pinned.names[name] = (name,)
+    pinned.snapshots[name] = planned.snapshot_id.snapshot
+    pinned.renamed[name] = planned.names_in_snapshot
     query = compile_sql(
         f"SELECT {', '.join(asked)} FROM {name}",
         {name: Table(DatasetId(TENANT, name), planned.columns)},
     )
     (scan,) = query.scans
-    quoted = f"`{name}` VERSION AS OF {planned.snapshot_id.snapshot}"
-    found = sail.engine.columns((name,), quoted)
+    dialect = pinned.server.dialect
+    quoted = dialect_named(dialect)({}).table(EngineTable((name,), planned.snapshot_id.snapshot))
+    found = pinned.engine.columns((name,), quoted)
     renamed = dict(planned.names_in_snapshot)
-    check_columns(scan, found, "spark", quoted, by_arrow=True, is_pinned=True, renamed=renamed)
-    answer = sail.raw(sail.sql(query, is_pinned=True))
+    check_columns(scan, found, dialect, quoted, by_arrow=True, is_pinned=True, renamed=renamed)
+    answer = pinned.ask_sql(pinned.sql(query, is_pinned=True), schema_of(query)).rows
     assert sorted(answer, key=repr) == sorted(expected, key=repr)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from olap_world import EngineWorld, Worlds, compile_sql
-from portable_queries import EDGE_QUERIES, QUERIES, WIDE_QUERIES
+from portable_queries import EDGE_QUERIES, OPTIONAL_QUERIES, QUERIES, WIDE_QUERIES
 from query_results import QueryResult, difference, plain_result, same_row
 
 from accel_dask.errors import NotPortable, UnsupportedQuery
@@ -33,6 +33,18 @@ def test_fallback_engine_returns_the_same_results(
     expected = plain_result(worlds.duckdb, sql)
     query = compile_sql(sql, worlds.tables)
     check_same(expected, engine_world.ask(query), sql)
+
+
+@pytest.mark.parametrize("sql", OPTIONAL_QUERIES)
+def test_optional_construct_matches_duckdb_or_is_refused(
+    sql: str, engine_world: EngineWorld, worlds: Worlds
+) -> None:
+    query = compile_sql(sql, worlds.tables)
+    if engine_world.name in OPTIONAL_QUERIES[sql]:
+        check_same(plain_result(worlds.duckdb, sql), engine_world.ask(query), sql)
+    else:
+        with pytest.raises(NotPortable, match=engine_world.server.dialect):
+            engine_world.sql(query)
 
 
 @pytest.mark.parametrize("sql", WIDE_QUERIES)

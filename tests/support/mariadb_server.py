@@ -1,14 +1,16 @@
-"""A MariaDB server (Debian package `mariadb-server-core`) with a case-insensitive collation."""
+"""MariaDB (Debian package `mariadb-server-core`) and MySQL, with case-insensitive collations."""
 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from typing import Any
 
 from database_process import DatabaseProcess
 
-from accel_dask.demo.servers.processes import program
+from accel_dask.demo.servers.processes import NotInstalled, program
 
 _HOW = "apt-get install --no-install-recommends mariadb-server-core mariadb-client-core"
 
@@ -82,8 +84,36 @@ class MariaDbServer:
         names = ", ".join(f"`{name}` {kind}" for name, kind in columns)
         marks = ", ".join(["%s"] * len(columns))
         with self.connect() as connection, connection.cursor() as cursor:
-            cursor.execute(f"CREATE OR REPLACE TABLE `{table}` ({names})")
+            cursor.execute(f"DROP TABLE IF EXISTS `{table}`")
+            cursor.execute(f"CREATE TABLE `{table}` ({names})")
             cursor.executemany(f"INSERT INTO `{table}` VALUES ({marks})", list(rows))
 
     def close(self) -> None:
         self.process.stop()
+
+
+class MySqlServer(MariaDbServer):
+    """A running MySQL 8 with the same database and user. `scripts/engines.sh` installs it."""
+
+    dialect = "mysql"
+
+    def __init__(self) -> None:
+        server = Path(sys.prefix) / "engines/mysql/bin/mysqld"
+        if not server.exists():
+            raise NotInstalled("MySQL is not installed. To install it: make engines")
+        self.process = process = DatabaseProcess("mysql")
+        self.uri = f"mysql://127.0.0.1:{process.port}/accel"
+        argv = [
+            str(server),
+            "--no-defaults",
+            *(["--user=root"] if os.geteuid() == 0 else []),
+            f"--datadir={process.directory}/data",
+            "--character-set-server=utf8mb4",
+            "--performance-schema=0",
+            "--innodb-buffer-pool-size=32M",
+            "--innodb-flush-log-at-trx-commit=0",
+            "--skip-log-bin",
+        ]
+        process.initialise([*argv, "--initialize-insecure"])
+        listen = ["--bind-address=127.0.0.1", f"--port={process.port}", "--mysqlx=0"]
+        process.start([*argv, *listen, f"--socket={process.directory}/socket"], self._is_ready)

@@ -11,11 +11,12 @@ from typing import Any
 import duckdb
 import psutil
 import pyarrow as pa
-from mariadb_server import MariaDbServer
+from mariadb_server import MariaDbServer, MySqlServer
 from portable_random import TABLES, load_edges, make_edges
 from postgres_server import PostgresServer
 from query_results import QueryResult, to_result
 from random_queries import as_loaded, make_world
+from trino_server import TrinoServer
 
 from accel_dask.connectors.olap.dbapi import OlapEngine
 from accel_dask.connectors.olap.registry import open_engine
@@ -40,7 +41,9 @@ from accel_dask.wire.arrow_types import result_arrow_type
 
 TENANT = TenantId("acme")
 RANDOM_SEED = int(os.environ.get("ACCEL_OLAP_SEED", "7"))
-KINDS = ("sail", "mariadb", "postgresql")
+KINDS = tuple(os.environ.get("ACCEL_ENGINES", "sail,mariadb,postgresql").split(","))
+"""The engines to test. `make engines` selects trino and mysql instead."""
+USERS = {"mariadb": "root", "mysql": "root", "postgresql": "accel", "trino": "accel", "sail": ""}
 
 _STRINGS = (
     "['a', 'A', 'b', 'B', '', 'a ', ' a', 'über', 'Über', 'a''b', 'a\\b', '東京', 'ß', 'a%', 'zz']"
@@ -73,6 +76,7 @@ CREATE TABLE dim AS SELECT i::INTEGER AS k,
 def duckdb_world() -> duckdb.DuckDBPyConnection:
     """Return a DuckDB connection with the tables `fact` and `dim`."""
     engine = duckdb.connect()
+    engine.execute("SET GLOBAL TimeZone = 'UTC'")
     engine.execute(_FACT)
     engine.execute(_DIM)
     return engine
@@ -163,6 +167,8 @@ class EngineWorld:
 
     def raw(self, sql: str) -> list[tuple[Any, ...]]:
         """Run `sql` directly on the server, without translation, to show its native behavior."""
+        if isinstance(self.server, TrinoServer):
+            return list(map(tuple, self.server.execute(sql)))
         if isinstance(self.server, MariaDbServer):
             with self.server.connect() as connection, connection.cursor() as cursor:
                 cursor.execute(sql)
@@ -181,6 +187,15 @@ class EngineWorld:
     def close(self) -> None:
         self.engine.close()
         self.server.close()
+
+
+def running_on_trino(world: EngineWorld) -> list[str]:
+    """Return the state of each unfinished query."""
+    rows = world.raw(
+        "SELECT state FROM system.runtime.queries WHERE state NOT IN ('FINISHED', 'FAILED') "
+        "AND query NOT LIKE '%system.runtime%'"
+    )
+    return [state for (state,) in rows]
 
 
 def busy_seconds(world: EngineWorld) -> float:
@@ -208,10 +223,10 @@ def start_world(kind: str, tables: dict[str, pa.Table], directory: Path) -> Engi
     Raises:
         NotInstalled: If the server is not installed.
     """
-    if kind == "sail":
-        return _sail(tables, directory)
-    if kind == "mariadb":
-        server = MariaDbServer()
+    if kind in {"sail", "trino"}:
+        return _on_iceberg(kind, tables, directory)
+    if kind in {"mariadb", "mysql"}:
+        server = MariaDbServer() if kind == "mariadb" else MySqlServer()
         for name, rows in tables.items():
             load_mariadb(server, name, rows)
         names = {name: ("accel", name) for name in tables}
@@ -220,8 +235,7 @@ def start_world(kind: str, tables: dict[str, pa.Table], directory: Path) -> Engi
         for name, rows in tables.items():
             load_postgres(server, name, rows)
         names = {name: ("public", name) for name in tables}
-    user = "root" if kind == "mariadb" else "accel"
-    settings = EngineSettings(kind=server.kind, uri=server.uri, user=user)
+    settings = EngineSettings(kind=server.kind, uri=server.uri, user=USERS[kind])
     return EngineWorld(kind, server, open_engine(settings, server.dialect), names)
 
 
@@ -251,7 +265,7 @@ def load_postgres(server: PostgresServer, name: str, rows: pa.Table) -> None:
     )
 
 
-def _sail(tables: dict[str, pa.Table], directory: Path) -> EngineWorld:
+def _on_iceberg(kind: str, tables: dict[str, pa.Table], directory: Path) -> EngineWorld:
     from pyiceberg.catalog.sql import SqlCatalog
 
     directory.mkdir(parents=True, exist_ok=True)
@@ -259,7 +273,7 @@ def _sail(tables: dict[str, pa.Table], directory: Path) -> EngineWorld:
         "test", uri=f"sqlite:///{directory}/catalog.db", warehouse=f"file://{directory}"
     )
     catalog.create_namespace_if_not_exists("accel")
-    server = SailServer()
+    server = SailServer() if kind == "sail" else TrinoServer()
     snapshots, iceberg = {}, {}
     for name, rows in tables.items():
         table = catalog.create_table(f"accel.{name}", schema=rows.schema)
@@ -268,9 +282,9 @@ def _sail(tables: dict[str, pa.Table], directory: Path) -> EngineWorld:
         assert snapshot is not None
         snapshots[name], iceberg[name] = str(snapshot.snapshot_id), table
         server.register(name, table.location())
-    engine = open_engine(EngineSettings(kind="flightsql", uri=server.uri), "spark")
+    engine = open_engine(EngineSettings(kind=server.kind, uri=server.uri), server.dialect)
     names = {name: (name,) for name in tables}
-    return EngineWorld("sail", server, engine, names, snapshots, iceberg=iceberg)
+    return EngineWorld(kind, server, engine, names, snapshots, iceberg=iceberg)
 
 
 class Worlds:

@@ -138,6 +138,66 @@ select sum(l)::decimal(38, 0) as a, avg(l) as b, sum(m) as f, avg(m) as g, min(l
 )
 """Queries over the tables of `portable_random` that reproduce or resemble past mismatches."""
 
+_SERVERS: Final = "trino postgresql mariadb mysql"
+_OPTIONAL: Final = {
+    _SERVERS + " sail": r"""
+with t(key, total) as materialized (select k, sum(m) from fact group by k) select key, total, z from t join (select k, label from dim) d(y, z) on y = key order by key
+select k, b::integer as i, date(ts) > date('2020-06-01') as late, sum((n > 0)::bigint) as c from fact group by all order by all desc nulls first
+select k, count_if(b) as a, count_if(n > 0) filter (where b) as c, count_if(n > 0 and null) as e from fact group by k order by k
+select id, date_diff('day', ts, d) as a, date_diff('week', d, ts) as b, date_diff('month', ts, d) as c, date_diff('quarter', d, "index") as e, date_diff('year', d, ts) as f from edge order by id
+select a.id, b.id as j, a.ts - b.ts > interval 30 day as x, (a.ts - b.ts) <= interval '90 minutes' as y from fact a join fact b on a.id = b.id + 1 order by 1
+select k, count(distinct s) as visitors, count(distinct d) as days, count(*) as c from fact where s like '%b%' and s not like 'B%' group by k order by visitors desc, k limit 4 offset 1
+select 1 as one, case when n > 0 and k = 1 then s else '' end as source, extract(minute from ts) as mi, count(*) as c from fact group by 1, source, mi order by c desc, source, mi limit 10
+with first as (select s, min(d) as day0 from fact group by s) select date_diff('week', day0, d) as w, count(distinct f.s) as n from fact f join first using (s) group by 1 order by 1
+select count(distinct a.s) as seen, count(distinct c.s) as bought from fact a left join fact c on a.s = c.s and c.k = 2 and c.ts > a.ts and c.ts < a.ts + interval 1 day where a.k = 1
+""",  # noqa: E501
+    _SERVERS: r"""
+select id, lag(s) over w as a, lead(ts, 2) over w as c, lag(n, 3, -1) over w as e, lead(m, 1, m) over w as f, lag(b) over w as h, lag(x, 0) over w as i, lead(d, 1, date '2000-01-01') over w as j from fact window w as (partition by k order by id) order by id
+select id, min(s) over w as a, max(d) over w as c, sum(m) over w as e, count(n) over w as f, first_value(s) over w as h, last_value(n) over w as i from fact window w as (partition by k order by id rows between 5 preceding and 2 preceding) order by id
+select s, id, n from fact qualify row_number() over (partition by s order by n desc, id) <= 2 order by s, id
+select k, s, count(*) as c, dense_rank() over (partition by k order by count(*) desc) as r from fact group by k, s having count(*) > 1 qualify r = 1 order by k, s
+select distinct k, count(*) over (partition by k) as c from fact order by c desc, k limit 3
+select count(*) over () as c from dim
+select id from fact order by sum(n) over (partition by k), id limit 20
+with gaps as (select s, id, ts, case when ts - lag(ts) over (partition by s order by ts, id) > interval 20 day then 1 else 0 end as is_new from fact), visits as (select s, sum(is_new) over (partition by s order by ts, id) as visit from gaps) select s, count(distinct visit) as n from visits group by s order by s
+select d.k, f.id from fact f right join dim d on f.k = d.k and f.n > 950 order by 1, 2
+select k, label, count(id) as c, count(one) as e from (select *, 1 as one from fact) f right outer join dim using (k) group by all order by k
+select k from dim where exists (select * from fact where fact.k = dim.k and n > 900) order by k
+select id from fact a where not exists (select 1 from fact c where c.s = a.s and c.ts > a.ts) order by id
+select k, exists (select 1 from fact where n > w * 100 + 900) as a, exists (select k from fact where false) as c from dim order by k
+select k from dim where grp = 2 or exists (select null from fact f where f.k = grp and exists (select 1 from dim d where d.k = f.n)) order by k
+select id, n in (select k from fact) as a, k not in (select grp from dim) as c, n in (select k from fact where false) as e from fact order by id
+select id from fact where n not in (select k from fact) or k not in (select grp from dim) order by id
+select id, strlen(s) as n, date_diff('second', ts, d) as a, date_diff('minute', d, ts) as c, date_diff('hour', timestamp '1970-01-01 00:30:00.5', ts) as e from edge order by id
+""",  # noqa: E501
+    "trino postgresql mysql": r"""
+select id, row_number() over (partition by s order by ts desc, id) as a, rank() over (order by k nulls first) as c, dense_rank() over (partition by b order by s desc) as e, ntile(7) over (order by id) as f from fact order by id
+select id, sum(n) over (order by k) as a, sum(m) over (partition by s) as c, avg(n) over (order by id rows between 3 preceding and 1 following) as e, count(*) over () as f, count(x) filter (where b) over (order by id rows 2 preceding) as h, sum(x) over (order by id) as i from fact order by id
+select id, max(n) over (w rows between 1 following and unbounded following) as a, sum(n) over (order by k range between current row and unbounded following) as c, last_value(id) over (w range between unbounded preceding and unbounded following) as e, first_value(ts) over w as f from fact window w as (partition by b order by id) order by id
+select s, count(*) as c, rank() over (order by c desc) as r, count(*) / nullif(sum(count(*)) over (), 0) as share, sum(sum(m)) over (order by s) as running from fact group by s order by s
+""",  # noqa: E501
+    "trino postgresql": r"""
+select f.id, d.k, coalesce(f.k, d.k) as j from (select * from fact where n > 900) f full join dim d on f.k = d.k order by 1, 2
+select k, (select count(*) from fact where fact.k = dim.k) as c, (select sum(m) + 1 from fact f where f.n > dim.k * 150) as e from dim order by k
+select id from fact a where m > (select avg(m) from fact c where c.s = a.s) and n = (select max(n) from fact c where c.k = a.k and c.b = a.b) order by id
+""",  # noqa: E501
+    "trino": r"""
+select id, z, date_trunc('week', z) as a, z + interval 1 month as c, hour(z) as e, z::date as f, z::timestamp as h, coalesce(z, d) as i, z < d as j, z >= '2020-02-29 23:59:59.999999' as k, z = timestamptz '1970-01-01 05:45:00+05:45' as l, week(z) as m from (select *, ts::timestamptz as z from edge) order by id
+select id, date_diff('day', z, y) as a, date_diff('week', z, y) as c, date_diff('month', z, y) as e, date_diff('hour', y, z) as f, date_diff('second', y, z) as h, date_diff('year', y, z) as i, z - y > interval 1 day as j from (select *, ts::timestamptz as z, d::timestamptz as y from edge) order by id
+select k, 100.0 * count_if(b) / count(n) as a, sum(m) / sum(x * x) as c from fact group by k order by k
+select regexp_replace('https://www.' || s || '.org/' || t, '^https?://(?:www\.)?([^/]+)/.*$', '\1') as host, avg(strlen(s)) as l, count(*) as c, min(t) as first from edge where s <> '' group by host order by host
+select id, regexp_replace(s, 'a|b', '<\0$1\\>') as a, regexp_replace(s, '(\w)(\S)?', '\2\10', 'g') as c, regexp_replace(s, 'x*', '-') as e, regexp_replace(s, '.$', '') as f, regexp_replace(s, '[^a-c\d&&%-]+?', '_', 'g') as h, regexp_replace(s, '$', '!') as i from edge order by id
+select id, regexp_matches(s, '^.$') as a, regexp_matches(s, 'a$') as c, regexp_matches(s, '\s') as e, regexp_matches(s, '^\W{1,2}$') as f, regexp_matches(s, '') as h, regexp_matches(s, 'ä|😀|\\|\{') as i from edge order by id
+""",  # noqa: E501
+}
+OPTIONAL_QUERIES: Final = {
+    sql: frozenset(engines.split())
+    for engines, text in _OPTIONAL.items()
+    for sql in text.split("\n")
+    if sql
+}
+"""Maps queries to the engines that must run them. All other engines must refuse them."""
+
 WIDE_QUERIES: Final = (
     "select sum(g) as s from fact",
     "select sum(g) + sum(n) as s from fact",

@@ -218,9 +218,38 @@ select id from edge where <A> <COMPARE> (select max(<A1>) from other) order by i
     if line.strip()
 )
 """Query templates. A, B and C are expressions of random kinds, and A1 is a column of A's kind."""
+OPTIONAL_QUERIES: Final = tuple(
+    line.strip()
+    for line in """
+select id, <RANK> over w as r, <SHIFT>(<A>, <SMALL>) over w as v, <SHIFT>(<A1>, 1, <A1>) over w as u from edge<where> window w as (<BY_B> order by <C><PLACES>, id) order by id
+select id, <agg> over w as a0, <agg> over w as a1, <EDGE>(<A>) over w as v from edge<where> window w as (<BY_B> order by <C><PLACES>, id <FRAME>) order by id
+select id, <agg> over (partition by <A>) as a0, <agg> over (<BY_B> order by <C><PLACES>) as a1, rank() over (order by <A><PLACES>) as r, count(*) over () as n from edge order by id
+select <A> as k0, count(*) as n, sum(count(*)) over (order by k0<PLACES>) as r from edge<where> group by 1
+select id, <A> as v from edge<where> qualify dense_rank() over (<BY_B> order by <C><PLACES>) <COMPARE> <AT> order by id
+select a.id as i, b.id as j, u, v from (select id, <A1> as j, <B> as u from edge<where>) a <OUTER> (select id, <A1> as j, <C> as v from other) b on a.j = b.j and a.id % 5 = b.id % 3
+select id from edge a where <NOT>exists (select * from other b where b.<A1> <COMPARE> a.<A1> and b.c = a.c and <bool>) order by id
+select id, (select <agg> from other b where b.<A1> = a.<A1>) as v from edge a<where> order by id
+select id, <A> <NOT>in (select <A> from other<where>) as v from edge order by id
+select id, date_diff('<UNIT>', <moment>, <moment>) as v, strlen(<str>) as n from edge order by id
+""".splitlines()  # noqa: E501
+    if line.strip()
+)
+"""Templates with constructs that only some dialects support."""
 POOLS_OF_QUERIES: Final = {
     "JOIN": ("join", "left join"),
     "ALL": ("", " all"),
+    "OUTER": ("right join", "right join", "full join"),
+    "RANK": ("row_number()", "rank()", "dense_rank()", "ntile(<AT>)"),
+    "SHIFT": ("lag", "lead"),
+    "EDGE": ("first_value", "last_value"),
+    "BY_B": ("", "partition by <B>", "partition by <B1>", "partition by <B1>, <A1>"),
+    "FRAME": (
+        "", "rows <SMALL> preceding", "rows between <SMALL> preceding and <SMALL> following",
+        "rows between unbounded preceding and <AT> preceding",
+        "rows between <AT> following and unbounded following",
+        "rows between 3 preceding and 2 preceding", "rows between 1 following and <AT> following",
+        "range between current row and unbounded following",
+    ),
     "where": ("", "", " where <bool>"),
     "Z": (
         "k, v, n", "count(k) as a, max(v) as b, sum(n) as c", "count(distinct v) as a",
@@ -234,15 +263,16 @@ _MAX_DEPTH = 3
 class EdgeQueries:
     """A generator of random queries."""
 
-    def __init__(self, choose: Choices) -> None:
+    def __init__(self, choose: Choices, forms: tuple[str, ...] = QUERIES) -> None:
         self._choose = choose
+        self._forms = forms
 
     def query(self) -> tuple[str, bool]:
         """Return a query and whether its order is total."""
         pick = self._choose.pick
-        if self._choose.chance(15):
+        if self._forms is QUERIES and self._choose.chance(15):
             return _names(self._choose), False
-        form = pick(QUERIES)
+        form = pick(self._forms)
         kinds = {"A": pick(KINDS), "B": pick(KINDS), "C": pick(KINDS)}
 
         def fill(mark: re.Match[str]) -> str:
@@ -255,7 +285,7 @@ class EdgeQueries:
                 return pick(COLUMNS[kinds[name[0]]])
             return self._value(kinds[name], 0) if name in kinds else self._filled(mark[0], "", 0)
 
-        return _MARK.sub(fill, form), "order by" in form
+        return _MARK.sub(fill, form), "order by" in form.rpartition(")")[2]
 
     def _filled(self, form: str, kind: str, depth: int) -> str:
         """Return `form` with its placeholders filled in. `<K>` becomes a value of `kind`."""

@@ -20,7 +20,9 @@ def fallback(
     dataset: DatasetArgument,
     engine: Annotated[
         str | None,
-        typer.Option(help="Protocol of the fallback engine: flightsql, mysql or postgresql."),
+        typer.Option(
+            help="Protocol of the fallback engine: flightsql, mysql, postgresql or trino."
+        ),
     ] = None,
     policy: Annotated[
         FallbackPolicy | None,

@@ -21,7 +21,7 @@ from accel_dask.model.datasets.dataset import Dataset
 
 
 class DatabaseConnector(Connector):
-    """Reads a table or query from PostgreSQL, MySQL or a Flight SQL server.
+    """Reads a table or query from PostgreSQL, MySQL, Trino or a Flight SQL server.
 
     A snapshot is the content of the table at one point in time. The rows are extracted to Parquet
     files. The cluster retains these files while it serves the snapshot.
@@ -34,8 +34,9 @@ class DatabaseConnector(Connector):
     options = (
         Option(
             "uri",
-            "The database's address: `postgresql://host/database`, `mysql://host/database`, or "
-            "`grpc://host:port` for Arrow Flight SQL. Append `+tls` to the scheme to use TLS.",
+            "The database's address: `postgresql://host/database`, `mysql://host/database`, "
+            "`trino://host:port/catalog`, or `grpc://host:port` for Arrow Flight SQL. Append "
+            "`+tls` to the scheme to use TLS.",
             is_required=True,
         ),
         Option("table", "The table's name, as SCHEMA.NAME."),

@@ -23,6 +23,7 @@ _LOGIN: Final = (
 )
 _RIGHTS: Final = "The user lacks permission to read the table. Use GRANT SELECT to allow it."
 _MISSING: Final = "The table does not exist. Check its name and schema."
+_CATALOG: Final = "The catalog does not exist. Name it in the URI, as in trino://host:port/catalog."
 _CHANGED: Final = "The table's columns changed while it was being read. Publish again."
 _COLUMN: Final = "A column does not exist."
 _SQL: Final = "The database rejected the query."
@@ -32,7 +33,7 @@ _TIME: Final = (
 )
 
 # Maps a database error code to an error and its message. The code is a PostgreSQL SQLSTATE, a
-# SQLSTATE class, or a MySQL error number.
+# SQLSTATE class, a MySQL error number, or the name or type of a Trino error.
 _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "28000": (AccessRefused, _LOGIN),
     "28P01": (AccessRefused, _LOGIN),
@@ -54,6 +55,14 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     1412: (SourceUnavailable, _CHANGED),
     1969: (SourceUnavailable, _TIME),
     3024: (SourceUnavailable, _TIME),
+    "CATALOG_NOT_FOUND": (ConfigError, _CATALOG),
+    "MISSING_CATALOG_NAME": (ConfigError, _CATALOG),
+    "COLUMN_NOT_FOUND": (SchemaUnsupported, _COLUMN),
+    "EXCEEDED_TIME_LIMIT": (SourceUnavailable, _TIME),
+    "PERMISSION_DENIED": (AccessRefused, _RIGHTS),
+    "SCHEMA_NOT_FOUND": (ConfigError, _MISSING),
+    "TABLE_NOT_FOUND": (ConfigError, _MISSING),
+    "USER_ERROR": (ConfigError, _SQL),
 }
 
 
@@ -81,7 +90,8 @@ def _load_error(where: str, error: Exception) -> AccelError:
     cause = describe_error(driver)
     number = driver.args[0] if driver.args else None
     state = getattr(driver, "sqlstate", None) or ""
-    codes = (state, number if isinstance(number, int) else state[:2])
+    names = (getattr(driver, name, None) or "" for name in ("error_name", "error_type"))
+    codes = (state, number if isinstance(number, int) else state[:2], *names)
     known = next(filter(None, map(_KNOWN.get, codes)), None)
     if known is None and "statement timeout" in cause:
         known = (SourceUnavailable, _TIME)

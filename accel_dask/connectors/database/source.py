@@ -39,7 +39,7 @@ _SECONDS: Final = 3600.0
 _RECHECK_SECONDS: Final = 600.0
 _PREVIEW_SECONDS: Final = 30.0
 """The timeout for a preview. Without it, a locked table would keep the user waiting."""
-_UNVERIFIED: Final = frozenset({"mysql", "starrocks"})
+_UNVERIFIED: Final = frozenset({"starrocks"})
 _UNVERIFIED_NOTICE: Final = (
     "Support for the {} dialect is based on its documentation and has never been tested "
     "against a server. Compare the rows before you rely on them."
@@ -257,6 +257,10 @@ def _opened(table: DatabaseTable, order: ExtractOrder) -> AbstractContextManager
     from accel_dask.connectors.olap.mysql import MySqlEngine
 
     engine, seconds = open_engine(table.settings, table.dialect), order.seconds
+    if table.settings.kind == "trino":
+        from accel_dask.connectors.database.trino import open_trino
+
+        return open_trino(engine, table.table, table.query, seconds)
     if isinstance(engine, PostgresEngine):
         from accel_dask.connectors.database.postgres import open_postgres
 

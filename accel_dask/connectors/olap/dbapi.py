@@ -35,7 +35,7 @@ process restarts.
 """
 LOGIN_REFUSED: Final = re.compile(
     r"authentication failed|no password supplied|unauthenticated|access denied for user|"
-    r'FATAL:\s+(role|database) "|no pg_hba.conf entry',
+    r'FATAL:\s+(role|database) "|no pg_hba.conf entry|^error 40[13]\b',
     re.IGNORECASE,
 )
 """Matches the error messages for a rejected login.

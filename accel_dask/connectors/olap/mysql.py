@@ -62,7 +62,8 @@ _SESSION: Final[dict[str, tuple[str, ...]]] = {
         *_COMMON_SESSION,
     ),
     "mysql": (
-        "SET SESSION sql_mode = 'STRICT_ALL_TABLES'",
+        # MySQL's semijoins can lose a condition that compares two expressions.
+        "SET SESSION sql_mode = 'STRICT_ALL_TABLES', optimizer_switch = 'semijoin=off'",
         "SET NAMES utf8mb4 COLLATE utf8mb4_0900_bin",
         *_COMMON_SESSION,
     ),

@@ -15,6 +15,10 @@ def open_engine(settings: EngineSettings, dialect: str) -> OlapEngine:
         MissingPart: If the driver is not installed.
     """
     try:
+        if settings.kind == "trino":
+            from accel_dask.connectors.olap.trino import TrinoEngine
+
+            return TrinoEngine(settings)
         if settings.kind == "mysql":
             import pymysql  # noqa: F401 - fail now, not at the first query
 
@@ -28,7 +32,8 @@ def open_engine(settings: EngineSettings, dialect: str) -> OlapEngine:
 
             return PostgresEngine(settings)
     except ImportError as error:
+        extra = "trino" if settings.kind == "trino" else "olap"
         raise MissingPart(
-            f'The {settings} requires {error.name}. Run: pip install "accel-dask[olap]"'
+            f'The {settings} requires {error.name}. Run: pip install "accel-dask[{extra}]"'
         ) from error
     return FlightSqlEngine(settings)

@@ -23,9 +23,10 @@ _SCHEMES: Final = {
     "flightsql": ("grpc", "grpc+tcp", "grpc+tls"),
     "mysql": ("mysql", "mysql+tls"),
     "postgresql": ("postgresql", "postgresql+tls", "postgres"),
+    "trino": ("trino", "trino+tls"),
 }
 ALL_SCHEMES: Final = tuple(scheme for schemes in _SCHEMES.values() for scheme in schemes)
-_DEFAULT_PORTS: Final = {"flightsql": 0, "mysql": 3306, "postgresql": 5432}
+_DEFAULT_PORTS: Final = {"flightsql": 0, "mysql": 3306, "postgresql": 5432, "trino": 8080}
 OPTIONS: Final = {
     "uri": "The engine's address, without credentials: " + ", ".join(
         f"{schemes[0]}://host:port" for schemes in _SCHEMES.values()
@@ -38,7 +39,8 @@ OPTIONS: Final = {
     "dialect": "The engine's SQL dialect",
     "table": "The name of the dataset's table in the engine, as schema.table",
     "time_travel": "With `iceberg`, the engine reads the dataset's Iceberg table as of the "
-"served snapshot. With `never` (the default), it reads the table's current data",
+"served snapshot. With `never`, it reads the table's current data. The default is `iceberg` for "
+"Trino with an Iceberg source, and otherwise `never`",
     "unverified_dialect": "Set this to `accept` to use a dialect that has not been tested "
 "against a real server",
     "pool_size": "The maximum number of connections per gateway",
@@ -65,7 +67,8 @@ class EngineSettings:
 
     @property
     def port(self) -> int:
-        return urlsplit(self.uri).port or _DEFAULT_PORTS[self.kind]
+        is_https = self.kind == "trino" and self.is_tls
+        return urlsplit(self.uri).port or (443 if is_https else _DEFAULT_PORTS[self.kind])
 
     @property
     def database(self) -> str:

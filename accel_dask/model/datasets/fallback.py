@@ -57,7 +57,7 @@ class FallbackSpec:
     """
 
     engine: str
-    """The engine's protocol: `flightsql`, `mysql` or `postgresql`."""
+    """The engine's protocol: `flightsql`, `mysql`, `postgresql` or `trino`."""
     policy: FallbackPolicy = FallbackPolicy.ON_ERROR
     options: tuple[tuple[str, str], ...] = ()
     """The engine's options, sorted by name. See `connectors/olap/settings.py`.

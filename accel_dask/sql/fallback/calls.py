@@ -13,15 +13,19 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.sql.fallback import literals
+from accel_dask.sql.fallback.coerce import cast, coerced, in_utc
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import Node, signed
 from accel_dask.sql.functions.records import Function, Group
 from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.tree import called
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
     DATE,
     TIMESTAMP,
+    TIMESTAMPTZ,
     VARCHAR,
     Kind,
 )
@@ -30,6 +34,9 @@ Read = Callable[[exp.Expr], Node]
 
 _TRUNCATIONS: Final = frozenset({"YEAR", "QUARTER", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE"})
 _SHIFTS: Final = frozenset({"YEAR", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE", "SECOND"})
+_TIMES: Final = frozenset({DATE, TIMESTAMP, TIMESTAMPTZ})
+_SECONDS: Final = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600}
+_PER_YEAR: Final = {"MONTH": 12, "QUARTER": 4, "YEAR": 1}
 _PART_FUNCTIONS: Final = {"dow": "dayofweek", "doy": "dayofyear"} | {
     f"{unit}s": unit for unit in map(str.lower, _SHIFTS)
 }
@@ -40,9 +47,15 @@ _COUNT_AND_UNIT: Final = re.compile(r"(-?\d{1,6}) +([A-Za-z]+)")
 
 def _date_or_timestamp(node: exp.Expr, read: Read) -> Node:
     value = read(node)
-    if value.type not in {DATE, TIMESTAMP}:
+    if value.type not in _TIMES:
         refuse(describe(node), "the value is not a date or timestamp")
     return value
+
+
+def _on_timestamp(op: str, value: Node, text: str) -> Node:
+    """Apply `op` to `value` as a TIMESTAMP. The result has a time zone if `value` has one."""
+    found = Node(op, TIMESTAMP, (cast(value, TIMESTAMP),), text=text)
+    return coerced(found, TIMESTAMPTZ) if value.type == TIMESTAMPTZ else found
 
 
 def _truncated(node: exp.Expr, read: Read) -> Node:
@@ -50,10 +63,7 @@ def _truncated(node: exp.Expr, read: Read) -> Node:
     unit = node.text("unit").upper()
     if unit not in _TRUNCATIONS:
         refuse(f"date_trunc to {unit or 'a unit that is not a literal'}")
-    value = _date_or_timestamp(node.this, read)
-    if value.type == DATE:
-        value = Node("cast", TIMESTAMP, (value,))
-    return Node("trunc", TIMESTAMP, (value,), text=unit)
+    return _on_timestamp("trunc", _date_or_timestamp(node.this, read), unit)
 
 
 def _extracted(node: exp.Expr, read: Read) -> Node:
@@ -73,7 +83,7 @@ def portable_call(row: Function, arguments: Sequence[exp.Expr], read: Read) -> N
     """Compile a call of a function that has its spellings in the function table."""
     if row.fallback is None or len(arguments) != 1:
         return refuse(f"{row.name}()")
-    value = read(arguments[0])
+    value = in_utc(read(arguments[0]))
     if value.type not in row.fallback.accepts:
         refuse(f"{row.name}({describe(arguments[0])})", f"the argument has the type {value.type}")
     return Node("call", row.result_of([value.type]), (value,), row.name, row.fallback.bits)
@@ -88,18 +98,51 @@ def _anonymous(node: exp.Expr, read: Read) -> Node:
     return refuse(f"{name}()")
 
 
-def _days_between(node: exp.Expr, read: Read) -> Node:
+def _difference(node: exp.Expr, read: Read) -> Node:
+    """Compile `date_diff`, which counts the boundaries of the unit between two times."""
     check_arguments(node, "this", "expression", "unit", "date_part_boundary")
-    end, start = read(node.this), read(node.expression)
-    if node.text("unit").upper() != "DAY" or not end.type == start.type == DATE:
-        refuse(describe(node), "only the number of days between two dates is supported")
-    return Node("days_between", BIGINT, (end, start), size=32)
+    unit = node.text("unit").upper()
+    sides = [in_utc(_date_or_timestamp(side, read)) for side in (node.this, node.expression)]
+    if unit in {"DAY", "WEEK"}:
+        days = tuple(cast(side, DATE) for side in sides)
+        found, divisor = Node("days_between", BIGINT, days, size=32), 7 if unit == "WEEK" else 1
+    elif unit in _SECONDS:
+        times = (Node("trunc", TIMESTAMP, (cast(side, TIMESTAMP),), text=unit) for side in sides)
+        found, divisor = Node("seconds_between", BIGINT, tuple(times), size=45), _SECONDS[unit]
+    elif unit in _PER_YEAR:
+        return Node("sub", BIGINT, tuple(_periods(side, unit) for side in sides), size=32)
+    else:
+        return refuse(describe(node), "the unit must be a literal from second to year")
+    if divisor == 1:
+        return found
+    return Node("intdiv", BIGINT, (found, literals.integer(divisor)), size=found.size)
+
+
+def _periods(time: Node, unit: str) -> Node:
+    """Return the number of the month, quarter or year of `time`, counted from a fixed origin."""
+    year, part = (Node("call", BIGINT, (time,), name, 20) for name in ("year", unit.lower()))
+    if unit == "YEAR":
+        return year
+    whole = Node("mul", BIGINT, (year, literals.integer(_PER_YEAR[unit])), size=24)
+    return Node("add", BIGINT, (whole, part), size=25)
+
+
+def elapsed_comparison(node: exp.Expr, read: Read) -> tuple[Node, Node] | None:
+    """Return the sides of `a > b + INTERVAL ...` if `node` is like `a - b > INTERVAL ...`."""
+    difference, interval = node.this.unnest(), node.expression.unnest()
+    if not (isinstance(difference, exp.Sub) and isinstance(interval, exp.Interval)):
+        return None
+    end, start = in_utc(read(difference.this)), in_utc(read(difference.expression))
+    limit = shift(start, interval, "+")
+    if not end.type == start.type == TIMESTAMP or limit.text.endswith(("MONTH", "YEAR")):
+        refuse(describe(node), "it must compare two timestamps' difference with at most weeks")
+    return end, limit
 
 
 def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
-    """Return `value` shifted by a literal interval. The result is always a TIMESTAMP."""
+    """Return `value` shifted by a literal interval. A DATE becomes a TIMESTAMP."""
     check_arguments(interval, "this", "unit")
-    if value.type not in {DATE, TIMESTAMP}:
+    if value.type not in _TIMES:
         refuse(f"{value.type} {sign} an interval")
     written = interval.this
     text = str(written.this) if isinstance(written, exp.Literal) else ""
@@ -114,10 +157,8 @@ def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
             describe(interval),
             "the interval must be an integer literal with a unit, as in INTERVAL 3 DAY",
         )
-    if value.type == DATE:
-        value = Node("cast", TIMESTAMP, (value,))
     count = int(text) * (-1 if sign == "-" else 1)
-    return Node("shift", TIMESTAMP, (value,), text=f"{count} {unit}")
+    return _on_timestamp("shift", value, f"{count} {unit}")
 
 
 def _abs(node: exp.Expr, read: Read) -> Node:
@@ -178,16 +219,51 @@ def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
     return read_test
 
 
+def _strings(node: exp.Expr, read: Read, *names: str) -> tuple[Node, ...]:
+    """Compile the first argument, a string, and the arguments `names`, which are literals."""
+    value, *others = (read(node.args[name]) for name in ("this", *names))
+    if value.type != VARCHAR or any((one.op, one.type) != ("literal", VARCHAR) for one in others):
+        refuse(describe(node), "the arguments must be a string and string literals")
+    return value, *others
+
+
+def _regexp_matches(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "expression")
+    if called(node) != "regexp_matches":  # operators such as ~ have the same node
+        refuse(describe(node))
+    value, pattern = _strings(node, read, "expression")
+    return Node("regexp_matches", BOOLEAN, (value,), text=pattern.text)
+
+
+def _regexp_replace(node: exp.Expr, read: Read) -> Node:
+    """Compile `regexp_replace`. The node's text has the literals, separated by NUL characters."""
+    check_arguments(node, "this", "expression", "replacement", "modifiers", "single_replace")
+    value, pattern, replacement = _strings(node, read, "expression", "replacement")
+    flags = _strings(node, read, "modifiers")[1].text if node.args.get("modifiers") else ""
+    if flags not in {"", "g"}:
+        refuse(describe(node), "the only supported option is 'g'")
+    text = f"{pattern.text}\0{replacement.text}\0{flags}"
+    return Node("regexp_replace", VARCHAR, (value,), text=text)
+
+
+def _date(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this")
+    return cast(read(node.this), DATE)
+
+
 CALLS: Final[Mapping[type[exp.Expr], Callable[[exp.Expr, Read], Node]]] = MappingProxyType(
     {
         exp.TimestampTrunc: _truncated,
         exp.DateTrunc: _truncated,
-        exp.DateDiff: _days_between,
+        exp.DateDiff: _difference,
         exp.Extract: _extracted,
         # sqlglot has this node for `extract(dow FROM x)`.
         exp.DayOfWeek: lambda node, read: date_parts("dow", node.this, read),
         exp.Anonymous: _anonymous,
         exp.Abs: _abs,
+        exp.Date: _date,
+        exp.RegexpLike: _regexp_matches,
+        exp.RegexpReplace: _regexp_replace,
         exp.Substring: _substring,
         exp.Left: _left,
         exp.DPipe: _concatenated,

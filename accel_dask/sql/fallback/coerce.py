@@ -14,6 +14,7 @@ from accel_dask.sql.types import (
     MAX_DIGITS,
     NULL,
     TIMESTAMP,
+    TIMESTAMPTZ,
     VARCHAR,
     Kind,
     Type,
@@ -70,7 +71,7 @@ def compared(left: Node, right: Node, sign: str) -> tuple[Node, Node]:
         )
     if kind == NULL:
         return refuse(f"NULL {sign} NULL")
-    if kind.kind in {Kind.FLOAT, Kind.TIMESTAMP} or NULL in {left.type, right.type}:
+    if kind in {DOUBLE, TIMESTAMP, TIMESTAMPTZ} or NULL in {left.type, right.type}:
         left, right = coerced(left, kind), coerced(right, kind)
     return left, right
 
@@ -107,11 +108,18 @@ def coerced(node: Node, kind: Type) -> Node:  # noqa: PLR0911 - a table of types
         return Node("cast", kind, (node,), size=digits)
     if kind.kind is Kind.INTEGER:
         return replace(node, type=kind, is_adaptable=False)
+    if kind == TIMESTAMPTZ and node.type in {DATE, TIMESTAMP}:
+        return Node("cast", TIMESTAMPTZ, (coerced(node, TIMESTAMP),))
     if kind == TIMESTAMP and node.type == DATE:
         if node.op == "literal":
             return literals.timestamp_of(node.text)
         return Node("cast", TIMESTAMP, (node,))
     return refuse(f"a cast from {node.type} to {kind}")
+
+
+def in_utc(node: Node) -> Node:
+    """Convert a TIMESTAMPTZ to a TIMESTAMP in UTC, the executors' zone. Keep any other value."""
+    return Node("cast", TIMESTAMP, (node,)) if node.type == TIMESTAMPTZ else node
 
 
 def _rescaled(number: str, scale: int) -> str:
@@ -129,8 +137,10 @@ def cast(node: Node, kind: Type) -> Node:  # noqa: PLR0911 - a table of types
         )
     if node.type == kind:
         return node
-    if node.op == "null" or (kind == DOUBLE and node.type.is_number):
+    if node.op == "null" or kind == TIMESTAMPTZ or (kind == DOUBLE and node.type.is_number):
         return coerced(node, kind)
+    if node.type == TIMESTAMPTZ and kind in {DATE, TIMESTAMP}:
+        return cast(in_utc(node), kind)
     pair = (node.type.kind, kind.kind)
     if pair == (Kind.INTEGER, Kind.INTEGER):
         return coerced(node, kind)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
+from typing import TypeVar, cast
 
 from sqlglot import exp
 
@@ -14,7 +15,11 @@ from accel_dask.sql.fallback.select import QueryReader
 from accel_dask.sql.fallback.tree import (
     Block,
     Derived,
+    Grouping,
+    Item,
+    Join,
     Node,
+    OrderKey,
     Output,
     Query,
     Scan,
@@ -23,6 +28,9 @@ from accel_dask.sql.fallback.tree import (
 from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.types import TIMESTAMPTZ
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +72,12 @@ def compile_portable(
     )
     try:
         query = reader.read(parsed.tree)
+        query = _pruned(query, {node.text for node in _nodes(query) if node.op == "column"})
     except RecursionError as error:
         raise NotPortable(
             "The statement is nested too deeply for the fallback engine. Use fewer levels of "
             "subqueries and expressions."
         ) from error
-    used = {node.text for node in _nodes(query) if node.op == "column"}
-    query = _pruned(query, used)
     return PortableQuery(query, tuple(_scans(query)), parsed.parameters)
 
 
@@ -134,29 +141,27 @@ def _nodes(query: Query) -> Iterator[Node]:
         yield from _nodes(inner)
 
 
-def _pruned(query: Query, used: set[str]) -> Query:
-    """Return `query` with the unused columns removed from its scans."""
-    if isinstance(query, UnionBlock):
-        return replace(query, branches=tuple(_pruned(branch, used) for branch in query.branches))
-    return replace(
-        query,
-        relation=_pruned_relation(query.relation, used),
-        joins=tuple(
-            replace(join, relation=_pruned_relation(join.relation, used)) for join in query.joins
-        ),
-    )
+def _pruned(part: T, used: set[str]) -> T:
+    """Return a part of a query with the unused columns removed from all of its scans."""
+    if isinstance(part, Scan):
+        return cast("T", _pruned_scan(part, used))
+    if isinstance(part, tuple):
+        return cast("T", tuple(_pruned(one, used) for one in part))
+    if not isinstance(part, Query | Derived | Join | Grouping | Item | OrderKey | Node):
+        return part
+    if isinstance(part, Node) and not (part.args or part.query):
+        return part
+    parts = {one.name: _pruned(getattr(part, one.name), used) for one in fields(part)}
+    return replace(part, **parts)
 
 
-def _pruned_relation(relation: Scan | Derived, used: set[str]) -> Scan | Derived:
-    if isinstance(relation, Derived):
-        return replace(relation, query=_pruned(relation.query, used))
-    columns = tuple(
-        column for column in relation.columns if f"{relation.alias}.{column.alias}" in used
-    )
-    columns = columns or relation.columns[:1]
-    if not columns:
-        refuse(f"{relation.dataset}, which has no column of a portable type")
-    return replace(relation, columns=columns)
+def _pruned_scan(scan: Scan, used: set[str]) -> Scan:
+    columns = tuple(column for column in scan.columns if f"{scan.alias}.{column.alias}" in used)
+    if not scan.columns:
+        refuse(f"{scan.dataset}, which has no column of a portable type")
+    # If any column will do, prefer one that every dialect can read.
+    any_column = min(scan.columns, key=lambda column: column.type == TIMESTAMPTZ)
+    return replace(scan, columns=columns or (any_column,))
 
 
 def _scans(query: Query) -> Iterator[Scan]:

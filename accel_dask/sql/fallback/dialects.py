@@ -11,9 +11,14 @@ from types import MappingProxyType
 from typing import Final
 
 from accel_dask.errors import ConfigError, NotPortable
+from accel_dask.sql.fallback.regular_expressions import (
+    can_match_empty,
+    java_pattern,
+    java_replacement,
+)
 from accel_dask.sql.fallback.tree import Node, OrderKey, ScannedColumn
-from accel_dask.sql.fallback.write import Writer
-from accel_dask.sql.types import BIGINT, TIMESTAMP, VARCHAR, Kind, Type
+from accel_dask.sql.fallback.write import Feature, Writer
+from accel_dask.sql.types import BIGINT, TIMESTAMP, TIMESTAMPTZ, VARCHAR, Kind, Type, decimal
 
 
 class PostgresWriter(Writer):
@@ -26,6 +31,7 @@ class PostgresWriter(Writer):
 
     name = "postgres"
     division = "/"
+    features = frozenset(Feature) - {Feature.TIME_ZONES}
 
     def type_name(self, kind: Type, size: int) -> str:
         plain = {Kind.FLOAT: "DOUBLE PRECISION", Kind.TEXT: "TEXT"}
@@ -55,6 +61,97 @@ class PostgresWriter(Writer):
     def days_between(self, node: Node) -> str:
         left, right = (self.expression(argument) for argument in node.args)
         return f"CAST(({left} - {right}) AS BIGINT)"
+
+    def seconds_between(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        return f"CAST(EXTRACT(EPOCH FROM ({left} - {right})) AS BIGINT)"
+
+
+class TrinoWriter(Writer):
+    """Writes SQL for Trino.
+
+    The SQL compensates for several behaviors of Trino. TIMESTAMP has milliseconds by default. -0.0
+    sorts before 0.0. Every comparison with NaN is false, whereas in DuckDB NaN is the largest
+    number. Stored NaNs are read as NULL, and infinities, from which NaN could be computed, make the
+    query fail.
+    """
+
+    name = "trino"
+    as_of = "FOR VERSION AS OF {}"
+    division = "/"
+    features = frozenset(Feature)
+
+    def type_name(self, kind: Type, size: int) -> str:
+        times = {TIMESTAMP: "TIMESTAMP(6)", TIMESTAMPTZ: "TIMESTAMP(6) WITH TIME ZONE"}
+        return times.get(kind) or super().type_name(kind, size)
+
+    def casted(self, node: Node) -> str:
+        # Each of Trino's values has a zone of its own, which a plain cast would use.
+        if node.args[0].type == TIMESTAMPTZ:
+            return self.cast(f"at_timezone({self.expression(node.args[0])}, 'UTC')", node.type)
+        return super().casted(node)
+
+    def literal(self, node: Node) -> str:
+        if node.type.kind is Kind.DECIMAL:  # a server can be set to read 1.5 as a DOUBLE
+            return self.cast(f"DECIMAL '{node.text}'", node.type, node.size)
+        return super().literal(node)
+
+    def limited(self, limit: int | None, offset: int) -> str:
+        return super().limited(None, offset) + super().limited(limit, 0)
+
+    def scanned(self, column: ScannedColumn) -> str:
+        name = self.quote(column.name)
+        if column.type.kind is not Kind.FLOAT:
+            return name
+        failure = self.text(f"The column {column.name} has an infinite value.")
+        return (
+            f"CASE WHEN is_nan({name}) THEN NULL WHEN is_infinite({name}) THEN fail({failure}) "
+            f"ELSE CAST({name} AS DOUBLE) + 0e0 END"
+        )
+
+    def expression(self, node: Node) -> str:
+        written = super().expression(node)
+        is_signed = node.op in {"neg", "mul", "div", "checked_div"} and node.type.kind is Kind.FLOAT
+        return f"({written} + 0e0)" if is_signed else written
+
+    def checked_division(self, node: Node) -> str:
+        left, right = (self.expression(argument) for argument in node.args)
+        failure = "fail('Division by zero. Use x / nullif(y, 0).')"
+        return f"({left} / IF({right} = 0, {failure}, {right}))"
+
+    def aggregate(self, node: Node, argument: str, over: str = "") -> str:
+        written = super().aggregate(node, argument, over)
+        if node.op != "sum" or node.type.kind is Kind.FLOAT:
+            return written
+        # Trino's sum has 38 digits, which would leave none for further arithmetic.
+        return self.cast(written, decimal(node.digits, node.type.scale), node.digits)
+
+    def shifted(self, node: Node) -> str:
+        count, unit = node.text.split()
+        return f"date_add('{unit}', {count}, {self.expression(node.args[0])})"
+
+    def add_days(self, node: Node) -> str:
+        return f"date_add('day', {node.text}, {self.expression(node.args[0])})"
+
+    def days_between(self, node: Node) -> str:
+        end, start = (self.expression(argument) for argument in node.args)
+        return f"date_diff('day', {start}, {end})"
+
+    def seconds_between(self, node: Node) -> str:
+        end, start = (self.expression(argument) for argument in node.args)
+        return f"date_diff('second', {start}, {end})"
+
+    def regexp(self, node: Node) -> str:
+        value = self.expression(node.args[0])
+        if node.op == "regexp_matches":
+            return f"regexp_like({value}, {self.text(java_pattern(node.text))})"
+        original, replacement, flags = node.text.split("\0")
+        pattern, replacement = java_pattern(original), java_replacement(original, replacement)
+        if not flags:  # Trino replaces every match, but an anchored pattern has only one
+            pattern, replacement = rf"\A(?<before>[\s\S]*?){pattern}", "${before}" + replacement
+        elif can_match_empty(original):
+            self.unsupported(f"replacing every match of {original!r}, which can be empty")
+        return f"regexp_replace({value}, {self.text(pattern)}, {self.text(replacement)})"
 
 
 class SparkWriter(Writer):
@@ -140,6 +237,8 @@ class MariaDbWriter(Writer):
 
     name = "mariadb"
     collation = "utf8mb4_nopad_bin"
+    # MariaDB can skip a sort that one of several different windows needs.
+    features = frozenset({Feature.WINDOWS, Feature.RIGHT_JOIN, Feature.EXISTS, Feature.IN_ANYWHERE})
 
     def quote(self, name: str) -> str:
         return "`" + name.replace("`", "``") + "`"
@@ -206,6 +305,8 @@ class MariaDbWriter(Writer):
         }
         if node.text in spellings:
             return self.cast(spellings[node.text], TIMESTAMP)
+        if node.text == "SECOND":
+            return f"({value} - INTERVAL MICROSECOND({value}) MICROSECOND)"
         start = self.cast(day, TIMESTAMP)
         minutes = f"HOUR({value}) * 60" + (f" + MINUTE({value})" if node.text == "MINUTE" else "")
         return f"({start} + INTERVAL ({minutes}) MINUTE)"
@@ -231,15 +332,19 @@ class MariaDbWriter(Writer):
         left, right = (self.expression(argument) for argument in node.args)
         return f"DATEDIFF({left}, {right})"
 
+    def seconds_between(self, node: Node) -> str:
+        end, start = (self.expression(argument) for argument in node.args)
+        return f"TIMESTAMPDIFF(SECOND, {start}, {end})"
+
 
 class MySqlWriter(MariaDbWriter):
-    """Writes SQL for MySQL 8, based on its documentation.
+    """Writes SQL for MySQL 8.
 
     The SQL differs from MariaDB's only in the name of the binary collation.
     """
 
     name = "mysql"
-    is_verified = False
+    features = MariaDbWriter.features | {Feature.SEVERAL_WINDOWS}
     collation = "utf8mb4_0900_bin"
 
 
@@ -253,6 +358,7 @@ class StarRocksWriter(MariaDbWriter):
     name = "starrocks"
     is_verified = False
     as_of = "FOR VERSION AS OF {}"
+    features = frozenset()
 
     def text_literal(self, value: str) -> str:
         return self.text(value)
@@ -300,6 +406,7 @@ class StarRocksWriter(MariaDbWriter):
 
 _WRITERS: Final[tuple[type[Writer], ...]] = (
     PostgresWriter,
+    TrinoWriter,
     SparkWriter,
     MariaDbWriter,
     MySqlWriter,

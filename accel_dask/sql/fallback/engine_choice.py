@@ -17,6 +17,7 @@ DIALECTS_OF: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
         "flightsql": ("spark", "starrocks"),
         "mysql": ("mariadb", "mysql", "starrocks"),
         "postgresql": ("postgres",),
+        "trino": ("trino",),
     }
 )
 """The dialects of each kind of fallback engine. The first is the default."""
@@ -54,7 +55,8 @@ def uses_time_travel(
     Raises:
         ConfigError: If time travel is configured but not possible.
     """
-    travel = spec.option("time_travel", "never")
+    default = "iceberg" if spec.engine == "trino" and has_iceberg_snapshots else "never"
+    travel = spec.option("time_travel", default)
     if travel not in {"iceberg", "never"}:
         raise ConfigError(
             f"Dataset {dataset}: time_travel must be iceberg or never, not {travel!r}."

@@ -9,7 +9,7 @@ from typing import Final
 
 from accel_dask.errors import EngineDisagrees
 from accel_dask.sql.fallback.tree import Scan
-from accel_dask.sql.types import Kind, Type
+from accel_dask.sql.types import TIMESTAMPTZ, Kind, Type
 
 _NUMBER: Final = re.compile(r"(?:decimal\d*|numeric)\((\d+), ?(\d+)\)")
 _INTS: Final = frozenset({"smallint", "integer", "bigint"})
@@ -66,6 +66,8 @@ def _arrow(kind: Type, name: str) -> bool:
         Kind.DATE: name == "date32[day]",
         Kind.TIMESTAMP: name in {"timestamp[us]", "timestamp[ms]", "timestamp[s]"},
     }
+    if kind == TIMESTAMPTZ:
+        return name == "timestamp[us, tz=utc]"
     is_decimal = kind.kind is Kind.DECIMAL
     return fits.get(kind.kind, False) or (is_decimal and _decimal(kind, name))
 
@@ -77,6 +79,7 @@ _ACCEPTS: Final[Mapping[str, Callable[[Type, str], bool]]] = MappingProxyType(
         "mysql": _mysql,
         "starrocks": _starrocks,
         "spark": _arrow,
+        "trino": _arrow,
     }
 )
 
@@ -111,7 +114,7 @@ def check_columns(
         remote_name = renamed.get(column.name, column.name)
         if remote_name is None:
             continue
-        name = types.get(remote_name)
+        name = types.get(remote_name.lower() if dialect == "trino" else remote_name)
         if name is None:
             raise EngineDisagrees(
                 f"Dataset {scan.dataset}: the fallback engine's table {table} has no column "

@@ -15,19 +15,23 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.fallback import literals
-from accel_dask.sql.fallback.calls import CALLS, portable_call, shift
+from accel_dask.sql.fallback.calls import CALLS, elapsed_comparison, portable_call, shift
 from accel_dask.sql.fallback.coerce import adapted, cast, coerced, compared, unified
 from accel_dask.sql.fallback.infinity import for_finite_times
-from accel_dask.sql.fallback.names_in_scope import Scope
+from accel_dask.sql.fallback.names_in_scope import Correlation, Scope
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import (
-    AGGREGATES,
+    Block,
     Node,
     Query,
+    contains_aggregate,
+    contains_window,
     digits_of_bits,
     is_portable,
+    reads_column,
     signed,
 )
+from accel_dask.sql.fallback.windows import Over, offset_of, over_clause
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import (
@@ -58,14 +62,23 @@ _ARITHMETIC: Final[dict[type[exp.Expr], tuple[str, str]]] = {
     exp.Sub: ("sub", "-"),
     exp.Mul: ("mul", "*"),
 }
-_AGGREGATES: Final = frozenset({exp.Count, exp.Sum, exp.Avg, exp.Min, exp.Max})
+_AGGREGATES: Final = frozenset({exp.Count, exp.Sum, exp.Avg, exp.Min, exp.Max, exp.CountIf})
 _BOOL_AGGREGATES: Final = frozenset({exp.LogicalOr, exp.LogicalAnd})
 _KNOWN: Final = _AGGREGATES | {
     exp.Column, exp.Literal, exp.Boolean, exp.Null, exp.Paren, exp.Placeholder, exp.And, exp.Or,
     exp.Not, exp.Is, exp.Between, exp.In, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Neg, exp.Div,
     exp.IntDiv, exp.Mod, exp.Cast, exp.Case, exp.If, exp.Coalesce, exp.Nullif, exp.Like,
-    exp.Escape, exp.Filter, exp.Subquery,
+    exp.Escape, exp.Filter, exp.Subquery, exp.Exists, exp.Window,
 }  # fmt: skip
+_RANKS: Final[Mapping[type[exp.Expr], str]] = {
+    exp.RowNumber: "row_number",
+    exp.Rank: "rank",
+    exp.DenseRank: "dense_rank",
+}
+_VALUES: Final[Mapping[type[exp.Expr], str]] = {
+    exp.FirstValue: "first_value",
+    exp.LastValue: "last_value",
+}
 _SUM_BITS: Final = 34
 """The extra bits reserved for a sum. They are enough to add up 17 billion values."""
 _SUM_DIGITS: Final = 10
@@ -76,14 +89,16 @@ class Reader:
     """Compiles the expressions of one SELECT for a fallback engine."""
 
     scope: Scope
-    query_of: Callable[[exp.Expr], Query]
-    """The function that compiles an uncorrelated subquery."""
+    query_of: Callable[[exp.Expr, Correlation | None], Query]
+    """The function that compiles a subquery. With a `Correlation`, it can use outer columns."""
     parameters: Mapping[int, Node] = field(default_factory=dict)
     """Maps the node ID of each placeholder to its parameter value."""
     aliases: Mapping[str, exp.Expr] = field(default_factory=dict)
     """The aliases in the select list. A name refers to an alias only if no column has that name."""
     is_grouped: bool = False
     """Whether the SELECT has a GROUP BY. If so, `count(*)` is never 0 and is safe to divide by."""
+    outer: Correlation | None = None
+    """The enclosing SELECT. It is set only for the WHERE clause of a subquery."""
 
     def read(self, node: exp.Expr) -> Node:  # noqa: C901, PLR0911, PLR0912 - a table of nodes
         """Compile an expression.
@@ -153,8 +168,14 @@ class Reader:
                 return self._like(node)
             case exp.Filter():
                 return self._filtered(node)
-            case exp.Count() | exp.Sum() | exp.Avg() | exp.Min() | exp.Max():
+            case exp.Count() | exp.Sum() | exp.Avg() | exp.Min() | exp.Max() | exp.CountIf():
                 return self._aggregate(node, None)
+            case exp.Window():
+                return self._window(node.this, over_clause(node, self.read))
+            case exp.Exists():
+                check_arguments(node, "this")
+                query, outer = self._subquery(node.this)
+                return Node("exists", BOOLEAN, outer, query=query)
             case exp.Subquery():
                 return self._scalar(node)
             case _:
@@ -171,13 +192,23 @@ class Reader:
             else refuse(describe(node), "the condition is not a boolean")
         )
 
+    def row_condition(self, node: exp.Expr, clause: str) -> Node:
+        """Compile a condition that is evaluated before grouping."""
+        found = self.condition(node)
+        if contains_aggregate(found) or contains_window(found):
+            refuse(f"an aggregate or a window function in {clause}")
+        return found
+
     def _column(self, node: exp.Column) -> Node:
-        found = self.scope.find(node)
+        alias = self.aliases.get(folded(node.name)) if not node.table else None
+        outer = self.outer if alias is None and not self.scope.shadows(node) else None
+        found = (outer.scope if outer is not None else self.scope).find(node)
         if found is not None and found[1].op == "unread":
             refuse(f"the column {found[1].text}", "databases represent this type differently")
         if found is not None:
+            if outer is not None:
+                outer.used.append(found[1])
             return found[1]
-        alias = self.aliases.get(folded(node.name)) if not node.table else None
         if alias is None:
             return refuse(
                 f"the column {describe(node)}", "no table in this SELECT has such a column"
@@ -193,7 +224,8 @@ class Reader:
     def _comparison(self, node: exp.Expr) -> Node:
         check_arguments(node, "this", "expression")
         op, sign = _COMPARISONS[type(node)]
-        left, right = compared(self.read(node.this), self.read(node.expression), sign)
+        sides = elapsed_comparison(node, self.read)
+        left, right = compared(*(sides or (self.read(node.this), self.read(node.expression))), sign)
         if op in {"eq", "ne"}:
             _check_equality(left, right)
         return Node(op, BOOLEAN, (left, right))
@@ -232,7 +264,7 @@ class Reader:
         return Node("or", BOOLEAN, tuple(Node("eq", BOOLEAN, pair) for pair in pairs))
 
     def _in_query(self, value: Node, query: exp.Expr) -> Node:
-        found = self.query_of(query)
+        found = self.query_of(query, None)
         if len(found.outputs) != 1 or found.limit is not None:
             refuse(describe(query), "an IN subquery must have one column and no LIMIT")
         kind = found.outputs[0].type
@@ -242,15 +274,78 @@ class Reader:
                 "the types differ; cast both sides to the same type",
             )
         _check_equality(value, value)
+        if not (reads_column(value) or contains_aggregate(value)):
+            refuse(
+                "an IN subquery with a constant on its left side",
+                "some databases ignore the subquery's NULLs",
+            )
         return Node("in_query", BOOLEAN, (value,), query=found)
 
     def _scalar(self, node: exp.Subquery) -> Node:
         check_arguments(node, "this")
-        found = self.query_of(node)
+        found, outer = self._subquery(node)
         if len(found.outputs) != 1 or found.max_rows != 1:
             refuse(describe(node), "a scalar subquery must be a single aggregate without GROUP BY")
         kind = found.outputs[0].type
-        return Node("scalar", kind, size=_full_size(kind), is_exact=kind != DOUBLE, query=found)
+        size, is_exact = _full_size(kind), kind != DOUBLE
+        return Node("scalar", kind, outer, size=size, is_exact=is_exact, query=found)
+
+    def _subquery(self, node: exp.Expr) -> tuple[Query, tuple[Node, ...]]:
+        """Compile a subquery, and return it with the columns of this SELECT that it uses."""
+        outer = Correlation(self.scope)
+        query = self.query_of(node, outer)
+        if outer.used and not _can_be_correlated(query):
+            refuse(
+                describe(node),
+                "a correlated subquery cannot have GROUP BY, HAVING, ORDER BY, LIMIT, DISTINCT or "
+                "window functions",
+            )
+        return query, tuple(dict.fromkeys(outer.used))
+
+    def _window(self, call: exp.Expr, over: Over) -> Node:
+        where = None
+        if isinstance(call, exp.Filter) and type(call.this) in _AGGREGATES:
+            check_arguments(call, "this", "expression")
+            call, where = call.this, self.condition(call.expression.this)
+        if type(call) in _AGGREGATES:
+            return over.aggregated(self._aggregate(call, where, is_windowed=True))
+        if not over.sort.args:
+            refuse(over.construct, "without ORDER BY, it depends on the order of reading the rows")
+        if type(call) in _VALUES:
+            check_arguments(call, "this")
+            value = self._typed(call.this)
+            return over.apply(_VALUES[type(call)], value, value)
+        if over.frame:
+            refuse(over.construct, "not all databases accept a frame for this function")
+        if type(call) in {exp.Lag, exp.Lead}:
+            return self._neighbor(call, over)
+        rank = Node("null", BIGINT, size=63)
+        if type(call) is exp.Ntile and call.this and offset_of(call.this) > 0:
+            check_arguments(call, "this")
+            return over.apply(f"ntile {offset_of(call.this)}", rank)
+        check_arguments(call)
+        return over.apply(_RANKS.get(type(call)) or refuse(over.construct), rank)
+
+    def _neighbor(self, call: exp.Expr, over: Over) -> Node:
+        """Compile `lag` or `lead`. The default becomes a CASE, because MariaDB has none."""
+        check_arguments(call, "this", "offset", "default")
+        offset = call.args.get("offset")
+        name = f"{call.key} {1 if offset is None else offset_of(offset)}"
+        value = self._typed(call.this)
+        found = over.apply(name, value, value)
+        if call.args.get("default") is None:
+            return found
+        marker = literals.integer(1)
+        is_outside = Node("is_null", BOOLEAN, (over.apply(name, marker, marker),))
+        default = self.read(call.args["default"])
+        result = _case_of([is_outside], [default, found])
+        if result.type != value.type or contains_window(default):
+            refuse(over.construct, f"the default must have the type {value.type}")
+        return result
+
+    def _typed(self, node: exp.Expr) -> Node:
+        value = self.read(node)
+        return value if value.type != NULL else refuse("an untyped NULL", "add a cast")
 
     def _null_safe(self, node: exp.Expr) -> Node:
         check_arguments(node, "this", "expression")
@@ -287,14 +382,12 @@ class Reader:
         value, divisor = self.read(node.this), self.read(node.expression)
         if not (value.type.is_number and divisor.type.is_number):
             refuse(describe(node))
-        if not self._is_never_zero(divisor):
-            refuse(
-                describe(node),
-                "databases handle division by zero differently; use x / nullif(y, 0)",
-            )
+        is_safe = self._is_never_zero(divisor)
+        if not is_safe and divisor.op == "literal":
+            refuse(describe(node), "databases handle division by zero differently")
         left, right = coerced(value, DOUBLE), coerced(divisor, DOUBLE)
         exact = left.is_exact and right.is_exact
-        return Node("div", DOUBLE, (left, right), is_exact=exact)
+        return Node("div" if is_safe else "checked_div", DOUBLE, (left, right), is_exact=exact)
 
     def _is_never_zero(self, node: Node) -> bool:
         if node.op == "literal":
@@ -329,7 +422,10 @@ class Reader:
         kind = declared_type(node.to)
         if not is_portable(kind):
             return refuse(f"CAST to {node.to.sql(dialect='duckdb')}")
-        return cast(self.read(node.this), kind)
+        value = self.read(node.this)
+        if value.type == BOOLEAN and kind.kind is Kind.INTEGER:
+            value = _zero_or_one(value)
+        return cast(value, kind)
 
     def _case(self, node: exp.Case) -> Node:
         check_arguments(node, "this", "ifs", "default")
@@ -392,7 +488,7 @@ class Reader:
         """
         check_arguments(node, "this")
         value = self.condition(node.this)
-        if contains_aggregate(value) or not reads_column(value):
+        if contains_aggregate(value) or contains_window(value) or not reads_column(value):
             refuse(describe(node))
         deciding = value if isinstance(node, exp.LogicalOr) else Node("not", BOOLEAN, (value,))
         one, zero = literals.integer(1), literals.integer(0)
@@ -402,14 +498,14 @@ class Reader:
         result = Node(op, BOOLEAN, compared(found, zero, "="))
         return _case_of([Node("gt", BOOLEAN, compared(non_null, zero, ">"))], [result])
 
-    def _aggregate(self, node: exp.Expr, where: Node | None) -> Node:
+    def _aggregate(self, node: exp.Expr, where: Node | None, *, is_windowed: bool = False) -> Node:
         check_arguments(node, "this", "big_int")
-        inner, argument = self, node.this
+        argument = node.this
         if isinstance(argument, exp.Star) and isinstance(node, exp.Count):
             check_arguments(argument)
             if where is None:
                 return Node("count_star", BIGINT, size=63)
-            return Node("count", BIGINT, (_case_of([where], [literals.integer(1)]),), size=63)
+            argument = exp.Literal.number(1)
         is_distinct = isinstance(argument, exp.Distinct)
         if is_distinct:
             check_arguments(argument, "expressions")
@@ -418,14 +514,18 @@ class Reader:
             argument = argument.expressions[0]
         if argument is None:
             return refuse(describe(node))
-        value = replace(inner.read(argument), is_adaptable=False)
-        if contains_aggregate(value):
-            refuse(describe(node), "aggregate calls cannot be nested")
+        value = replace(self.read(argument), is_adaptable=False)
         if is_distinct:
             _check_equality(value, value)
+        if isinstance(node, exp.CountIf):
+            value = _zero_or_one(value) if not is_distinct else refuse(describe(node))
         if where is not None:
             value = _case_of([where], [value])
-        if not reads_column(value) and (is_distinct or not isinstance(node, exp.Count)):
+        is_nested = contains_aggregate(value)
+        if contains_window(value) or (is_nested and not is_windowed):
+            refuse(describe(node), "aggregate calls cannot be nested")
+        is_variable = is_nested or reads_column(value)
+        if not is_variable and (is_distinct or not isinstance(node, exp.Count)):
             refuse(
                 describe(node),
                 "some databases return a value when a constant is aggregated over no rows",
@@ -438,49 +538,30 @@ def _keep_ids(original: exp.Expr, copied: exp.Expr) -> None:
         refuse(describe(copied), "a parameter would be compared several times")
 
 
-def contains_aggregate(node: Node) -> bool:
-    return node.op in AGGREGATES or any(contains_aggregate(argument) for argument in node.args)
+def _can_be_correlated(query: Query) -> bool:
+    if not isinstance(query, Block) or query.where is None:
+        return False
+    is_grouped = query.grouping is not None and bool(query.grouping.keys or query.grouping.having)
+    is_limited = query.limit is not None or bool(query.offset or query.order)
+    return not (is_grouped or is_limited or query.is_distinct or query.has_windows)
 
 
-def check_subqueries(condition: Node | None) -> None:
-    """Check that `IN (SELECT ...)` occurs only at the top level of the WHERE condition.
+def _zero_or_one(condition: Node) -> Node:
+    if condition.type != BOOLEAN:
+        refuse(f"count_if of {condition.type}")
+    conditions = [condition, Node("not", BOOLEAN, (condition,))]
+    return _case_of(conditions, [literals.integer(1), literals.integer(0)])
 
-    The IN test may be the whole condition or an operand of a top-level AND. If no value matches and
-    the subquery returns a NULL, the test is FALSE in some databases but NULL in DuckDB. At the top
-    level, FALSE and NULL both discard the row, so the difference does not matter.
+
+def with_semijoins(condition: Node) -> Node:
+    """Mark each `IN (SELECT ...)` at the top level of a WHERE condition as a `semijoin`.
+
+    If no value matches and the subquery returns a NULL, the test is FALSE in some databases but
+    NULL in DuckDB. At the top level, both discard the row, so every database can run the test.
     """
-    if condition is None:
-        return
     if condition.op == "and":
-        for argument in condition.args:
-            check_subqueries(argument)
-    elif condition.op == "in_query":
-        check_no_subquery(*condition.args)
-        if not reads_column(condition.args[0]):
-            refuse(
-                "an IN subquery with a constant on its left side",
-                "some databases ignore the subquery's NULLs",
-            )
-    else:
-        check_no_subquery(condition)
-
-
-def check_no_subquery(*nodes: Node | None) -> None:
-    for node in nodes:
-        if node is None:
-            continue
-        if node.op == "in_query":
-            refuse(
-                "NOT IN (SELECT ...), or IN (SELECT ...) that is not a top-level condition of "
-                "WHERE",
-                "some databases ignore the subquery's NULLs in that position",
-            )
-        check_no_subquery(*node.args)
-
-
-def reads_column(node: Node) -> bool:
-    """Return whether the value of `node` may differ between rows."""
-    return (node.op == "column" and not node.is_constant) or any(map(reads_column, node.args))
+        return replace(condition, args=tuple(map(with_semijoins, condition.args)))
+    return replace(condition, op="semijoin") if condition.op == "in_query" else condition
 
 
 def _check_equality(left: Node, right: Node) -> None:
@@ -528,7 +609,7 @@ def _aggregate_of(node: exp.Expr, value: Node, is_distinct: bool) -> Node:
     if not value.type.is_number:
         refuse(describe(node))
     total = _sum(value, text)
-    if isinstance(node, exp.Sum):
+    if isinstance(node, exp.Sum | exp.CountIf):
         return total
     count = Node("count", BIGINT, (value,), text=text, size=63)
     # Databases differ in the type and scale of avg, so it is computed as sum / count. The count is

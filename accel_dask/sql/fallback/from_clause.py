@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from sqlglot import exp
@@ -13,12 +13,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.sources import Joined, merged_columns, star_of
 from accel_dask.sql.fallback.coerce import compared
-from accel_dask.sql.fallback.expressions import (
-    Reader,
-    check_no_subquery,
-    contains_aggregate,
-    reads_column,
-)
+from accel_dask.sql.fallback.expressions import Reader
 from accel_dask.sql.fallback.names_in_scope import Named, Scope
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import (
@@ -29,6 +24,7 @@ from accel_dask.sql.fallback.tree import (
     Scan,
     ScannedColumn,
     is_portable,
+    reads_column,
 )
 from accel_dask.sql.types import BOOLEAN, NULL, Kind, Type
 
@@ -77,6 +73,15 @@ def full_size(kind: Type) -> int:
     return kind.bits - 1 if kind.kind is Kind.INTEGER else kind.precision
 
 
+def with_column_names(query: Query, node: exp.Expr) -> Query:
+    """Apply the column list of a CTE or subquery, as in `t(a, b)`, to its compiled `query`."""
+    names = node.alias_column_names
+    if len(names) > len(query.outputs):
+        refuse(f"the column list of {node.alias}", "it has more names than there are columns")
+    renamed = (replace(one, name=name) for one, name in zip(query.outputs, names, strict=False))
+    return replace(query, outputs=(*renamed, *query.outputs[len(names) :]))
+
+
 class FromReader:
     """Compiles the FROM clause of one SELECT."""
 
@@ -91,15 +96,19 @@ class FromReader:
         check_arguments(from_, "this")
         relation = self._relation(from_.this)
         joins = tuple(self._join(one) for one in select.args.get("joins") or ())
+        kinds = [join.kind for join in joins]
+        if "CROSS" in kinds and {"RIGHT", "FULL"} & {*kinds[kinds.index("CROSS") :]}:
+            refuse(
+                "a RIGHT or FULL JOIN after a cross join", "a comma binds less tightly than JOIN"
+            )
         return FromClause(relation, joins, self._scope)
 
     def _relation(self, node: exp.Expr) -> Relation:
-        alias = node.args.get("alias")
-        if alias is not None:
-            check_arguments(alias, "this")
         if isinstance(node, exp.Subquery):
             check_arguments(node, "this", "alias")
-            return self._derived(self._queries.read(node.this), node.alias)
+            return self._derived(with_column_names(self._queries.read(node.this), node), node.alias)
+        if (alias := node.args.get("alias")) is not None:
+            check_arguments(alias, "this")
         if not isinstance(node, exp.Table):
             return refuse(describe(node))
         check_arguments(node, "this", "db", "catalog", "alias")
@@ -150,23 +159,22 @@ class FromReader:
     def _join(self, join: exp.Join) -> Join:
         check_arguments(join, "this", "side", "kind", "on", "using")
         side, kind = join.side.upper(), _KINDS.get(join.kind.upper())
-        if kind is None or side not in {"", "LEFT"} or join.this.args.get("joins"):
-            refuse(f"{side or join.kind} JOIN", "only inner, left and cross joins are supported")
-        if side == "LEFT":
-            kind = "LEFT"
-        assert kind is not None
+        if kind is None or join.this.args.get("joins"):
+            return refuse(
+                f"{join.kind or side} JOIN", "only inner, outer and cross joins are supported"
+            )
+        kind = side or kind
         left = self._scope
         relation = self._relation(join.this)
         condition = self._using(join, left, self._scope)
         self._scope = _joined(left, self._scope, join, kind)
         if join.args.get("on") is not None:
-            condition = self._reader_of(self._scope).condition(join.args["on"])
-            if contains_aggregate(condition):
-                refuse("an aggregate in ON")
-            check_no_subquery(condition)
+            reader = self._reader_of(self._scope)
+            condition = reader.row_condition(join.args["on"], "ON")
+            _check_subqueries(condition)
         if condition is None:
-            if kind == "LEFT":
-                refuse("a LEFT JOIN without a condition")
+            if side:
+                refuse(f"a {side} JOIN without a condition")
             kind = "CROSS"
         return Join(kind, relation, condition)
 
@@ -187,6 +195,13 @@ class FromReader:
             equal = Node("eq", BOOLEAN, compared(ours, theirs, "="))
             condition = equal if condition is None else Node("and", BOOLEAN, (condition, equal))
         return condition
+
+
+def _check_subqueries(condition: Node) -> None:
+    if condition.query is not None and (condition.args or condition.op != "scalar"):
+        refuse("IN (SELECT ...), EXISTS or a correlated subquery in ON")
+    for argument in condition.args:
+        _check_subqueries(argument)
 
 
 def _joined(left: Scope, right: Scope, join: exp.Join, how: str) -> Scope:

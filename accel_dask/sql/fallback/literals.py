@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from typing import Final
 
 from accel_dask.sql.fallback.refusals import refuse
@@ -17,6 +17,7 @@ from accel_dask.sql.types import (
     INTEGER,
     NULL,
     TIMESTAMP,
+    TIMESTAMPTZ,
     VARCHAR,
     Kind,
     Type,
@@ -26,6 +27,7 @@ from accel_dask.sql.types import (
 _MAX_BITS: Final = 63
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d)(:\d\d(?:\.\d{1,6})?)?)?")
+_ZONED: Final = re.compile(r"(.+:\d\d(?:\.\d+)?)(Z|[+-](?:0\d|1[0-5])(?::[0-5]\d)?)")
 
 
 def null(kind: Type = NULL) -> Node:
@@ -113,11 +115,26 @@ def timestamp_of(value: str) -> Node:
     return refuse(f"the timestamp {value!r}", "timestamps must have the format 2023-01-31 12:00:00")
 
 
+def instant_of(value: str) -> Node:
+    """Convert an ISO timestamp string to a TIMESTAMPTZ. Without an offset, the time is in UTC."""
+    zoned = _ZONED.fullmatch(value.strip())
+    found = timestamp_of(zoned[1] if zoned else value)
+    if zoned:
+        try:
+            utc = datetime.fromisoformat(found.text + zoned[2]).astimezone(UTC)
+        except OverflowError:
+            return refuse(f"the timestamp {value!r}", "the year must be from 1 to 9999")
+        found = timestamp_of(utc.replace(tzinfo=None).isoformat(" "))
+    return Node("cast", TIMESTAMPTZ, (found,))
+
+
 def of_type(value: Node, kind: Type) -> Node | None:
-    """Convert the string literal `value` to a DATE or TIMESTAMP literal.
+    """Convert the string literal `value` to a DATE, TIMESTAMP or TIMESTAMPTZ.
 
     Return None if `kind` is any other type.
     """
     if kind == DATE:
         return date_of(value.text)
+    if kind == TIMESTAMPTZ:
+        return instant_of(value.text)
     return timestamp_of(value.text) if kind == TIMESTAMP else None

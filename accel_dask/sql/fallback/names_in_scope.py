@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from sqlglot import exp
 
@@ -54,6 +54,10 @@ class Scope:
             )
         return None if key is None else self.nodes[key]
 
+    def shadows(self, column: exp.Column) -> bool:
+        """Return whether `column` might refer to this SELECT instead of an enclosing one."""
+        return bool(column.db) or self.joined.may_have(folded(column.table or column.name))
+
     def star(self, table: str = "") -> list[Named]:
         """Return the columns that `*` or `table.*` expands to."""
         if not table:
@@ -63,3 +67,11 @@ class Scope:
         if len(sources) != 1:
             return refuse(f"{table}.*", "the table name is not unique; give each table an alias")
         return [self.nodes[sources[0], name] for name in sources[0].output.names]
+
+
+@dataclass(frozen=True, slots=True)
+class Correlation:
+    """The scope of the SELECT that encloses a subquery, and the columns that the subquery uses."""
+
+    scope: Scope
+    used: list[Node] = field(default_factory=list)

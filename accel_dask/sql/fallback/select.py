@@ -14,21 +14,17 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.result_columns import ordered_by
+from accel_dask.sql.fallback import literals
 from accel_dask.sql.fallback.coerce import coerced
-from accel_dask.sql.fallback.expressions import (
-    Reader,
-    check_no_subquery,
-    check_subqueries,
-    contains_aggregate,
-    reads_column,
-)
+from accel_dask.sql.fallback.expressions import Reader, with_semijoins
 from accel_dask.sql.fallback.from_clause import (
     FromReader,
     Relation,
     Table,
     full_size,
+    with_column_names,
 )
-from accel_dask.sql.fallback.names_in_scope import Scope
+from accel_dask.sql.fallback.names_in_scope import Correlation, Scope
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import (
     AGGREGATES,
@@ -42,7 +38,11 @@ from accel_dask.sql.fallback.tree import (
     Output,
     Query,
     UnionBlock,
+    contains_aggregate,
+    contains_window,
+    reads_column,
 )
+from accel_dask.sql.fallback.windows import with_windows_in_subquery
 from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.parse import parse
@@ -51,7 +51,7 @@ from accel_dask.sql.types import NULL, Kind, common_type
 NameOf = Callable[[exp.Expr], str]
 _SELECT_PARTS: Final = (
     "with_", "expressions", "from_", "joins", "where", "group", "having", "distinct", "order",
-    "limit", "offset",
+    "limit", "offset", "windows", "qualify",
 )  # fmt: skip
 
 
@@ -78,20 +78,20 @@ class QueryReader:
     parameters: Mapping[int, Node] = field(default_factory=dict)
     numbers: AliasGenerator = field(default_factory=AliasGenerator)
 
-    def read(self, node: exp.Expr) -> Query:
-        """Compile a query.
+    def read(self, node: exp.Expr, outer: Correlation | None = None) -> Query:
+        """Compile a query. If it is a SELECT, its WHERE clause can use the columns of `outer`.
 
         Raises:
             NotPortable: If the query is outside the portable subset.
         """
         _check_ctes(node.args.get("with_"))
         if isinstance(node, exp.Select):
-            return self.select(node)
+            return self.select(node, outer)
         if isinstance(node, exp.Union):
             return self.union(node)
         if isinstance(node, exp.Subquery):
             check_arguments(node, "this", "with_", "alias")
-            return self.read(node.this)
+            return self.read(node.this, outer)
         return refuse(type(node).__name__.upper())
 
     def cte(self, node: exp.Table) -> Query | None:
@@ -100,7 +100,7 @@ class QueryReader:
         A CTE is compiled again for each reference.
         """
         cte = cte_of(node)
-        return None if cte is None else self.read(cte.this)
+        return None if cte is None else with_column_names(self.read(cte.this), cte)
 
     def table(self, node: exp.Table) -> Table | None:
         return self.tables.get(id(node))
@@ -118,16 +118,14 @@ class QueryReader:
             return refuse(f"the row filter of {table.dataset}", str(error).rstrip("."))
         check_arguments(parsed, "expressions", "from_", "where")
         where = parsed.args["where"]
-        condition = Reader(scope=scope, query_of=self._no_subquery).condition(where.this)
-        return (
-            refuse("an aggregate in a row filter") if contains_aggregate(condition) else condition
-        )
+        reader = Reader(scope=scope, query_of=self._no_subquery)
+        return reader.row_condition(where.this, "a row filter")
 
     @staticmethod
-    def _no_subquery(node: exp.Expr) -> Query:
+    def _no_subquery(node: exp.Expr, _: Correlation | None) -> Query:
         return refuse(describe(node), "a row filter cannot contain a subquery")
 
-    def select(self, node: exp.Select) -> Block:
+    def select(self, node: exp.Select, outer: Correlation | None) -> Block:
         check_arguments(node, *_SELECT_PARTS)
         if node.args.get("from_") is None:
             refuse("a SELECT without FROM", "it reads no dataset")
@@ -140,20 +138,18 @@ class QueryReader:
         group = node.args.get("group")
         reader = self._reader(found.scope)
         reader = replace(reader, aliases=aliases, is_grouped=group is not None)
-        where = node.args.get("where")
-        where_node = reader.condition(where.this) if where is not None else None
-        check_subqueries(where_node)
-        if where_node is not None and contains_aggregate(where_node):
-            refuse("an aggregate in WHERE")
-        items = self._items(node, reader)
+        where = None
+        if (clause := node.args.get("where")) is not None:
+            where = with_semijoins(replace(reader, outer=outer).row_condition(clause.this, "WHERE"))
+        if _ignores_items(node):
+            items = [("one", literals.integer(1))]
+        else:
+            items = self._items(node, reader)
         clauses = _Clauses(node, reader, items)
-        return clauses.block(found.relation, found.joins, where_node, self.numbers.next())
+        return clauses.block(found.relation, found.joins, where, self.next_alias)
 
     def _reader(self, scope: Scope) -> Reader:
-        return Reader(scope=scope, query_of=self._subquery, parameters=self.parameters)
-
-    def _subquery(self, node: exp.Expr) -> Query:
-        return self.read(node)
+        return Reader(scope=scope, query_of=self.read, parameters=self.parameters)
 
     def _items(self, select: exp.Select, reader: Reader) -> list[tuple[str, Node]]:
         items: list[tuple[str, Node]] = []
@@ -225,14 +221,22 @@ def _parsed_filter(row_filter: str, tenant: TenantId) -> exp.Expr:
     return parse(f"FROM t WHERE ({row_filter})", tenant, Quota()).tree
 
 
+def _ignores_items(select: exp.Select) -> bool:
+    """Return whether `select` is a plain `EXISTS (SELECT * ...)`, which needs no columns."""
+    clauses = {name for name, value in select.args.items() if value}
+    return (
+        isinstance(select.parent, exp.Exists)
+        and clauses <= {"expressions", "from_", "joins", "where"}
+        and all(isinstance(item, exp.Star | exp.Null) for item in select.expressions)
+    )
+
+
 def _check_ctes(with_: exp.With | None) -> None:
     if with_ is None:
         return
     check_arguments(with_, "expressions")
     for cte in with_.expressions:
-        check_arguments(cte, "this", "alias")
-        if cte.args["alias"].args.get("columns"):
-            refuse(f"the column list of the CTE {cte.alias}")
+        check_arguments(cte, "this", "alias", "materialized")
 
 
 def _union_order(node: exp.Union, block: UnionBlock) -> tuple[OrderKey, ...]:
@@ -298,17 +302,22 @@ class _Clauses:
         self._alias = ""
 
     def block(
-        self, relation: Relation, joins: tuple[Join, ...], where: Node | None, alias: str
+        self,
+        relation: Relation,
+        joins: tuple[Join, ...],
+        where: Node | None,
+        next_alias: Callable[[], str],
     ) -> Block:
         select = self._select
-        self._alias = alias
+        self._alias = next_alias()
         having = select.args.get("having")
         condition = self._reader.condition(having.this) if having is not None else None
-        order = self._order()
-        check_no_subquery(*self._nodes, *(one.node for one in order), condition)
+        if condition is not None and contains_window(condition):
+            refuse("a window function in HAVING")
+        order, qualify = self._order(), self._qualify()
         is_grouped = select.args.get("group") is not None or any(
             contains_aggregate(node)
-            for node in (*self._nodes, *(one.node for one in order), condition)
+            for node in (*self._nodes, *(one.node for one in order), qualify)
             if node is not None
         )
         grouping = None
@@ -317,10 +326,11 @@ class _Clauses:
             self._nodes = [self._split(node) for node in self._nodes]
             order = [replace(one, node=self._split(one.node)) for one in order]
             condition = self._split(condition) if condition is not None else None
-            grouping = Grouping(alias, tuple(self._keys), tuple(self._aggregates), condition)
+            qualify = self._split(qualify) if qualify is not None else None
+            grouping = Grouping(self._alias, tuple(self._keys), tuple(self._aggregates), condition)
         items = tuple(Item(f"c{index}", node) for index, node in enumerate(self._nodes))
         limit, offset = limits(select)
-        return Block(
+        block = Block(
             relation=relation,
             joins=joins,
             where=where,
@@ -332,6 +342,14 @@ class _Clauses:
             limit=limit,
             offset=offset,
         )
+        return with_windows_in_subquery(block, qualify, next_alias)
+
+    def _qualify(self) -> Node | None:
+        qualify = self._select.args.get("qualify")
+        if qualify is None:
+            return None
+        self._check_names(qualify.this, "QUALIFY")
+        return self._reader.condition(qualify.this)
 
     def _is_distinct(self, order: list[OrderKey]) -> bool:
         distinct = self._select.args.get("distinct")
@@ -349,9 +367,10 @@ class _Clauses:
         if order is None:
             return []
         check_arguments(order, "expressions", "this")
-        keys = [
-            _key(expression, self._order_node(expression.this)) for expression in order.expressions
-        ]
+        first, *others = order.expressions
+        if not others and isinstance(first.this, exp.Var) and first.name.upper() == "ALL":
+            return [_key(first, node) for node in dict.fromkeys(self._nodes)]
+        keys = [_key(one, self._order_node(one.this)) for one in order.expressions]
         if self._select.args.get("limit") or self._select.args.get("offset"):
             # Break ties by the result columns, as the in-memory route does.
             known = {key.node for key in keys}
@@ -367,11 +386,14 @@ class _Clauses:
             refuse(f"ORDER BY {describe(node)}", "several columns have this name")
         if found:
             return found.pop()
+        self._check_names(node, "ORDER BY")
+        return self._computed(node, "ORDER BY")
+
+    def _check_names(self, node: exp.Expr, clause: str) -> None:
         for column in node.find_all(exp.Column):
             is_alias = not column.table and folded(column.name) in self._reader.aliases
             if is_alias and self._reader.scope.find(column) is not None:
-                refuse(f"ORDER BY {describe(node)}", f"{column.name} is both a column and an alias")
-        return self._computed(node, "ORDER BY")
+                refuse(f"{clause} {describe(node)}", f"{column.name} is both a column and an alias")
 
     def _at(self, number: int, clause: str) -> Node:
         if not 1 <= number <= len(self._nodes):
@@ -391,8 +413,8 @@ class _Clauses:
                     "databases treat it differently; list the grouping keys",
                 )
         for node in dict.fromkeys(nodes):
-            if contains_aggregate(node) or not node.is_exact:
-                refuse("GROUP BY on an aggregate or on doubles that were rounded")
+            if contains_aggregate(node) or contains_window(node) or not node.is_exact:
+                refuse("GROUP BY on an aggregate, a window function or doubles that were rounded")
             self._keys.append(Item(f"k{len(self._keys)}", node))
 
     def _key_node(self, node: exp.Expr) -> Node:
@@ -425,6 +447,8 @@ class _Clauses:
             item = Item(f"a{len(self._aggregates)}", node)
             self._aggregates.append(item)
             return self._reference(item, node)
+        if node.op in {"exists", "scalar"} and node.args:
+            refuse("a correlated subquery that is evaluated after GROUP BY")
         if node.op == "column":
             refuse(f"a column that is neither grouped nor aggregated ({node.type})")
         return replace(node, args=tuple(self._split(argument) for argument in node.args))

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.model.ids import DatasetId
-from accel_dask.sql.types import BOOLEAN, DATE, DOUBLE, TIMESTAMP, VARCHAR, Kind, Type
+from accel_dask.sql.types import BOOLEAN, DATE, DOUBLE, TIMESTAMP, TIMESTAMPTZ, VARCHAR, Kind, Type
 
 AGGREGATES: Final = frozenset({"count_star", "count", "sum", "min", "max"})
 NARROW_BITS: Final = 63
@@ -36,6 +36,7 @@ class Node:
     is_adaptable: bool = False
     """Whether this is an integer literal, which takes the type of the other operand."""
     query: Query | None = None
+    """The subquery. The outer columns of an `exists` or `scalar` subquery are in `args`."""
     is_constant: bool = False
     """Whether this is a subquery column that has the same value in every row."""
 
@@ -53,7 +54,7 @@ class Node:
 def is_portable(kind: Type) -> bool:
     """Return whether values of the type `kind` can be sent to a fallback engine."""
     is_signed = kind.is_exact and not kind.is_unsigned
-    return is_signed or kind in {BOOLEAN, DOUBLE, VARCHAR, DATE, TIMESTAMP}
+    return is_signed or kind in {BOOLEAN, DOUBLE, VARCHAR, DATE, TIMESTAMP, TIMESTAMPTZ}
 
 
 def signed(value: Node, op: str) -> Node:
@@ -62,6 +63,20 @@ def signed(value: Node, op: str) -> Node:
     if value.type.kind is Kind.INTEGER and size >= NARROW_BITS:
         size += 1  # the minimum integer has no negation of the same width
     return replace(value, op=op, args=(value,), text="", query=None, size=size, is_adaptable=False)
+
+
+def contains_aggregate(node: Node) -> bool:
+    return node.op in AGGREGATES or any(map(contains_aggregate, node.args))
+
+
+def contains_window(node: Node) -> bool:
+    return node.op == "window" or any(map(contains_window, node.args))
+
+
+def reads_column(node: Node) -> bool:
+    """Return whether the value of `node` may differ between rows."""
+    is_variable = node.op == "window" or (node.op == "column" and not node.is_constant)
+    return is_variable or any(map(reads_column, node.args))
 
 
 def digits_of_bits(bits: int) -> int:
@@ -107,7 +122,7 @@ class Derived:
 @dataclass(frozen=True, slots=True)
 class Join:
     kind: str
-    """`INNER`, `LEFT` or `CROSS`."""
+    """`INNER`, `LEFT`, `RIGHT`, `FULL` or `CROSS`."""
     relation: Scan | Derived
     on: Node | None
 
@@ -153,6 +168,8 @@ class Block:
     order: tuple[OrderKey, ...] = ()
     limit: int | None = None
     offset: int = 0
+    has_windows: bool = False
+    """Whether `relation` is the subquery that computes this SELECT's window functions."""
 
     @property
     def max_rows(self) -> int | None:

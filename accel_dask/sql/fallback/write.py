@@ -10,12 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import ClassVar, Final
+from enum import Enum
+from typing import ClassVar, Final, NoReturn
 
 from accel_dask.errors import NotPortable
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted, quoted_text
+from accel_dask.sql.fallback.refusals import refuse
 from accel_dask.sql.fallback.tree import (
+    AGGREGATES,
     Block,
     Derived,
     Join,
@@ -27,7 +30,7 @@ from accel_dask.sql.fallback.tree import (
     UnionBlock,
 )
 from accel_dask.sql.functions.table import FUNCTIONS
-from accel_dask.sql.types import BIGINT, Kind, Type, decimal
+from accel_dask.sql.types import BIGINT, TIMESTAMPTZ, Kind, Type, decimal
 
 _INFIX: Final = {
     "eq": "=", "ne": "<>", "lt": "<", "le": "<=", "gt": ">", "ge": ">=", "and": "AND",
@@ -36,6 +39,21 @@ _INFIX: Final = {
 _ARITHMETIC: Final = {"add": "+", "sub": "-", "mul": "*"}
 _MAX_DIGITS: Final = 38
 _ESCAPES: Final = "!|~^#"
+
+
+class Feature(Enum):
+    """A construct that only some dialects support. The value names it in error messages."""
+
+    WINDOWS = "window functions"
+    SEVERAL_WINDOWS = "windows with different PARTITION BY or ORDER BY clauses in one SELECT"
+    TIME_ZONES = "TIMESTAMP WITH TIME ZONE"
+    RIGHT_JOIN = "RIGHT JOIN"
+    FULL_JOIN = "FULL JOIN"
+    EXISTS = "EXISTS"
+    CORRELATED_AGGREGATES = "a correlated subquery that aggregates"
+    IN_ANYWHERE = (
+        "NOT IN (SELECT ...), or IN (SELECT ...) that is not a top-level condition of WHERE"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +88,18 @@ class Writer:
     """
     division: ClassVar[str] = "DIV"
     """The operator for integer division."""
+    features: ClassVar[frozenset[Feature]] = frozenset()
+    """The optional constructs for which tests show that the engine returns DuckDB's results."""
 
     def __init__(self, tables: Mapping[DatasetId, EngineTable]) -> None:
         self._tables = tables
+
+    def unsupported(self, construct: str, remedy: str = "") -> NoReturn:
+        refuse(construct, f"it is not verified in the {self.name} dialect{remedy and '; '}{remedy}")
+
+    def require(self, feature: Feature) -> None:
+        if feature not in self.features:
+            self.unsupported(feature.value)
 
     # Identifiers, literals and types
 
@@ -106,6 +133,8 @@ class Writer:
         """
         if isinstance(query, UnionBlock):
             return self._union(query)
+        if len({item.node.args[1:] for item in query.items if item.node.op == "window"}) > 1:
+            self.require(Feature.SEVERAL_WINDOWS)
         names = [item.alias for item in query.items]
         pieces = [f"{self.expression(item.node)} AS {item.alias}" for item in query.items]
         sorts: dict[Node, str] = {item.node: item.alias for item in query.items}
@@ -188,6 +217,8 @@ class Writer:
         return "" if has_outputs else " HAVING COUNT(*) >= 0"
 
     def _join(self, join: Join) -> str:
+        if join.kind in {"RIGHT", "FULL"}:
+            self.require(Feature[f"{join.kind}_JOIN"])
         on = f" ON {self.expression(join.on)}" if join.on is not None else ""
         return f" {join.kind} JOIN {self._relation(join.relation)}{on}"
 
@@ -209,6 +240,8 @@ class Writer:
         return f"(SELECT {names} FROM {rows} WHERE {condition}) AS {relation.alias}"
 
     def _read(self, column: ScannedColumn, name: str | None) -> str:
+        if column.type == TIMESTAMPTZ:
+            self.require(Feature.TIME_ZONES)
         if name is None:
             return self.cast("NULL", column.type, _MAX_DIGITS)
         return self.scanned(replace(column, name=name))
@@ -242,6 +275,8 @@ class Writer:
         Raises:
             NotPortable: If this dialect cannot express it exactly.
         """
+        if node.type == TIMESTAMPTZ:
+            self.require(Feature.TIME_ZONES)
         write = _WRITERS.get(node.op)
         if write is not None:
             return write(self, node)
@@ -330,14 +365,52 @@ class Writer:
         value, *others = (self.expression(argument) for argument in node.args)
         return f"({value} IN ({', '.join(others)}))"
 
-    def in_query(self, node: Node) -> str:
+    def semijoin(self, node: Node) -> str:
         assert node.query is not None
         query = f"SELECT i.c0 AS c0 FROM ({self.write(node.query)}) AS i"
         return f"({self.expression(node.args[0])} IN ({query}))"
 
-    def scalar(self, node: Node) -> str:
+    def in_query(self, node: Node) -> str:
+        self.require(Feature.IN_ANYWHERE)
+        return self.semijoin(node)
+
+    def subquery(self, node: Node) -> str:
         assert node.query is not None
+        if node.args and isinstance(node.query, Block) and node.query.grouping is not None:
+            self.require(Feature.CORRELATED_AGGREGATES)
         return f"({self.write(node.query)})"
+
+    def exists(self, node: Node) -> str:
+        self.require(Feature.EXISTS)
+        return f"(EXISTS {self.subquery(node)})"
+
+    def window(self, node: Node) -> str:
+        self.require(Feature.WINDOWS)
+        function, partition, sort = node.args
+        keys = (
+            self.order_key(
+                self.expression(key.args[0]),
+                OrderKey(key, key.text.startswith("DESC"), key.text.endswith("FIRST")),
+            )
+            for key in sort.args
+        )
+        clauses = (
+            f"PARTITION BY {', '.join(map(self.expression, partition.args))}"
+            * bool(partition.args),
+            f"ORDER BY {', '.join(keys)}" * bool(sort.args),
+            node.text,
+        )
+        over = f" OVER ({' '.join(filter(None, clauses))})"
+        name, *numbers = function.text.split()
+        if name in AGGREGATES:
+            call = Node(name, node.type, function.args, size=node.size)
+            return self.aggregate(call, self.aggregated(call) if call.args else "", over)
+        arguments = [*map(self.expression, function.args), *numbers]
+        return f"{name.upper()}({', '.join(arguments)}){over}"
+
+    def checked_division(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
+        """Return SQL that fails if the divisor is zero, where DuckDB returns infinity or NaN."""
+        self.unsupported("a division whose divisor could be zero", "use x / nullif(y, 0)")
 
     def case(self, node: Node) -> str:
         *pairs, default = node.args
@@ -403,6 +476,12 @@ class Writer:
     def days_between(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
         raise NotPortable(f"Subtracting dates is not supported in the {self.name} dialect.")
 
+    def seconds_between(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
+        self.unsupported("date_diff in hours, minutes or seconds")
+
+    def regexp(self, node: Node) -> str:
+        self.unsupported(node.op)
+
     def aggregated(self, node: Node) -> str:
         """Return the SQL for the argument of an aggregate."""
         (value,) = node.args
@@ -411,11 +490,11 @@ class Writer:
             return self.cast(text, decimal(value.digits, 0), value.digits)
         return text
 
-    def aggregate(self, node: Node, argument: str) -> str:
+    def aggregate(self, node: Node, argument: str, over: str = "") -> str:
         if node.op == "count_star":
-            return "COUNT(*)"
+            return f"COUNT(*){over}"
         distinct = "DISTINCT " if node.text == "distinct" else ""
-        return f"{node.op.upper()}({distinct}{argument})"
+        return f"{node.op.upper()}({distinct}{argument}){over}"
 
 
 def _with_exponent(number: str) -> str:
@@ -452,7 +531,14 @@ _WRITERS: Final[Mapping[str, Callable[[Writer, Node], str]]] = {
     "same": lambda writer, node: writer.same(node),
     "in": lambda writer, node: writer.in_list(node),
     "in_query": lambda writer, node: writer.in_query(node),
-    "scalar": lambda writer, node: writer.scalar(node),
+    "semijoin": lambda writer, node: writer.semijoin(node),
+    "scalar": lambda writer, node: writer.subquery(node),
+    "exists": lambda writer, node: writer.exists(node),
+    "window": lambda writer, node: writer.window(node),
+    "checked_div": lambda writer, node: writer.checked_division(node),
+    "regexp_matches": lambda writer, node: writer.regexp(node),
+    "regexp_replace": lambda writer, node: writer.regexp(node),
+    "seconds_between": lambda writer, node: writer.seconds_between(node),
     "case": lambda writer, node: writer.case(node),
     "coalesce": lambda writer, node: writer.coalesce(node),
     "nullif": lambda writer, node: writer.nullif(node),

@@ -158,9 +158,10 @@ def _value_node(value: Any, kind: pa.DataType) -> Node:
             return literals.double(value)
         case str():
             return literals.text(value)
-        case dt.datetime() if value.tzinfo is None:
-            return literals.timestamp_of(value.isoformat(" ", "microseconds"))
-        case dt.date() if not isinstance(value, dt.datetime):
+        case dt.datetime():
+            read = literals.timestamp_of if value.tzinfo is None else literals.instant_of
+            return read(value.isoformat(" ", "microseconds"))
+        case dt.date():
             return literals.date_of(value.isoformat())
         case Decimal() if value.is_finite():
             sign = literals.negated if value < 0 else _same

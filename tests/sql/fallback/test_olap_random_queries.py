@@ -8,7 +8,8 @@ from collections import Counter
 import duckdb
 import pytest
 from olap_world import KINDS, EngineWorld, Worlds, compile_sql
-from portable_random import EdgeQueries
+from portable_random import OPTIONAL_QUERIES, EdgeQueries
+from portable_random import QUERIES as COMMON_QUERIES
 from query_results import difference, plain_result, same_row
 from random_queries import QueryWriter, SeededChoices
 
@@ -26,6 +27,7 @@ pytestmark = pytest.mark.property
 QUERIES = int(os.environ.get("ACCEL_OLAP_QUERIES", "600"))
 EDGE_QUERIES = int(os.environ.get("ACCEL_OLAP_EDGE_QUERIES", "200"))
 SEED = os.environ.get("ACCEL_OLAP_SEED", "7")
+TIMEOUT_SECONDS = 3600 if "trino" in KINDS else 280
 LEAST_LET_THROUGH = 0.1
 
 
@@ -53,6 +55,8 @@ def check(world: EngineWorld, worlds: Worlds, sql: str, *, is_total: bool) -> No
     try:
         found = world.ask(query)
     except EngineFailed as error:
+        if world.name == "trino" and "GENERIC_USER_ERROR" in str(error):
+            return  # the generated SQL fails deliberately instead of computing with infinity
         if world.name == "sail" and "plan error" in str(error):
             return  # Sail fails to plan a few queries, which is not a wrong result
         raise
@@ -62,22 +66,31 @@ def check(world: EngineWorld, worlds: Worlds, sql: str, *, is_total: bool) -> No
     assert not told, f"{world.name}: {sql}\n{world.sql(query)}\n{told}"
 
 
-@pytest.mark.timeout(280)
+@pytest.mark.timeout(TIMEOUT_SECONDS)
 def test_random_queries_match_duckdb(worlds: Worlds) -> None:
     queries, refused = portable_queries(worlds)
     print(f"\n{len(queries)} let through; refused: {refused.most_common(12)}")
     assert len(queries) >= LEAST_LET_THROUGH * QUERIES
     engines = [worlds.start(kind) for kind in KINDS]
-    for sql, is_total, _ in queries:
+    for sql, is_total, portable in queries:
         for world in engines:
-            check(world, worlds, sql, is_total=is_total)
+            if is_supported(world, portable):
+                check(world, worlds, sql, is_total=is_total)
 
 
-def edge_queries(worlds: Worlds) -> list[tuple[str, bool]]:
+def is_supported(world: EngineWorld, query: PortableQuery) -> bool:
+    try:
+        world.sql(query)
+    except NotPortable:
+        return False
+    return True
+
+
+def edge_queries(worlds: Worlds, forms: tuple[str, ...], count: int) -> list[tuple[str, bool]]:
     """Return the portable queries on extreme values that succeed in DuckDB."""
     found = []
-    for number in range(EDGE_QUERIES):
-        sql, is_total = EdgeQueries(SeededChoices(f"{SEED}.{number}")).query()
+    for number in range(count):
+        sql, is_total = EdgeQueries(SeededChoices(f"{SEED}.{number}"), forms).query()
         try:
             compile_sql(sql, worlds.tables)
             plain_result(worlds.duckdb, sql)
@@ -89,14 +102,23 @@ def edge_queries(worlds: Worlds) -> list[tuple[str, bool]]:
     return found
 
 
-@pytest.mark.timeout(280)
-def test_random_queries_on_extreme_values_match_duckdb(worlds: Worlds) -> None:
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize(
+    ("forms", "count"),
+    [(COMMON_QUERIES, EDGE_QUERIES), (OPTIONAL_QUERIES, EDGE_QUERIES // 2)],
+    ids=["common", "optional"],
+)
+def test_random_queries_on_extreme_values_match_duckdb(
+    worlds: Worlds, forms: tuple[str, ...], count: int
+) -> None:
     """Check that a fallback engine either fails or returns DuckDB's result."""
-    queries = edge_queries(worlds)
-    assert len(queries) >= 0.2 * EDGE_QUERIES
+    queries = edge_queries(worlds, forms, count)
+    assert len(queries) >= 0.2 * count
     for world in (worlds.start(kind) for kind in KINDS):
         failed = 0
         for sql, is_total in queries:
+            if not is_supported(world, compile_sql(sql, worlds.tables)):
+                continue
             try:
                 check(world, worlds, sql, is_total=is_total)
             except (EngineFailed, EngineDisagrees):
