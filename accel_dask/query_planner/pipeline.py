@@ -213,7 +213,7 @@ def explain(plan: QueryPlan, advice: str = "") -> str:
     ]
     lines += [f"plan: {reason}" for reason in plan.reasons]
     for number, fragment in enumerate(plan.fragments, 1):
-        for round_ in sorted({source.round for source in fragment.inputs}):
+        for round_ in range(max((one.round + 1 for one in fragment.inputs), default=0)):
             for source in (source for source in fragment.inputs if source.round == round_):
                 lines += _input_lines(source)
             for step in (step for step in fragment.steps if step.round == round_):

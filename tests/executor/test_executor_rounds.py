@@ -117,6 +117,8 @@ def world(tmp_path: Path) -> Iterator[PeerWorld]:
     [
         "SELECT page, count(*) AS n, avg(gain) FROM sales GROUP BY 1 ORDER BY n DESC, 1 LIMIT 9",
         "SELECT page, sum(gain)::INT AS n FROM sales GROUP BY 1 ORDER BY n DESC, 1 LIMIT 150",
+        "SELECT count(*) AS n FROM sales WHERE page IN (SELECT page FROM sales WHERE i < 9)",
+        "SELECT b.i FROM sales a JOIN sales b ON a.visitor = b.visitor WHERE a.i = 7 ORDER BY 1",
         "SELECT page, max(i) n, count(DISTINCT gain) FROM sales GROUP BY 1 ORDER BY n DESC LIMIT 9",
     ],
 )

@@ -148,7 +148,7 @@ class SpreadWorld:
         self._check(fragment, "".join([fragment.sql, *(step.sql for step in fragment.steps)]))
         tables: dict[str, pa.Table] = {}
         self.received.clear()
-        for round_ in sorted({one.round for one in fragment.inputs}):
+        for round_ in sorted({one.round for one in (*fragment.inputs, *fragment.steps)}):
             inputs = [one for one in fragment.inputs if one.round == round_]
             tables |= {one.name: self._input(one, tables, values) for one in inputs}
             for step in (step for step in fragment.steps if step.round == round_):

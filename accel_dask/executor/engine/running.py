@@ -226,7 +226,7 @@ class RunningQuery:
         self._engine.watchdog.add(self)
         self._thread = self._threads.acquire(self)
         self._queue_seconds = time.monotonic() - self._started_at
-        for round_ in sorted({source.round for source in self._ticket.inputs}):
+        for round_ in range(max((one.round + 1 for one in self._ticket.inputs), default=0)):
             self._gather_seconds += self._run_metered(partial(self._gather, round_), None)
             for step in (step for step in self._ticket.steps if step.round == round_):
                 self._run_step(partial(self._compute_table, step))

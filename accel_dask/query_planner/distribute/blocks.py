@@ -105,6 +105,8 @@ class Block:
     """The CTEs that the executors evaluate, in the order of the text."""
     has_values_apart: Callable[[exp.Expr], bool]
     """Returns whether no value of an expression, except NULL, occurs on two executors."""
+    computed: frozenset[int]
+    """See `Partitioning.computed`."""
     kind: BlockKind = BlockKind.ROWS
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
@@ -132,11 +134,12 @@ class BlockReader:
         text: SplicedText,
         names: Names,
         partitioned: Mapping[int, Mapping[str, Placed]] = MappingProxyType({}),
+        computed: frozenset[int] = frozenset(),
     ) -> None:
-        """Create a reader for one statement. See `Partitioning` for `partitioned`."""
+        """Create a reader for one statement. See `Partitioning` for the last two arguments."""
         self._text = text
         self._names = names
-        self._partitioning = Partitioning(names, partitioned)
+        self._partitioning = Partitioning(names, partitioned, computed)
 
     def read(self, select: exp.Select) -> Block:
         """Split `select` so that each executor returns rows or partial aggregates.
@@ -257,6 +260,7 @@ class BlockReader:
             partitioning.scans(reads, are_partitioned=False),
             self._ctes(reads, parts),
             lambda node: partitioning.has_values_apart(node, scope, columns),
+            partitioning.computed,
             deferred=deferred,
         )
         return block, columns
@@ -283,7 +287,8 @@ class BlockReader:
         others = (t for t in self._names.parsed.find_all(exp.Table) if id(t) not in reads.tables)
         shared = {id(cte): cte for cte in map(cte_of, others) if cte and id(cte) in reads.ctes}
         check_repeatable(
-            [*shared.values(), *self._partitioning.reads(shared.values()).ctes.values()]
+            [*shared.values(), *self._partitioning.reads(shared.values()).ctes.values()],
+            self._partitioning.computed,
         )
         return tuple(ctes)
 

@@ -9,12 +9,15 @@ from an input. Any table outside such a SELECT is gathered. That is, the table i
 union of the coordinator's shards and an input that holds the remaining rows. Where possible,
 executors omit unused columns and filter the rows before sending them.
 
+A SELECT that cannot be split because of a subquery may be split in a later round; see `computed`.
+
 The result depends on no literal, shard or executor. `spread` supplies those for each run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import compress
 from typing import NamedTuple
@@ -32,18 +35,20 @@ from accel_dask.query_planner.distribute.blocks import (
     merged_subqueries,
 )
 from accel_dask.query_planner.distribute.clauses import NotMergeable, from_clauses, source_parts
+from accel_dask.query_planner.distribute.computed import Size, Subqueries
 from accel_dask.query_planner.distribute.gathering import (
     Condition,
     Conditions,
+    KeyFetcher,
     is_for_existence,
     may_be_distinct,
 )
 from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
 from accel_dask.query_planner.distribute.merge import Merge
-from accel_dask.query_planner.distribute.partitioning import Placed
+from accel_dask.query_planner.distribute.partitioning import Partitioning, Placed
 from accel_dask.query_planner.distribute.samples import sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
-from accel_dask.query_planner.distribute.templates import Placeholders, Template
+from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template, Transfers
 from accel_dask.query_planner.distribute.ties import tie_edits
 from accel_dask.query_planner.distribute.top_groups import Selection
 from accel_dask.query_planner.plan import Series
@@ -100,6 +105,16 @@ class Exchange:
     row_bytes: int | None = None
     """If the executors send every row of the table, the minimum size of a row. Otherwise None."""
     selection: Selection | None = None
+    is_optional: bool = False
+    """Whether only some runs need the exchange."""
+
+
+class Computed(NamedTuple):
+    """A query whose result the coordinator sends to the other executors."""
+
+    sql: Template
+    kind: str
+    """What the result is, as shown by EXPLAIN."""
 
 
 class Distribution(NamedTuple):
@@ -108,6 +123,7 @@ class Distribution(NamedTuple):
     sql: Template
     """The coordinator's query."""
     exchanges: tuple[Exchange, ...]
+    computed: Mapping[int, Computed]
 
 
 def distribute(
@@ -149,6 +165,11 @@ class _Splitter:
         self._gather_reasons: dict[int, str] = {}
         """Maps a table's node ID to the reason why its rows must be sent to the coordinator."""
         self._exchanges: list[Exchange] = []
+        self._subqueries: dict[int, exp.Expr] = {}
+        """The subqueries that the coordinator computes for all executors, by node ID."""
+        self._computed: dict[int, Computed] = {}
+        """Those subqueries by node ID, and the queries for join keys by their exchange's index."""
+        self._reader = BlockReader(text, names, self._partitioned)
 
     def split(self) -> Distribution:
         merges = self._find_merges()
@@ -160,14 +181,18 @@ class _Splitter:
             self._add_merge(merge, reason)
         replaced = frozenset(id(block.select) for block in blocks)
         self._text.edits.extend(order_edits(self._text, self._names, replaced))
-        return Distribution(self._placeholders.template(self._text.all()), tuple(self._exchanges))
+        template = self._placeholders.template
+        for node, query in self._subqueries.items():
+            self._computed[node] = Computed(template(self._finder().sql(query)), "a subquery")
+        return Distribution(template(self._text.all()), tuple(self._exchanges), self._computed)
 
     def _find_merges(self) -> list[tuple[Merge, str]]:
-        reader = BlockReader(self._text, self._names, self._partitioned)
-        merges = []
+        merges, seen = [], set[int]()
         pending: list[exp.Expr] = [self._names.parsed.tree]
         while pending:
-            node = pending.pop()
+            if id(node := pending.pop()) in seen:
+                continue
+            seen.add(id(node))
             if isinstance(node, exp.Join) and node.method.upper() == "POSITIONAL":
                 raise UnsupportedQuery(
                     "POSITIONAL JOIN is not supported for tables that are spread over several "
@@ -178,15 +203,16 @@ class _Splitter:
                 cte = cte_of(node)
                 pending += [cte] if cte is not None and id(cte) not in self._evaluated else []
                 self._evaluated |= {id(node), id(cte or node)}
-            if isinstance(node, exp.Select) and (merge := self._try_merge(reader, node)):
+            if isinstance(node, exp.Select) and (merge := self._try_merge(node)):
                 merges.append(merge)
+                pending += self._subqueries.values()
                 children: Iterable[exp.Expr] = _coordinator_clauses(merge[0].block)
             else:
                 children = node.iter_expressions()
             pending += [child for child in children if not isinstance(child, exp.With)]
         return merges
 
-    def _try_merge(self, reader: BlockReader, select: exp.Select) -> tuple[Merge, str] | None:
+    def _try_merge(self, select: exp.Select) -> tuple[Merge, str] | None:
         """Return the result of `_merge`, or None if the coordinator must evaluate `select`."""
         clauses = from_clauses(select)
         items = [clause.this for clause in clauses]
@@ -194,7 +220,7 @@ class _Splitter:
         if not is_direct and all(id(item) in self._names.scans for item in items):
             return None
         try:
-            merge, reason = self._merge(reader, select)
+            merge, reason = self._merge_in_any_round(select)
         except NotMergeable as error:
             for clause in clauses if is_direct else ():
                 for table in clause.find_all(exp.Table):
@@ -207,6 +233,74 @@ class _Splitter:
             return None
         is_spread = any(id(scan.reference.node) in self._spread for scan in block.partitioned)
         return (merge, reason) if is_spread else None
+
+    def _merge_in_any_round(self, select: exp.Select) -> tuple[Merge, str]:
+        """Return the result of `_merge`, if necessary after some subqueries have been computed."""
+        try:
+            return self._merge(self._reader, select)
+        except NotMergeable:
+            finder, parts = self._finder(), [*source_parts(select), *select.expressions]
+            for size in Size:
+                queries = {id(query): query for query in finder.computable(parts, size)}
+                if queries and (merge := self._merge_after(select, queries, finder)):
+                    return merge
+            raise
+
+    def _merge_after(
+        self, select: exp.Select, queries: dict[int, exp.Expr], finder: Subqueries
+    ) -> tuple[Merge, str] | None:
+        """Split `select` if that is possible once `queries` are computed, and record them."""
+        edits, count = self._text.edits, len(self._text.edits)
+        edits += [finder.replacement(query, self._step(node)) for node, query in queries.items()]
+        computed = frozenset([*self._subqueries, *queries])
+        reader = BlockReader(self._text, self._names, self._partitioned, computed)
+        with suppress(NotMergeable):
+            merge, reason = self._merge(reader, select)
+            if any(id(scan.reference.node) in self._spread for scan in merge.block.partitioned):
+                self._subqueries |= queries
+                self._reader = reader
+                return merge, reason
+        del edits[count:]
+        return None
+
+    def _finder(self) -> Subqueries:
+        partitioning = Partitioning(self._names, self._partitioned, frozenset(self._subqueries))
+        return Subqueries(self._names, self._text, partitioning)
+
+    def _step(self, index: int) -> str:
+        return self._placeholders.transfer(lambda transfers, _: transfers.step(index))
+
+    def _key_condition(self, scan: Scan, column: str, partner: Scan, keys: str) -> str:
+        """Return a condition that `column` of `scan` is among the `keys` of the table `partner`.
+
+        The condition is always true if there are too many keys, or if `scan` has few rows.
+        """
+        placeholders, index = self._placeholders, len(self._exchanges)
+        most = placeholders.transfer(lambda transfers, _: str(transfers.max_keys))
+        limited = f"SELECT * FROM ({keys}) AS accel_t(accel_k) LIMIT {most} + 1"  # noqa: S608
+        rows = self._add_exchange(
+            Exchange(
+                tables=(placeholders.index(partner),),
+                part=placeholders.template(limited),
+                local=placeholders.template(f"({limited})"),
+                columns="*",
+                kind="join keys",
+                reason="",
+                enough_rows=None,
+                is_optional=True,
+            )
+        )
+        all_keys = placeholders.template(f"SELECT * FROM ({rows}) LIMIT {most} + 1")  # noqa: S608
+        self._computed[index], step = Computed(all_keys, "join keys"), self._step(index)
+        condition = placeholders.template(
+            f"{column} IN (SELECT * FROM {step}) OR (SELECT count(*) > {most} FROM {step})"  # noqa: S608
+        )
+        table = placeholders.index(scan)
+
+        def write(transfers: Transfers, run: Run) -> str:
+            return condition.fill(run) if transfers.is_large(table) else "true"
+
+        return placeholders.transfer(write)
 
     def _unused_ctes(self) -> Iterator[Edit]:
         """Yield edits that empty the CTEs that only blocks read, because those have own copies."""
@@ -277,7 +371,8 @@ class _Splitter:
     def _add_tables(self, scans: list[Scan]) -> None:
         """Replace each table in `scans` with its local shards and any rows from other executors."""
         spread = [scan for scan in scans if id(scan.reference.node) in self._spread]
-        gathered = {id(scan): self._conditions.of(scan) for scan in spread}
+        fetcher = KeyFetcher(self._key_condition)
+        gathered = {id(scan): self._conditions.of(scan, fetcher) for scan in spread}
         spans = [one.span for found in gathered.values() for one in found if one.span is not None]
         remaining = UsedColumns(self._names, spans)
         for scan in scans:
@@ -332,7 +427,7 @@ class _Splitter:
         """Return a placeholder for a query that returns the rows of `exchange` from all shards."""
         index = len(self._exchanges)
         self._exchanges.append(exchange)
-        return self._placeholders.add(lambda run: run.exchanges[index])
+        return self._placeholders.transfer(lambda transfers, _: transfers.exchange(index))
 
 
 def _coordinator_clauses(block: Block) -> list[exp.Expr]:

@@ -7,13 +7,16 @@ this condition uses are then not sent.
 The sending executors can also apply a join, in the form `key IN (SELECT ...)`. They do so only if
 every executor has the other table of the join, and that table is filtered. The filter can be a
 condition or another such join. `key IN (SELECT ...)` in the statement counts as a join.
+
+If the other table is filtered but not on every executor, the coordinator can fetch its keys in an
+earlier round and send them along.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
@@ -22,8 +25,11 @@ from accel_dask.model.names import quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery
 from accel_dask.query_planner.distribute.row_filters import row_filters
 from accel_dask.query_planner.distribute.templates import Placeholders
+from accel_dask.sql.bind.binder import join_type_of
+from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.nodes import (
     bare,
+    clauses_of,
     conjuncts_of,
     has_only,
     own_nodes,
@@ -55,6 +61,15 @@ class Condition:
     """
 
 
+class KeyFetcher(NamedTuple):
+    """Makes the keys of a table that is not on every executor available to all of them."""
+
+    condition: Callable[[Scan, str, Scan, str], str]
+    """Returns a condition for a table and its column, given the other table and its keys' query."""
+    rounds: int = 2
+    """The number of joins that a filter can cross in this way."""
+
+
 class Conditions:
     """Finds the conditions that executors can apply to a table before they send its rows.
 
@@ -73,9 +88,12 @@ class Conditions:
         self._everywhere = everywhere
         self._placeholders = placeholders
 
-    def of(self, scan: Scan) -> list[Condition]:
+    def of(self, scan: Scan, fetcher: KeyFetcher) -> list[Condition]:
         """Return the conditions on `scan`. Their SQL uses the query's alias for the table."""
-        return [*self._own(scan), *self.of_joins(scan)]
+        return [
+            *self._own(scan),
+            *self._joined(scan, frozenset([id(scan.reference.node)]), fetcher),
+        ]
 
     def of_joins(self, scan: Scan) -> list[Condition]:
         """Return those conditions on `scan` that stand for joins."""
@@ -88,7 +106,9 @@ class Conditions:
                 stays = row_filter.find(exp.Placeholder) is not None
                 yield Condition(self._text.cut(*span), span=None if stays else span)
 
-    def _joined(self, scan: Scan, seen: frozenset[int]) -> Iterator[Condition]:
+    def _joined(
+        self, scan: Scan, seen: frozenset[int], fetcher: KeyFetcher | None = None
+    ) -> Iterator[Condition]:
         """Yield a condition `key IN (SELECT ...)` for each join of `scan` with a filtered table.
 
         These conditions let executors skip the rows that have no match in the join.
@@ -96,36 +116,43 @@ class Conditions:
         select = own_select(scan.reference.node)
         if select is None or len(seen) > _MAX_DEPTH:
             return
-        if not self._names.bindings.keeps_rows(scan.reference.node, select):
-            return
         selects = {id(one): one for one in (select, *_outer(select))}
         if not all(SelectScope(one, self._names).is_plain for one in selects.values()):
             return
-        for left, right, listed in self._equal_columns(select):
+        for left, right, listed in self._equal_columns(self._required(scan, select)):
             for mine, other in ((left, right), (right, left)):
                 column, partner = map(self._names.table_column, (mine, other))
                 if column is None or column[0] is not scan or partner is None:
                     continue
                 table = partner[0].reference.node
                 is_near = id(own_select(table)) in {*selects, id(listed or select)}
-                if not is_near or id(table) not in self._everywhere - seen:
+                can_read = id(table) in self._everywhere or (fetcher and fetcher.rounds)
+                if not is_near or id(table) in seen or not can_read:
                     continue
-                condition = self._condition(*column, *partner, seen)
+                condition = self._condition(*column, *partner, seen, fetcher)
                 if condition is not None:
                     yield condition
 
+    def _required(self, scan: Scan, select: exp.Select) -> list[exp.Expr]:
+        """Return conditions without which a row of `scan` has no effect on its SELECT."""
+        bindings, table = self._names.bindings, scan.reference.node
+        if bindings.keeps_rows(table, select):
+            where = select.args.get("where")
+            certain = [condition.expression for condition in bindings.scopes[id(select)].certain]
+            return [*certain, *(conjuncts_of(where.this) if where is not None else ())]
+        join = table.parent
+        if isinstance(join, exp.Join) and join_type_of(join) in {"LEFT", "SEMI", "ANTI"}:
+            return [one for on in clauses_of(join, "on") for one in conjuncts_of(on)]
+        return []
+
     def _equal_columns(
-        self, select: exp.Select
+        self, conditions: list[exp.Expr]
     ) -> Iterator[tuple[exp.Column, exp.Column, exp.Select | None]]:
-        """Yield the pairs of columns that are equal in every row of `select`.
+        """Yield the pairs of columns that are equal if `conditions` hold.
 
         For `a IN (SELECT b ...)`, the third element is the subquery, which has a row with `a = b`.
         """
-        where = select.args.get("where")
-        conditions = [
-            condition.expression for condition in self._names.bindings.scopes[id(select)].certain
-        ]
-        for node in (*conditions, *(conjuncts_of(where.this) if where is not None else ())):
+        for node in conditions:
             if isinstance(node, exp.EQ):
                 left, right = unparenthesized(node.left), unparenthesized(node.right)
                 if isinstance(left, exp.Column) and isinstance(right, exp.Column):
@@ -140,22 +167,35 @@ class Conditions:
                         yield left, right, query
 
     def _condition(
-        self, scan: Scan, column: Column, partner: Scan, other: Column, seen: frozenset[int]
+        self,
+        scan: Scan,
+        column: Column,
+        partner: Scan,
+        other: Column,
+        seen: frozenset[int],
+        fetcher: KeyFetcher | None,
     ) -> Condition | None:
         if column.type != other.type or column.type in _INEXACT:
             return None
+        is_here = id(partner.reference.node) in self._everywhere
+        if fetcher and not is_here:
+            fetcher = fetcher._replace(rounds=fetcher.rounds - 1)
         inner = [
             *self._own(partner),
-            *self._joined(partner, seen | {id(partner.reference.node)}),
+            *self._joined(partner, seen | {id(partner.reference.node)}, fetcher),
         ]
         if not inner:
             return None
         name = quoted(partner.reference.node.alias_or_name)
-        rows = self._placeholders.table(partner)
+        rows = self._placeholders.table(
+            partner, UsedColumns(self._names).of(partner) if not is_here else None
+        )
         where = " AND ".join(f"({one.sql})" for one in inner)
         partners = f"SELECT {name}.{quoted(other.name)} FROM {rows} AS {name} WHERE {where}"  # noqa: S608 - quoted names
-        sql = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(column.name)} IN ({partners})"
-        return Condition(sql)
+        key = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(column.name)}"
+        if fetcher and not is_here:
+            return Condition(fetcher.condition(scan, key, partner, partners))
+        return Condition(f"{key} IN ({partners})")
 
 
 def is_for_existence(scan: Scan, names: Names) -> bool:

@@ -85,8 +85,18 @@ class Partitioning:
     The caller must exclude the constructs of `opaque_part`, such as collations.
     """
 
-    def __init__(self, names: Names, tables: Mapping[int, Mapping[str, Placed]]) -> None:
-        """Take the lowercase partitioning columns of each partitioned table, by its node ID."""
+    def __init__(
+        self,
+        names: Names,
+        tables: Mapping[int, Mapping[str, Placed]],
+        computed: frozenset[int] = frozenset(),
+    ) -> None:
+        """Take the lowercase partitioning columns of each partitioned table, by its node ID.
+
+        `computed` has the node IDs of the queries whose results the coordinator sends to all
+        executors. They are replicated, whatever they read.
+        """
+        self.computed: Final = computed
         self._names, self._tables = names, tables
         self._reads: dict[int, Reads] = {}
         self._results: dict[int, dict[int, Placed] | NotMergeable] = {}
@@ -102,7 +112,8 @@ class Partitioning:
         return found
 
     def _read_by(self, part: exp.Expr) -> Reads:
-        tables = {id(one): one for one in part.find_all(exp.Table) if not is_generated(one)}
+        nodes = _outside(part, self.computed)
+        tables = {id(n): n for n in nodes if isinstance(n, exp.Table) and not is_generated(n)}
         ctes = {}
         for table in (one for one in tables.values() if id(one) not in self._names.scans):
             if (cte := cte_of(table)) is None or is_recursive(cte):
@@ -124,7 +135,7 @@ class Partitioning:
         reads = self.reads([part])
         if not self._tables.keys().isdisjoint(reads.tables):
             return False
-        check_repeatable([part, *reads.ctes.values()])
+        check_repeatable([part, *reads.ctes.values()], self.computed)
         return True
 
     def rows(
@@ -159,6 +170,14 @@ class Partitioning:
         placed = self._result(cte.this if cte else item)
         names = source.output.names if source.output.is_complete else ()
         return {name: placed[at] for at, name in enumerate(names) if name and at in placed}
+
+    def is_partitioned(self, query: exp.Expr) -> bool:
+        """Return whether each executor can compute its own share of the result of `query`."""
+        try:
+            self._result(query)
+        except NotMergeable:
+            return False
+        return True
 
     def _result(self, query: exp.Expr) -> dict[int, Placed]:
         """Check that the result of `query` is partitioned, and return its columns by position."""
@@ -420,18 +439,24 @@ class _Joins:
         return self._columns
 
 
-def check_repeatable(parts: Iterable[exp.Expr]) -> None:
-    """Check that every executor gets the same results for the subqueries in `parts`."""
-    for query in (query for part in parts for query in part.find_all(exp.Query)):
+def check_repeatable(parts: Iterable[exp.Expr], computed: frozenset[int] = frozenset()) -> None:
+    """Check that every executor gets the same results for the subqueries in `parts`.
+
+    The queries whose node IDs are in `computed` are evaluated only once, and are not checked.
+    """
+    for query in (
+        n for part in parts for n in _outside(part, computed) if isinstance(n, exp.Query)
+    ):
+        nodes = _outside(query, computed)
         distinct, offset = query.args.get("distinct"), query.args.get("offset")
         if (
             query.args.get("limit")
             or (offset and count_of(offset) != 0)
-            or query.find(exp.Window)
+            or any(isinstance(node, exp.Window) for node in nodes)
             or (isinstance(distinct, exp.Distinct) and distinct.args.get("on"))
         ):
             raise NotMergeable("the result of a subquery depends on the row order")
-        for row in filter(None, map(row_of, query.find_all(exp.Func))):
+        for row in filter(None, (row_of(n) for n in nodes if isinstance(n, exp.Func))):
             if row.is_aggregate and not row.ignores_order:
                 raise NotMergeable(f"{row.name} depends on the row order")
 
@@ -457,6 +482,11 @@ def _is_order_ignored(query: exp.Expr) -> bool:
         if not calls or not all(row and row.ignores_order for row in map(row_of, calls)):
             return False
     return True
+
+
+def _outside(part: exp.Expr, computed: frozenset[int]) -> list[exp.Expr]:
+    """Return the nodes of `part` that are not in one of the queries `computed`."""
+    return [n for n in part.walk(prune=lambda n: id(n) in computed) if id(n) not in computed]
 
 
 def _are_colocated(one: Placed | None, other: Placed | None) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
@@ -18,7 +19,7 @@ from accel_dask.model.counted import counted
 from accel_dask.model.ids import ShardId
 from accel_dask.model.routing import ExecutorRoute
 from accel_dask.model.serving.ticket import EpochToken
-from accel_dask.query_planner.distribute.exchanges import Exchange
+from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange
 from accel_dask.query_planner.distribute.templates import Run, Template
 from accel_dask.query_planner.distribute.thresholds import Tables, Thresholds
 from accel_dask.query_planner.distribute.top_groups import BestGroups, FirstGroups, Selection
@@ -39,6 +40,8 @@ _FIRST_ROUND_ROWS: Final = 2000
 
 It is far more than most queries return, so that one round is enough for skewed data.
 """
+_FEW_GATHERED_ROWS: Final = 10_000
+"""Gathering this many rows takes less time than another round."""
 _GROUP_BYTES: Final = 512
 """A generous size of one group's partial results."""
 _SHARE_OF_LIMIT: Final = 8
@@ -48,54 +51,118 @@ Remote = list[tuple[tuple[ExecutorRoute, ...], Mapping[int, Sequence[ShardId]]]]
 """For each part, the executors that can run it and its shards by the index of their scan."""
 
 
+_Assigned = Sequence[Sequence[Sequence[ShardId]]]
+"""For each scan, its shards in each of `SpreadRoute.groups`."""
+
+
+@dataclass(slots=True)
+class _Needs:
+    """What the SQL that is being written reads."""
+
+    round: int = -1
+    """The last round that must have ended."""
+    steps: dict[str, None] = field(default_factory=dict)
+
+
 class Rounds:
-    """Collects the inputs and steps of one run. Exchanges must be added in their compiled order."""
+    """The `Transfers` of one run. Each input is put into the earliest possible round."""
 
     def __init__(
-        self, run: Run, route: SpreadRoute, context: PlanContext, free_names: Iterator[str]
+        self,
+        compiled: Distribution,
+        run: Run,
+        remote: _Assigned,
+        route: SpreadRoute,
+        context: PlanContext,
+        free_names: Iterator[str],
     ) -> None:
         """Take the coordinator's `run`, and names that the statement does not use."""
-        self._results: list[str] = []
-        self._run = replace(run, exchanges=self._results)
-        self._coordinator, self._quota, self._free_names = (
-            route.coordinator,
-            context.quota,
-            free_names,
+        self._compiled, self._remote, self._route = compiled, remote, route
+        self._run, self._free_names = replace(run, transfers=self), free_names
+        self._coordinator, quota = route.coordinator, context.quota
+        self._quota = quota
+        self._few_rows = min(
+            quota.max_gather_rows // _SHARE_OF_LIMIT, quota.max_gather_bytes // _GROUP_BYTES
         )
+        self.max_keys = self._few_rows // (2 * (len(route.groups) + 1))
         self._tables: set[int] = set()
         """The indexes of the scans that the coordinator reads itself."""
         self._known: dict[Hashable, str] = {}
+        """The names of the inputs and steps by their SQL. Identical queries run only once."""
+        self._results: dict[Hashable, tuple[str, _Needs]] = {}
+        self._needs = _Needs()
         self.inputs: Final[list[PartInput]] = []
         self.steps: Final[list[PlannedStep]] = []
 
-    def local_sql(self, template: Template) -> str:
-        """Return the SQL of a query that the coordinator runs itself."""
+    def final_sql(self) -> str:
+        """Plan all inputs and steps, and return the coordinator's final query."""
+        for index, exchange in enumerate(self._compiled.exchanges):
+            if not exchange.is_optional:
+                self.exchange(index)
+        return self._local_sql(self._compiled.sql)
+
+    def tokens(self) -> tuple[EpochToken, ...]:
+        """Return the tokens for the final query and the steps."""
+        return _tokens(self._run, frozenset(self._tables))
+
+    def exchange(self, index: int) -> str:
+        return self._once(self._plan_exchange, index)
+
+    def step(self, index: int) -> str:
+        name = self._once(self._plan_step, index)
+        self._needs.steps[name] = None
+        return name
+
+    def is_large(self, table: int) -> bool:
+        rows = row_count(self._run.scans, remote_parts([table], self._remote, self._route))
+        return rows is None or rows > min(self.max_keys, _FEW_GATHERED_ROWS)
+
+    def _once(self, plan: Callable[[int], str], index: int) -> str:
+        """Return the result of `plan`, and make the current SQL wait for its rounds."""
+        if (plan, index) not in self._results:
+            outer, self._needs = self._needs, _Needs()
+            self._results[plan, index] = plan(index), self._needs
+            self._needs = outer
+        sql, needs = self._results[plan, index]
+        self._needs.round = max(self._needs.round, needs.round)
+        return sql
+
+    def _local_sql(self, template: Template) -> str:
         self._tables |= template.tables
         return template.fill(self._run)
 
-    def tokens(self) -> tuple[EpochToken, ...]:
-        """Return the tokens for all results of `local_sql`."""
-        return _tokens(self._run, frozenset(self._tables))
+    def _plan_step(self, index: int) -> str:
+        computed = self._compiled.computed[index]
+        sql = self._local_sql(computed.sql)
+        self._needs.round = max(self._needs.round, 0)
+        if sql not in self._known:
+            name = self._known[sql] = next(self._free_names)
+            self._add_step(name, sql, self._needs.round, computed.kind)
+        return self._known[sql]
 
-    def add(self, exchange: Exchange, remote: Remote) -> None:
-        """Plan the transfer of `exchange`, of which other executors run the parts `remote`."""
+    def _plan_exchange(self, index: int) -> str:
+        exchange = self._compiled.exchanges[index]
+        remote = remote_parts(exchange.tables, self._remote, self._route)
         own = {table: self._run.shards[table] for table in exchange.tables}
         local: Remote = [((self._coordinator,), own)] if any(own.values()) else []
         selection, places = exchange.selection, [*local, *remote]
+        if not remote:
+            return self._local_sql(exchange.local)
         if selection is None or not self._has_many_groups(selection, remote):
-            rows = self._all_rows(exchange, local, remote)
+            sql, rounds = self._all_rows(exchange, local, remote), 1
         elif isinstance(selection.needed, FirstGroups):
-            rows = self._first_groups(exchange, selection.needed, places)
+            sql, rounds = self._first_groups(exchange, selection.needed, places), 1
         else:
-            rows = self._best_groups(exchange, selection, selection.needed, places)
-        self._results.append(rows)
+            sql, rounds = self._best_groups(exchange, selection, selection.needed, places), 3
+        self._needs.round += rounds
+        return sql
 
     def _has_many_groups(self, selection: Selection, remote: Remote) -> bool:
         """Return whether the groups might be so many that it pays to omit some."""
         quota, scans = self._quota, self._run.scans
         if (selection.needed.rows or 1) * (len(remote) + 1) * 2 > quota.max_gather_rows:
             return False
-        few = min(quota.max_gather_rows // _SHARE_OF_LIMIT, quota.max_gather_bytes // _GROUP_BYTES)
+        few = self._few_rows
         if (rows := row_count(scans, remote)) is not None and rows <= few:
             return False
         if selection.key_columns is None or not selection.has_row_per_group:
@@ -110,7 +177,6 @@ class Rounds:
         if enough is not None and enough <= max_rows:
             local, places = [], [*local, *remote]
         parts = self._parts(exchange.part, places)
-        # Identical queries run only once.
         key = (enough, *((part.sql, part.parameters) for part in parts))
         if key not in self._known:
             name = self._known[key] = next(self._free_names)
@@ -118,7 +184,7 @@ class Rounds:
             source = self._input(name, exchange, exchange.kind, parts)
             self.inputs.append(replace(source, rows=rows, enough_rows=enough))
         received = f'SELECT {exchange.columns} FROM "{self._known[key]}"'
-        return f"{self.local_sql(exchange.local)} UNION ALL {received}" if local else received
+        return f"{self._local_sql(exchange.local)} UNION ALL {received}" if local else received
 
     def _first_groups(self, exchange: Exchange, needed: FirstGroups, places: Remote) -> str:
         """Fetch the first groups of each part, among which the first groups of all are complete."""
@@ -141,25 +207,18 @@ class Rounds:
         first_rows = max(2 * (goal.rows or 1), min(_FIRST_ROUND_ROWS, share))
         has_partials, scored = selection.has_row_per_group, selection.scored
         sql = Thresholds(goal, selection.key_count, has_partials, tables, len(places), first_rows)
-        self._run = replace(self._run, candidates=tables.candidates)
         kind = exchange.kind if has_partials else "scores"
+        best = self._parts(scored, places, sql.first_part)
+        above = self._parts(scored, places, sql.second_part)
+        missing = self._parts(selection.wanted, places, sql.third_part, tables.candidates)
         first = self._input(
-            tables.first,
-            exchange,
-            f"{kind} of the best {first_rows:,} groups",
-            self._parts(scored, places, sql.first_part),
+            tables.first, exchange, f"{kind} of the best {first_rows:,} groups", best
         )
         second = self._input(
-            tables.second,
-            exchange,
-            f"{kind} of the groups above the cutoffs",
-            self._parts(scored, places, sql.second_part),
+            tables.second, exchange, f"{kind} of the groups above the cutoffs", above
         )
         third = self._input(
-            tables.third,
-            exchange,
-            f"{exchange.kind} of the missing candidates",
-            self._parts(selection.wanted, places, sql.third_part),
+            tables.third, exchange, f"{exchange.kind} of the missing candidates", missing
         )
         self.inputs.extend([
             first,
@@ -182,13 +241,17 @@ class Rounds:
         )
 
     def _parts(
-        self, template: Template, places: Remote, wrap: Callable[[str, int], str] | None = None
+        self,
+        template: Template,
+        places: Remote,
+        wrap: Callable[[str, int], str] | None = None,
+        candidates: str = "",
     ) -> tuple[Part, ...]:
         """Return a part for each of `places`. `wrap` receives a part's SQL and its number."""
         parts = []
         for number, (executors, shards) in enumerate(places):
             own = [shards.get(table, local) for table, local in enumerate(self._run.shards)]
-            filled = template.fill(run := replace(self._run, shards=own))
+            filled = template.fill(run := replace(self._run, shards=own, candidates=candidates))
             sql, parameters = number_parameters(wrap(filled, number) if wrap else filled)
             parts.append(
                 Part(
@@ -215,7 +278,18 @@ class Rounds:
             max_bytes=self._quota.max_gather_bytes,
             rows=None,
             because=f"{name}: {kind} of {', '.join(datasets)}{reason} from {senders}",
+            round=self._needs.round + 1,
+            reads=tuple(self._needs.steps),
         )
+
+
+def remote_parts(tables: Sequence[int], remote: _Assigned, route: SpreadRoute) -> Remote:
+    """Return the parts with which other executors read the scans that have the indexes `tables`."""
+    parts: Remote = [
+        (group.executors, {table: remote[table][n] for table in tables})
+        for n, group in enumerate(route.groups)
+    ]
+    return [part for part in parts if any(part[1].values())]
 
 
 def row_count(scans: Sequence[Scan], remote: Remote) -> int | None:

@@ -19,7 +19,7 @@ from accel_dask.query_planner.distribute.clauses import partitioning_columns
 from accel_dask.query_planner.distribute.disjoint import disjoint_columns, may_have_nulls
 from accel_dask.query_planner.distribute.exchanges import Distribution, Exchange, Layout, distribute
 from accel_dask.query_planner.distribute.partitioning import Placed
-from accel_dask.query_planner.distribute.rounds import Remote, Rounds, row_count
+from accel_dask.query_planner.distribute.rounds import Rounds, remote_parts, row_count
 from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.physical import kind_at
 from accel_dask.query_planner.plan import (
@@ -93,10 +93,9 @@ class SpreadQuery:
         free_names = (
             name for n in count() if not self._names.parsed.mentions(name := f"input_{n}")
         )
-        rounds = Rounds(run, route, context, free_names)
-        for exchange in compiled.exchanges:
-            rounds.add(exchange, _remote(exchange, assignments, route))
-        sql, parameters = number_parameters(rounds.local_sql(compiled.sql))
+        remote = [one.remote for one in assignments]
+        rounds = Rounds(compiled, run, remote, route, context, free_names)
+        sql, parameters = number_parameters(rounds.final_sql())
         return Fragment(
             kind=kind_at((route.coordinator,)),
             sql=sql,
@@ -178,14 +177,6 @@ def _assign(scan: Scan, route: SpreadRoute) -> _Assignment:
     return _Assignment(tuple(local), tuple(remote))
 
 
-def _remote(exchange: Exchange, assignments: Sequence[_Assignment], route: SpreadRoute) -> Remote:
-    parts: Remote = [
-        (group.executors, {table: assignments[table].remote[n] for table in exchange.tables})
-        for n, group in enumerate(route.groups)
-    ]
-    return [part for part in parts if any(part[1].values())]
-
-
 def _check_gather_limits(
     exchanges: Iterable[Exchange],
     scans: Sequence[Scan],
@@ -194,13 +185,13 @@ def _check_gather_limits(
     context: PlanContext,
 ) -> None:
     """Reject the query if it is certain to exceed `max_gather_rows` or `max_gather_bytes`."""
-    limits = context.quota
+    limits, remote = context.quota, [one.remote for one in assignments]
     gathered: dict[Hashable, tuple[int, int]] = {}
     for exchange in exchanges:
         if exchange.row_bytes is None:
             continue
         (table,) = exchange.tables
-        scan, rows = scans[table], row_count(scans, _remote(exchange, assignments, route))
+        scan, rows = scans[table], row_count(scans, remote_parts(exchange.tables, remote, route))
         if rows is None:
             continue
         # Two references to the same table may share one input, so count its rows only once.

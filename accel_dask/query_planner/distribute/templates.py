@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -22,6 +22,22 @@ _FIRST: Final = 1_000_000
 """The number of the first placeholder. Lower markers stand for the statement's literals."""
 
 
+class Transfers(Protocol):
+    """Plans the transfers of one distributed run when its SQL first refers to them."""
+
+    max_keys: int
+    """The largest number of join keys that are sent to the executors of the other table."""
+
+    def exchange(self, index: int) -> str:
+        """Return a query for the rows of an `Exchange` from all shards."""
+
+    def step(self, index: int) -> str:
+        """Return the name of the table that has the result of a `Computed` query."""
+
+    def is_large(self, table: int) -> bool:
+        """Return whether other executors have so many rows of a scan that a round can pay."""
+
+
 class Run(Struct, frozen=True):
     """The inputs of one executor's SQL in one run of a statement."""
 
@@ -34,8 +50,7 @@ class Run(Struct, frozen=True):
     """For each scan, the shards that the executor reads."""
     filtered: Mapping[int, Sequence[str]] = MappingProxyType({})
     """The columns that separately compiled filters read, by the index of their scan."""
-    exchanges: Sequence[str] = ()
-    """On the coordinator of a distributed query, the SQL that reads each `Exchange`."""
+    transfers: Transfers | None = None
     candidates: str = ""
     """In the last round of a threshold algorithm, the name of `Tables.candidates`."""
 
@@ -97,6 +112,15 @@ class Placeholders:
         """Return a placeholder for a FROM item that has the given columns of `scan` but no rows."""
         index = self.index(scan)
         return self.add(lambda run: scan_relation(run.scans[index], (), columns))
+
+    def transfer(self, write: Callable[[Transfers, Run], str]) -> str:
+        """Return a placeholder for SQL that depends on the transfers of a distributed run."""
+
+        def written(run: Run) -> str:
+            assert run.transfers is not None
+            return write(run.transfers, run)
+
+        return self.add(written)
 
     def from_statistics(self, scan: Scan, write: Callable[[Scan], str]) -> str:
         """Return a placeholder for SQL that depends on the statistics of the shards of `scan`.

@@ -124,7 +124,7 @@ def needed_groups(
         return first
     best = reader.best_groups()
     try:
-        check_repeatable([*source_parts(block.select), *block.ctes])
+        check_repeatable([*source_parts(block.select), *block.ctes], block.computed)
     except NotMergeable:
         return best._replace(is_repeatable=False) if best and has_row_per_group else None
     return best
