@@ -522,15 +522,22 @@ class GatherLimit(LimitExceeded):
         "groups or counts (`distribute_by`), declare a fallback engine, or raise `max_gather_rows` "
         "and `max_gather_bytes`."
     )
+    has_reason = has_remedy = False
+    """Whether the message names the operation, and whether it names a remedy.
+
+    An executor knows neither, so the gateway adds them.
+    """
 
     @classmethod
     def of(cls, tenant: str, unit: str, limit: int, size: int, reason: str = "") -> Self:
         """Return the error for a transfer of at least `size`, in the `unit` `rows` or `bytes`."""
-        return cls(
+        error = cls(
             f"The query must gather at least {size:,} {unit} from several executors onto one"
             f"{reason and f', because {reason}'}. The limit of tenant {tenant} is {limit:,} "
             f"(max_gather_{unit})."
         )
+        error.has_reason = bool(reason)
+        return error
 
 
 class MemoryLimit(LimitExceeded):

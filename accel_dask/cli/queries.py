@@ -287,11 +287,12 @@ def suggest(
     token_file: TokenFileOption = None,
     config: ConfigOption = None,
 ) -> None:
-    """Suggest rollups based on the query history.
+    """Suggest rollups and distribution keys based on the query history.
 
-    Prints the estimated time that each rollup would save and the command that creates it.
+    Prints the estimated time that each rollup would save and the command that creates it. Keys
+    are suggested for the queries that transferred much data between hosts, or were rejected for it.
     """
-    from accel_dask.cli.suggest import fetch_suggestions, full_datasets
+    from accel_dask.cli import suggest as advisor
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.rollup import MAX_ROLLUPS
 
@@ -309,10 +310,12 @@ def suggest(
         )
     dataset = parse_dataset_id(target) if name else None
     ca_file = connection.gateway_ca_file(config)
-    suggestions = fetch_suggestions(view, tenant, (user, token), dataset, ca_file)
+    shapes = advisor.fetch_history(view, (user, token), ca_file)
+    suggestions = advisor.suggest(shapes, tenant, view, dataset)
+    keys = advisor.suggest_keys(shapes, advisor.plan_context(view, tenant), dataset)
     full = [
         full_dataset
-        for full_dataset in full_datasets(view, tenant)
+        for full_dataset in advisor.full_datasets(view, tenant)
         if dataset in {None, full_dataset}
     ]
     for key in full:
@@ -320,8 +323,15 @@ def suggest(
             f"{key} already has the maximum of {MAX_ROLLUPS} rollups. To make room, run: "
             f"accel-dask dataset rollup {key} --drop NAME"
         )
-    if not suggestions and not full:
-        console.print("No suggestions: no query in the history would benefit from a new rollup.")
+    if not (suggestions or keys or full):
+        console.print("No suggestions: no query in the history would benefit from a rollup or key.")
+    for one in keys:
+        names = " and ".join(str(change.dataset) for change in one.changes)
+        console.print(f"{names}: avoids a large transfer between hosts in {one.queries:,} queries.")
+        for change in one.changes:
+            if change.replaced_key:
+                console.print(f"  # This replaces the key {change.replaced_key}.")
+            console.print("\n".join(f"  {command}" for command in change.commands))
     for suggestion in suggestions:
         console.print(
             f"{suggestion.dataset}: {suggestion.rows:,} rows -> about {suggestion.rollup_rows:,}. "

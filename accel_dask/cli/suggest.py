@@ -1,13 +1,14 @@
-"""Find the rollups that would speed up past queries, and estimate the time that each saves.
+"""Find the rollups and distribution keys that would help past queries.
 
-Suggestions use the same algorithm as automatic rollups. However, suggestions have no memory limit
-and no minimum saving.
+Rollups are chosen by the same algorithm as automatic rollups. However, suggestions have no memory
+limit and no minimum saving. Keys are chosen as for the advice in a `GATHER_LIMIT` error.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
@@ -23,10 +24,13 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import Demand, content_of
 from accel_dask.model.routing import build_routing
+from accel_dask.query_planner.distribute.advice import Change
+from accel_dask.query_planner.pipeline import compiled
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.scheduler_plugin.advisor.design import Available, Limits, in_order, propose
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, sizes_of
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.wire.flight_client import trusted_certificates
 
 log = logging.getLogger(__name__)
@@ -46,6 +50,8 @@ class QueryShape:
     """One of the queries."""
     queries: int
     total_ms: float
+    large_transfers: int = 0
+    """See `ShapeTotals.large_transfers`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,14 +78,18 @@ class Suggestion:
         return f"accel-dask dataset rollup {self.dataset} '{message}'"
 
 
-def fetch_suggestions(
-    view: ClusterView,
-    tenant: TenantId,
-    credentials: tuple[str, str],
-    dataset: DatasetId | None,
-    ca_file: str | None = None,
-) -> tuple[Suggestion, ...]:
-    """Return suggestions based on the query history of all gateways in `view`.
+@dataclass(frozen=True, slots=True)
+class KeySuggestion:
+    """Changes with which past queries would have transferred less data between executors."""
+
+    changes: tuple[Change, ...]
+    queries: int
+
+
+def fetch_history(
+    view: ClusterView, credentials: tuple[str, str], ca_file: str | None = None
+) -> tuple[QueryShape, ...]:
+    """Return the merged query history of all gateways in `view`.
 
     Raises:
         AccelError: If no gateway is reachable or the user is not authorized.
@@ -99,8 +109,7 @@ def fetch_suggestions(
             raise ExecutorUnavailable(
                 "No gateway is reachable. Run `accel-dask status` for details."
             )
-        shapes = collect_history(found.action("accel.history", {}) for found in gateways)
-    return suggest(shapes, tenant, view, dataset)
+        return collect_history(found.action("accel.history", {}) for found in gateways)
 
 
 def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[QueryShape, ...]:
@@ -116,6 +125,7 @@ def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[Q
                 sql=entry.get("sample") or entry["shape"],
                 queries=known.queries + others,
                 total_ms=known.total_ms + entry["total_ms"] * others / entry["queries"],
+                large_transfers=known.large_transfers + entry.get("large_transfers", 0),
             )
     return tuple(totals.values())
 
@@ -128,8 +138,7 @@ def suggest(
     The suggestions never take a dataset above its maximum number of rollups. If several rollups
     could serve the same query, the time saved on that query is not counted twice.
     """
-    routing = build_routing(view)
-    context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
+    context = plan_context(view, tenant)
     demands: dict[DatasetId, list[Demand]] = {}
     for shape in shapes:
         for name, requirement, share in requirements_of(shape.sql, context):
@@ -141,6 +150,34 @@ def suggest(
         if dataset and epoch and only in {None, name}:
             found += _of_dataset(dataset, own, sizes_of(view, epoch))
     return tuple(sorted(found, key=lambda one: -one.saved_ms))
+
+
+def suggest_keys(
+    shapes: Sequence[QueryShape], context: PlanContext, only: DatasetId | None = None
+) -> tuple[KeySuggestion, ...]:
+    """Return the suggested placements, starting with the one that helps the most queries.
+
+    A dataset has only one key, so a suggestion that contradicts an earlier one is left out.
+    """
+    helped = Counter[tuple[Change, ...]]()
+    for shape in (one for one in shapes if one.large_transfers):
+        with suppress(AccelError):  # The statement is no longer valid.
+            query, routes = compiled(Statement(shape.sql), context)
+            helped[query.advice(routes, context).changes] += shape.large_transfers
+    chosen: dict[DatasetId, Change] = {}
+    found = []
+    for changes, queries in helped.most_common():
+        if changes and all(chosen.get(one.dataset, one) == one for one in changes):
+            chosen |= {one.dataset: one for one in changes}
+            if only is None or any(one.dataset == only for one in changes):
+                found.append(KeySuggestion(changes, queries))
+    return tuple(found)
+
+
+def plan_context(view: ClusterView, tenant: TenantId) -> PlanContext:
+    """Return the context in which a gateway would plan the statements of `tenant`."""
+    routing = build_routing(view)
+    return PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
 
 
 def full_datasets(view: ClusterView, tenant: TenantId) -> tuple[DatasetId, ...]:

@@ -22,8 +22,9 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.binding import bound_statement
+from accel_dask.query_planner.distribute.advice import Advice, advise
 from accel_dask.query_planner.distribute.limits import may_skip_parts
-from accel_dask.query_planner.distribute.split import Printer, RewriteRejected
+from accel_dask.query_planner.distribute.split import Printer, RewriteRejected, distributable
 from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.filters import Arguments, Filter, conjunct_parameters, filter_of
 from accel_dask.query_planner.physical import shard_ids
@@ -121,6 +122,7 @@ class CompiledQuery:
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
         self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
+        self._advice = Memo[Hashable, Advice](1)
         self.tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
 
     @cached_property
@@ -284,6 +286,20 @@ class CompiledQuery:
                 elif other.rows < best.rows:
                     best = other._replace(tables=[tables[number] for number in other.tables])
         return best
+
+    def advice(
+        self,
+        routes: Sequence[DatasetRoute],
+        context: PlanContext,
+        compile_lock: LockProvider = nullcontext,
+    ) -> Advice:
+        """Return the settings with which the statement would transfer less between executors."""
+        key = context.quota.max_gather_rows, *[(one.epoch, len(one.executors)) for one in routes]
+        if (known := self._advice.get(key)) is not None:
+            return known
+        with compile_lock():
+            names = distributable(self.names, context)
+            return self._advice.put(key, advise(names, routes, context))
 
     def printer(self, chosen: Mapping[int, Choice], compile_lock: LockProvider) -> Printer:
         """Return the printer for the statement with the `chosen` rollups."""

@@ -32,6 +32,12 @@ WRITTEN: Final = "written"
 
 sqlglot turns `INTERVAL '3 days'` into `INTERVAL '3' DAYS`.
 """
+LACKS_FROM: Final = "lacks_from"
+"""The `meta` key that marks both the statement and the table in `SUMMARIZE t`.
+
+The planner replaces `t` with a subquery over shards. DuckDB requires the keyword FROM between
+SUMMARIZE and that subquery, so the planner must insert the keyword too.
+"""
 KEYWORD: Final = "keyword"
 """The `meta` key that stores the offset at which a SELECT node starts, after any WITH.
 

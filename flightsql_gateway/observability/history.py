@@ -1,4 +1,4 @@
-"""Keeps totals for groups of similar queries, from which `accel-dask suggest` proposes rollups.
+"""Keeps totals for groups of similar queries, from which `accel-dask suggest` proposes changes.
 
 Finding a statement's group takes longer than the rest of its bookkeeping, so it is deferred until
 the totals are read. Each tenant has totals for up to `MAX_STATEMENTS` statements.
@@ -39,6 +39,8 @@ class ShapeTotals(Struct):
     Unlike `shape`, the statement includes its constants. A proposed rollup may need these constants
     in its measures.
     """
+    large_transfers: int = 0
+    """The number of queries that exceeded a limit on gathered data, or used much of one."""
 
 
 class _Totals(Struct, gc=False):
@@ -47,6 +49,7 @@ class _Totals(Struct, gc=False):
     ms: float = 0.0
     queries: float = 0.0
     from_rollups: float = 0.0
+    large_transfers: float = 0.0
     shape: str | None = None
     """None until it is computed, and empty if the statement has no shape."""
 
@@ -68,15 +71,23 @@ class History:
         self._lock = threading.Lock()
 
     def add(
-        self, tenant: TenantId, sql: str, total_ms: float, *, is_rollup: bool, repeats: int = 1
+        self,
+        tenant: TenantId,
+        sql: str,
+        total_ms: float,
+        *,
+        is_rollup: bool,
+        has_large_transfer: bool = False,
+        repeats: int = 1,
     ) -> None:
-        """Record `repeats` successful runs of a query, each of which took `total_ms`."""
+        """Record `repeats` runs of a query, each of which took `total_ms`."""
         statements = self._statements[tenant]
         with self._lock:
             totals = statements[sql] = statements.pop(sql, _Totals())
             totals.ms += max(total_ms, _MIN_MS) * repeats
             totals.queries += repeats
             totals.from_rollups += is_rollup * repeats
+            totals.large_transfers += has_large_transfer * repeats
             if len(statements) > MAX_STATEMENTS:
                 _merge_cheapest(statements)
 
@@ -100,6 +111,7 @@ class History:
                 total_ms=sum(one.ms for one in group),
                 from_rollups=round(sum(one.from_rollups for one in group)),
                 sample=samples[shape],
+                large_transfers=round(sum(one.large_transfers for one in group)),
             )
             for shape, group in groups.items()
         )
@@ -120,4 +132,5 @@ def _merge_cheapest(statements: dict[str, _Totals]) -> None:
         kept = statements[first if keeps_first else second]
         kept.queries *= pair_ms / kept.ms
         kept.from_rollups *= pair_ms / kept.ms
+        kept.large_transfers *= pair_ms / kept.ms
         kept.ms = pair_ms

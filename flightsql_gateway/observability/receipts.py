@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from typing import Final
 
 from msgspec import Struct, structs
 
+from accel_dask.errors import GatherLimit
 from accel_dask.model.datasets.fallback import FallbackReason
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
@@ -18,6 +20,7 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_RECEIPTS: Final = 1000
 _MAX_SQL_LENGTH: Final = 2000
+_LARGE_SHARE: Final = 0.1
 
 
 class DatasetReceipt(Struct, frozen=True, kw_only=True):
@@ -217,6 +220,16 @@ class Receipt(Struct, frozen=True, kw_only=True):
         return self.sql if self.dialect == "duckdb" else self.translated_sql
 
     @property
+    def has_large_transfer(self) -> bool:
+        """Whether the query exceeded a limit on gathered data, or used a tenth of one."""
+        if self.parts:
+            used = {"max_gather_rows": self.gathered_rows, "max_gather_bytes": self.gathered_bytes}
+            return any(
+                used[name] >= _LARGE_SHARE * self.limits.get(name, math.inf) for name in used
+            )
+        return GatherLimit.code in (self.reason if self.fallback else self.outcome)
+
+    @property
     def has_failed(self) -> bool:
         """Whether the query failed. A canceled query does not count as failed."""
         return self.outcome not in {"OK", "QUERY_CANCELLED"}
@@ -263,13 +276,14 @@ class Receipts:
         self.history: Final = History(flush, tenants)
 
     def add(self, tenant: TenantId, receipt: Receipt) -> None:
-        if receipt.outcome == "OK" and receipt.route:
+        if (receipt.outcome == "OK" and receipt.route) or receipt.outcome == GatherLimit.code:
             is_rollup = any(dataset.rollup for dataset in receipt.datasets)
             self.history.add(
                 tenant,
                 receipt.duckdb_sql,
                 receipt.total_ms,
                 is_rollup=is_rollup,
+                has_large_transfer=receipt.has_large_transfer,
                 repeats=receipt.repeats,
             )
         self._recent[tenant].append(receipt)

@@ -10,7 +10,7 @@ from typing import Final
 import pyarrow as pa
 from msgspec import structs
 
-from accel_dask.errors import UnsupportedQuery
+from accel_dask.errors import GatherLimit, ScanLimit
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import explain
@@ -19,12 +19,14 @@ from accel_dask.sql.lexer.tokens import skip_comments
 from flightsql_gateway.pipeline.constant_statements import constants, local_plan
 from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.record import QueryRecord
+from flightsql_gateway.pipeline.redaction import redact
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 
 _EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
-_ANALYZE: Final = re.compile(r"ANALYZE\b", re.IGNORECASE)
+_ANALYZE: Final = re.compile(r"ANALY[SZ]E\b|\(\s*+ANALY[SZ]E\s*+\)", re.IGNORECASE)
 
 
 def evaluate_locally(
@@ -48,29 +50,86 @@ def evaluate_locally(
     statement = explained(query.sql)
     if statement is not None:
         query = structs.replace(query, sql=statement)
-        plan = planner.plan(query, is_cancelled=is_cancelled)
-        lines = explanation(query, plan, results, advice).splitlines()
-        plan = replace(plan, not_repeatable="the output of EXPLAIN depends on the caches")
-        return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
+        return plan_stream(*explanation(query, planner, results, advice, is_cancelled))
     if query.options.shard is not None or query.parameter_count:
         return None
     result = constants(query.statement(), query.principal.tenant, quota)
     return None if result is None else LocalStream(*result)
 
 
-def explanation(query: Query, plan: QueryPlan, results: ResultCache, advice: RollupAdvice) -> str:
-    """Return the output of EXPLAIN for `query`.
+def plan_stream(plan: QueryPlan, text: str) -> LocalStream:
+    """Return the result of EXPLAIN, which has a row for each line of `text`."""
+    plan = replace(plan, not_repeatable="the output of EXPLAIN depends on the caches")
+    return LocalStream(plan, pa.record_batch({"plan": pa.array(text.splitlines(), pa.string())}))
 
-    The output has the plan and a `reuse` line. That line predicts how the result would be produced
-    now: `hit`, `rollup` or `scan`. If no rollup is used, the plan explains why.
+
+def explanation(
+    query: Query,
+    planner: Planner,
+    results: ResultCache,
+    advice: RollupAdvice,
+    is_cancelled: Callable[[], bool],
+) -> tuple[QueryPlan, str]:
+    """Return the plan of `query` and the output of EXPLAIN.
+
+    If a limit rejects the query, the output ends with a `refused` line that has the error.
+
+    Raises:
+        AccelError: If the query cannot be planned for another reason.
     """
-    is_hidden = query.is_protected or (query.principal.is_restricted and joins_others(plan.routes))
-    if is_hidden and query.authorization is not None:
+    try:
+        plan, refusal = planner.plan(query, is_cancelled=is_cancelled), ""
+    except (GatherLimit, ScanLimit) as error:
+        plan = planner.plan_without_limits(query, is_cancelled)
+        if query.principal.is_restricted:
+            redact(error, query, has_tried_fallback=False)
+        refusal = f"\nrefused: [{error.code}] {error}"
+    return plan, _described(query, plan, results, advice) + refusal
+
+
+def analysis(
+    record: QueryRecord, plan: QueryPlan, results: ResultCache, advice: RollupAdvice
+) -> str:
+    """Return the output of EXPLAIN ANALYZE for a query that has finished with `plan`."""
+    receipt = record.summary  # For a restricted user, it has only the row count and the time.
+    assert receipt is not None
+    lines = [_described(record.query, plan, results, advice, is_remote=bool(record.fallback))]
+    if receipt.fallback:
+        lines.append(f"Fallback Engine: {receipt.engine}")
+    if receipt.scanned_rows is not None:
+        lines.append(f"Scanned Rows: {receipt.scanned_rows}")
+    lines += [
+        f"Part on {part.executor}: {part.rows} rows, {part.bytes} bytes, {part.ms:.3f} ms"
+        for part in receipt.parts
+    ]
+    if receipt.parts:
+        lines.append(f"Gathered: {receipt.gathered_rows} rows, {receipt.gathered_bytes} bytes")
+    if receipt.executor:
+        lines.append(f"CPU Time: {receipt.cpu_ms:.3f} ms")
+    lines += [f"Actual Rows: {receipt.rows}", f"Execution Time: {receipt.total_ms:.3f} ms"]
+    return "\n".join(lines)
+
+
+def _described(
+    query: Query,
+    plan: QueryPlan,
+    results: ResultCache,
+    advice: RollupAdvice,
+    *,
+    is_remote: bool = False,
+) -> str:
+    """Return the text of `plan`, which is for a fallback engine if it `is_remote`.
+
+    The text has a `reuse` line. That line predicts how the result would be produced now: `hit`,
+    `rollup` or `scan`. If no rollup is used, the plan explains why.
+    """
+    has_others = query.principal.is_restricted and (is_remote or joins_others(plan.routes))
+    if (query.is_protected or has_others) and query.authorization is not None:
         return (
             f"tenant {plan.tenant}\ntables: {', '.join(query.authorization.tables)}\n"
             "plan: not shown, because it depends on data that this user's roles do not include"
         )
-    if not plan.datasets:
+    if is_remote or not plan.datasets:
         return explain(plan)
     cache = results.explain(query, plan)
     if cache == "hit":
@@ -92,18 +151,17 @@ def joins_others(routes: Sequence[DatasetRoute]) -> bool:
 
 
 def explained(sql: str) -> str | None:
-    """Return the statement that follows the EXPLAIN keyword, or None if there is no EXPLAIN.
+    """Return the statement that follows EXPLAIN or EXPLAIN ANALYZE, or None if there is neither."""
+    start = _after(_EXPLAIN, sql, skip_comments(sql))
+    return None if start is None else sql[_after(_ANALYZE, sql, start) or start :]
 
-    Raises:
-        UnsupportedQuery: If `sql` is EXPLAIN ANALYZE.
-    """
-    match = _EXPLAIN.match(sql, skip_comments(sql))
-    if match is None:
-        return None
-    start = skip_comments(sql, match.end())
-    if _ANALYZE.match(sql, start):
-        raise UnsupportedQuery(
-            "EXPLAIN ANALYZE is not supported. Run the query, then fetch its receipt (the record "
-            "of how it ran) with the accel.receipts action."
-        )
-    return sql[start:]
+
+def is_analyzed(sql: str) -> bool:
+    """Return whether `sql` starts with EXPLAIN ANALYZE."""
+    start = _after(_EXPLAIN, sql, skip_comments(sql))
+    return start is not None and _ANALYZE.match(sql, start) is not None
+
+
+def _after(keyword: re.Pattern[str], sql: str, start: int) -> int | None:
+    match = keyword.match(sql, start)
+    return None if match is None else skip_comments(sql, match.end())

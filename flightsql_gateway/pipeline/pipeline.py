@@ -16,6 +16,7 @@ from accel_dask.errors import (
     AccelError,
     AdmissionError,
     DeadlineExceeded,
+    GatherLimit,
     InvalidQuery,
     QueryCancelled,
     QueryError,
@@ -42,7 +43,13 @@ from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
-from flightsql_gateway.pipeline.local import evaluate_locally, explained
+from flightsql_gateway.pipeline.local import (
+    analysis,
+    evaluate_locally,
+    explained,
+    is_analyzed,
+    plan_stream,
+)
 from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
@@ -167,6 +174,8 @@ class Pipeline:
             AccelError: If the statement is rejected or fails. The class says whether to retry.
         """
         query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
+        if is_analyzed(query.sql) and not query.describe_only and flavor_of(query) is None:
+            return self._analyze(query, is_cancelled, kept_slot)
         with self._start(query, is_cancelled) as running:
             running.kept_slot = kept_slot
             if (flavor := flavor_of(query)) is not None:
@@ -352,6 +361,31 @@ class Pipeline:
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
         return RunningQuery(query, table, record, self.monitor, watched, self.compile_locks)
 
+    def _analyze(
+        self, query: Query, is_cancelled: Callable[[], bool], kept_slot: KeptSlot | None
+    ) -> QueryResult:
+        """Run the statement after EXPLAIN ANALYZE, and return its plan and its measurements.
+
+        The statement bypasses the result cache, and has a receipt of its own.
+        """
+        sql = explained(query.sql) or ""
+        options = replace(query.options, use_cache=False, known_versions=frozenset())
+        if explained(sql) is not None:
+            with self.recording_errors(query.principal, query.dialect, query.text):
+                raise UnsupportedQuery("EXPLAIN cannot be nested. Remove one EXPLAIN.")
+        with self.run(
+            structs.replace(query, sql=sql, options=options), is_cancelled, kept_slot
+        ) as result:
+            for _ in result.batches():
+                pass
+        ran, options = result.record, replace(options, is_rate_limited=False)
+        query = structs.replace(
+            query, options=options, verify=None, authorization=ran.query.authorization
+        )
+        with self._start(query, is_cancelled) as running:
+            text = analysis(ran, result.plan, self.results, self.advice)
+            return running.result(plan_stream(result.plan, text))
+
     def _run_authorized(self, running: RunningQuery) -> QueryResult:
         """Return the result from the gateway itself, the cache, an executor or a fallback."""
         query = running.query
@@ -452,7 +486,10 @@ class Pipeline:
             on_trouble=running.mark_untypical,
         )
         started = time.monotonic()
-        stream = self._parts.execution.start(order, running.scope)
+        try:
+            stream = self._parts.execution.start(order, running.scope)
+        except GatherLimit as error:
+            raise self.planner.with_remedy(error, query, running.raise_if_ended) from None
         record.run_ms = (time.monotonic() - started) * 1000
         return stream
 

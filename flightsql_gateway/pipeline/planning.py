@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from accel_dask.errors import (
     AccelError,
+    GatherLimit,
     InvalidQuery,
     InvariantViolated,
     NotResident,
@@ -36,6 +37,11 @@ from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_wanted, seen_by
 from flightsql_gateway.tenant_state import TenantLocal
+
+_NO_LIMITS: Final[Mapping[str, Any]] = {
+    f"max_{name}": 2**62
+    for name in ("scan_rows", "scan_bytes", "cold_scan_bytes", "gather_rows", "gather_bytes")
+}
 
 
 def _never() -> bool:
@@ -119,6 +125,8 @@ class Planner:
         except ScanLimit as error:
             self._heat.refused(error.reads)
             raise
+        except GatherLimit as error:
+            raise self.with_remedy(error, query, is_cancelled) from None
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
@@ -134,6 +142,32 @@ class Planner:
                 "values were given. Pass one value for each parameter."
             ).public()
         return plan
+
+    def plan_without_limits(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan:
+        """Return the plan that `query` would have if it could scan and gather any amount of data.
+
+        The plan is only for EXPLAIN, and must not be run.
+
+        Raises:
+            AccelError: If the query cannot be planned.
+        """
+        context = self._pinned_context(query)
+        lifted = replace(context, quota=replace(context.quota, **_NO_LIMITS))
+        cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
+        return replace(plan_query(query.statement(), lifted, cache, lock), limits=context.quota)
+
+    def with_remedy(
+        self, error: GatherLimit, query: Query, is_cancelled: Callable[[], bool]
+    ) -> GatherLimit:
+        """Add to `error` what `query` transfers and how to avoid that, and return the error."""
+        if not error.has_remedy:
+            context, lock = self._pinned_context(query), self._lock(query, is_cancelled)
+            found, routes = compiled(query.statement(), context, self.caches[context.tenant], lock)
+            advice = found.advice(routes, context, lock)
+            is_known = advice.operation and not error.has_reason
+            operation = f" The executors send {advice.operation}." if is_known else ""
+            error.args, error.has_remedy = (f"{error}{operation} {advice.remedy}",), True
+        return error
 
     def plan_aside(
         self, query: Query, table: RoutingTable, avoid: frozenset[str] = frozenset()
@@ -154,9 +188,7 @@ class Planner:
             QueryError: If the gate rejects the query, or it names an unknown table.
             NotResident: If one of its datasets has never been loaded.
         """
-        tenant, pins = query.principal.tenant, query.options.pins
-        table, _ = seen_by(self.routing.current(), tenant, pins, query.transaction)
-        context = self._authorized_context(query, table)
+        context = self._pinned_context(query)
         cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
         return compiled(query.statement(), context, cache, lock)[0]
 
@@ -204,6 +236,11 @@ class Planner:
     def _lock(self, query: Query, is_cancelled: Callable[[], bool]) -> CompileLock:
         tenant, user = query.principal.tenant, query.principal.user
         return self._compile_locks.of(tenant, is_cancelled, len(query.sql), user)
+
+    def _pinned_context(self, query: Query) -> PlanContext:
+        tenant, pins = query.principal.tenant, query.options.pins
+        table, _ = seen_by(self.routing.current(), tenant, pins, query.transaction)
+        return self._authorized_context(query, table)
 
     def _authorized_context(
         self, query: Query, table: RoutingTable | None = None, avoid: frozenset[str] = frozenset()

@@ -29,7 +29,7 @@ from twin_sites import Twins, twin_sites
 
 from accel_dask import query_planner
 from accel_dask import sql as compiler
-from accel_dask.errors import InvalidQuery
+from accel_dask.errors import GatherLimit, InvalidQuery, ScanLimit
 from accel_dask.model.member import WireProtocol
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
@@ -72,6 +72,7 @@ REWRITES = {
     "distribute/exchanges: gathered rows": r"rows of acme\.spread",
     "distribute/limits: a limit without an order": r"complete after any",
     "distribute/samples: a distributed sample": r"random\(\) AS sample_",
+    "distribute/summaries: SUMMARIZE as aggregates": r"AS summarized",
     "distribute/set_orders: the order of a union": r"UNION ALL .* ORDER BY 1$",
     "frontends/duckdb/implicit_names: preserved column names": r'AS "(count|max|sum|min)\(',
     "access: a merged policy": r"WHERE +\(\"t\"\.\"clinic\" = 1\)",
@@ -80,6 +81,7 @@ REWRITES = {
 """A pattern that shows in a plan that a rewrite was applied, by "module: description"."""
 _VARYING = re.compile(r"\b[0-9a-f]{32}\b|\d{4}-\d\d-\d\dT[\d:]{8}Z")
 """Matches query IDs, result versions and the times at which data was published."""
+_DURATION = re.compile(r"(?<=Execution Time: )[\d.]+")
 
 
 @pytest.fixture(scope="module")
@@ -105,7 +107,7 @@ def respond(site: AccessSite, client: httpx.Client, request: Request) -> Respons
             table = site.table(request.user, request.sql, {"x-accel-time-zone": request.time_zone})
             return Response(f"{schema_text(table.schema)} {printed(table)}", table)
         columns, rows = site.result(request.user, request.sql, request.protocol)
-        return Response(f"{columns} {sorted(map(repr, rows))}")
+        return Response(f"{columns} {_timeless(rows)}")
     except FAILURES as error:
         state = getattr(error, "sqlstate", "")
         return Response(_VARYING.sub("*", f"{type(error)} {state} {error}"), is_error=True)
@@ -125,7 +127,11 @@ def respond_over_http(client: httpx.Client, sql: str) -> Response:
 
 
 def printed(table: pa.Table) -> list[str]:
-    return sorted(map(repr, zip(*(column.to_pylist() for column in table.columns), strict=True)))
+    return _timeless(zip(*(column.to_pylist() for column in table.columns), strict=True))
+
+
+def _timeless(rows: Iterable[object]) -> list[str]:
+    return sorted(_DURATION.sub("*", repr(row)) for row in rows)
 
 
 def differs_from_oracle(oracle: duckdb.DuckDBPyConnection, sql: str, response: Response) -> str:
@@ -247,6 +253,48 @@ def test_twins_agree_on_expressions_that_a_rollup_stores(twins: Twins) -> None:
     findings = compare(twins, requests_for(map(sql.format, keys)))
     assert not findings.differences, "\n".join(findings.differences)
     assert "rollup/computed" in {name.partition(":")[0] for name, _ in findings.rewrites}
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_explain_analyze_and_summarize_show_only_visible_data(twins: Twins, protocol: str) -> None:
+    count = "SELECT id FROM spread WHERE fee > 50"
+    analyzed, summarized = f"EXPLAIN ANALYZE {count}", "SUMMARIZE SELECT region, email FROM spread"
+    rows = len(twins.oracle.sql(count).fetchall())
+    responses = []
+    for site in twins.sites:
+        with client_of(site.app.urls[WireProtocol.HTTP], token_of("ann")) as client:
+            responses.append(
+                [
+                    respond(site, client, Request("ann", protocol, sql, "UTC", has_oracle=False))
+                    for sql in (analyzed, summarized, "SUMMARIZE wards")
+                ]
+            )
+    assert responses[0] == responses[1]
+    analysis, summary, of_table = responses[0]
+    assert f"Actual Rows: {rows}'" in analysis.shown
+    assert not of_table.is_error
+    for row in twins.oracle.sql(summarized).fetchall():
+        assert repr(row)[:-1] in summary.shown
+
+
+def test_refusal_of_a_transfer_reveals_nothing(twins: Twins) -> None:
+    sql = "SELECT count(DISTINCT id) AS n, mad(fee) AS m FROM spread"
+    for site in twins.sites:
+        site.set_quota(max_gather_rows=1)
+    try:
+        assert not compare(twins, requests_for([sql, f"EXPLAIN {sql}"])).differences
+        site = twins.sites[0]
+        with pytest.raises(GatherLimit) as raised:
+            site.table("ann", sql)
+        assert not re.search(r"\d|spread\b(?! dataset)", _VARYING.sub("", str(raised.value)))
+        assert "max_gather_rows)" in site.receipt()["reason"]
+        site.set_quota(max_scan_rows=1)
+        *_, refusal = site.table("ann", f"EXPLAIN {sql}")["plan"].to_pylist()
+        assert f"[{ScanLimit.code}]" in refusal
+        assert not re.search(r"\d", refusal)
+    finally:
+        for site in twins.sites:
+            site.set_quota()
 
 
 def test_every_module_that_edits_sql_is_listed() -> None:

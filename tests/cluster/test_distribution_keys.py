@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
@@ -26,11 +27,13 @@ from query_results import (
     plain_result,
     publish_all,
 )
+from typer.testing import CliRunner
 from waiting import wait_until
 from whole_cluster import Lakehouse, querying
 
 from accel_dask import admin
-from accel_dask.errors import AccelError, ExecutorUnavailable, NotResident, TextLimit
+from accel_dask.cli.main import app
+from accel_dask.errors import AccelError, ExecutorUnavailable, GatherLimit, NotResident, TextLimit
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.datasets.dataset import Spread
@@ -178,6 +181,28 @@ def test_unsuitable_key_fails_and_another_key_makes_a_new_epoch(site: Site) -> N
         site.client.ask(JOIN)
     site.set_key("sales", "k")
     site.check(JOIN)
+
+
+def test_advice_of_a_refusal_makes_the_query_run(site: Site) -> None:
+    tables = {"taps": LARGE.format(1, 1), "swipes": LARGE.format(2, 2), "few": "FROM loose"}
+    for name, select in tables.items():
+        for part in range(HOSTS):
+            site.append(name, f"FROM ({select}) WHERE v % {HOSTS} = {part}")
+    fields = {"spread": Spread.SPREAD, "shard_target_bytes": 1, "merged_shard_bytes": 0}
+    publish_all(site.cluster, [site.lakehouse.dataset("acme", name, **fields) for name in tables])
+    config = ["--config", str(site.cluster.directory / "accel.toml")]
+    sql = "SELECT count(*) AS n FROM taps JOIN swipes USING (k) JOIN few ON few.v = taps.v"
+    with pytest.raises(Refused) as raised:
+        site.client.ask(sql)
+    assert raised.value.code == GatherLimit.code
+    commands = str(raised.value).split("`")[1::2]
+    login = ["--user", "acme", "--token", site.token]
+    suggested = CliRunner().invoke(app, ["suggest", "acme.taps", *login, *config]).output
+    for command in commands:
+        assert command in suggested
+        outcome = CliRunner().invoke(app, [*shlex.split(command)[1:], *config])
+        assert outcome.exit_code == 0, outcome.output
+    site.check(sql)
 
 
 @pytest.mark.chaos

@@ -134,13 +134,27 @@ def distribute(
     Raises:
         UnsupportedQuery: If the result depends on the order of the rows.
     """
+    return _Splitter(names, _text_of(names, tenant, series), layout).split()
+
+
+def planned_transfers(
+    names: Names, tenant: TenantId, layout: Layout
+) -> tuple[list[tuple[Merge, str]], list[tuple[Scan, str]]]:
+    """Return the SELECTs that `distribute` would split, and the tables that it would gather.
+
+    Each has its `Exchange.reason`.
+    """
+    return _Splitter(names, _text_of(names, tenant, ()), layout).transfers()
+
+
+def _text_of(names: Names, tenant: TenantId, series: Sequence[Series]) -> SplicedText:
     parsed = names.parsed
     text = SplicedText(parsed, [*parsed.edits, *parameter_edits(parsed)])
     text.edits.extend(names.own_prefixes(text, tenant))
     text.edits.extend(guard_edits(series, text))
     text.edits.extend(tie_edits(text, names))
     text.edits.extend(name_preserving_edits(parsed, text.edits[len(parsed.edits) :]))
-    return _Splitter(names, text, layout).split()
+    return text
 
 
 class _Splitter:
@@ -185,6 +199,11 @@ class _Splitter:
         for node, query in self._subqueries.items():
             self._computed[node] = Computed(template(self._finder().sql(query)), "a subquery")
         return Distribution(template(self._text.all()), tuple(self._exchanges), self._computed)
+
+    def transfers(self) -> tuple[list[tuple[Merge, str]], list[tuple[Scan, str]]]:
+        merges, scans = self._find_merges(), self._names.scans
+        gathered = (node for node in scans if node in self._evaluated and node in self._spread)
+        return merges, [(scans[node], self._gather_reasons.get(node, "")) for node in gathered]
 
     def _find_merges(self) -> list[tuple[Merge, str]]:
         merges, seen = [], set[int]()

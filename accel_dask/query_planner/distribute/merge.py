@@ -93,6 +93,8 @@ class Merge:
         """Maps a column that holds an aggregate's state to the SQL that restores the state."""
         self._branches: list[list[str]] = []
         """For `BlockKind.GROUPS`, see `TwoPhaseAggregation.branches`."""
+        self.key_nodes: list[exp.Expr] = []
+        """For `BlockKind.GROUPS`, the expressions by which the partial query groups."""
         self._order: list[tuple[str, str]] = []
         """The sort keys of a query without aggregates, as (in the partial, in the merge query)."""
         self._edits: list[Edit] = []
@@ -387,7 +389,7 @@ class Merge:
             self._names,
             has_values_apart=lambda node: self._keys == block.keys and block.has_values_apart(node),
         )
-        self._columns = phases.keys | phases.partials
+        self._columns, self.key_nodes = phases.keys | phases.partials, phases.key_nodes
         self._branches, self._states, self._edits = phases.branches, phases.states, phases.edits
         return [item_name(item, block.scope, self._text) for item in block.select.expressions]
 

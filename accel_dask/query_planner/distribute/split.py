@@ -6,15 +6,17 @@ shards, `SpreadQuery` divides the statement among several executors.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from accel_dask.errors import QueryError
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.distribute.aliases import alias_edits
 from accel_dask.query_planner.distribute.ranges import range_edits
 from accel_dask.query_planner.distribute.spread import SpreadQuery
+from accel_dask.query_planner.distribute.summaries import summary_edits
 from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
 from accel_dask.query_planner.distribute.ties import first_rows_edits, tie_edits
 from accel_dask.query_planner.physical import kind_at
@@ -74,9 +76,8 @@ class Printer:
         if assignment.spread is not None:
             if self._spread is None:
                 with compile_lock():
-                    self._spread = SpreadQuery(
-                        _without_aliases(self.rebound(run.scans, context), run.scans, context)
-                    )
+                    names = self.rebound(run.scans, context)
+                    self._spread = SpreadQuery(distributable(names, context))
             return self._spread.fragment(run, assignment.spread, series, context, compile_lock)
         key = guard_key(series)
         template = self._local.get(key) or self._local.put(
@@ -114,7 +115,7 @@ class Printer:
         if self._rejection:
             raise RewriteRejected(self._rejection)
         try:
-            names = _edited(self._names, self._edits, scans, context)
+            names = _edited(self._names, self._edits, (scan.route for scan in scans), context)
         except QueryError as error:
             self._rejection = str(error)
             raise RewriteRejected(self._rejection) from error
@@ -124,7 +125,7 @@ class Printer:
 
 
 def _edited(
-    names: Names, edits: Sequence[Edit], scans: Sequence[Scan], context: PlanContext
+    names: Names, edits: Sequence[Edit], routes: Iterable[DatasetRoute], context: PlanContext
 ) -> Names:
     """Apply `edits`, which must keep the statement's tables, and bind the result.
 
@@ -132,15 +133,18 @@ def _edited(
         QueryError: If the gate rejects the new statement.
     """
     parsed = rewritten(names.parsed, edits, context.tenant, context.quota)
-    names = bound(parsed, (scan.route for scan in scans), has_definitions=names.has_definitions)
+    names = bound(parsed, routes, has_definitions=names.has_definitions)
     return names.with_edits(workaround_edits(names)[0])
 
 
-def _without_aliases(names: Names, scans: Sequence[Scan], context: PlanContext) -> Names:
-    if edits := alias_edits(names):
-        with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
-            edited = _edited(names, edits, scans, context)
-            return edited if len(edited.parsed.series) == len(names.parsed.series) else names
+def distributable(names: Names, context: PlanContext) -> Names:
+    """Return an equivalent statement with the same tables, of which more can be distributed."""
+    routes = [scan.route for scan in names.scans.values()]
+    for edits_of in (alias_edits, summary_edits):
+        if edits := [*edits_of(names)]:
+            with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
+                edited = _edited(names, edits, routes, context)
+                names = edited if len(edited.parsed.series) == len(names.parsed.series) else names
     return names
 
 

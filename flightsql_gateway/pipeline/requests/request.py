@@ -60,8 +60,8 @@ class Translation(Struct, Generic[D_co], frozen=True):
     verify: Callable[[QueryPlan], None] | None = None
     reads_clock: bool = False
     """See `Query.reads_clock`."""
-    is_explained: bool = False
-    """Whether the client wants the plan of the statement instead of its rows."""
+    explain: str = ""
+    """`EXPLAIN` or `EXPLAIN ANALYZE`, if the client wants the plan instead of the rows."""
 
 
 class Dialect(Protocol[D_co]):

@@ -16,6 +16,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.system_tables import SCHEMA, system_table
+from accel_dask.query_planner.distribute.summaries import SUMMARY_COLUMNS
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.mysql.column_types import sql_type
@@ -30,17 +31,23 @@ from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.scope import Context, Output, Relation
 from accel_dask.sql.frontends.mysql.show import NAME, as_select
 from accel_dask.sql.frontends.mysql.translator import Description
-from accel_dask.sql.frontends.mysql.values import TEXT, Constant
+from accel_dask.sql.frontends.mysql.values import INTEGER, TEXT, Constant, decimal
 from accel_dask.sql.frontends.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import Kind, Type
 from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
+from flightsql_gateway.pipeline.translation.summaries import summary_of
 
 _FLAGS: Final = re.IGNORECASE | re.DOTALL
 _EXPLAIN: Final = r"(?:EXPLAIN|DESCRIBE|DESC)\s++"
-_QUERY: Final = re.compile(rf"(?P<explain>{_EXPLAIN})?(?P<query>(?:SELECT\b|WITH\b|\().*)", _FLAGS)
+_QUERY: Final = re.compile(
+    rf"(?:(?P<explain>{_EXPLAIN})(?P<analyze>ANALYZE\s++)?|(?P<summarize>SUMMARIZE\s++))?"
+    r"(?P<query>(?:SELECT\b|WITH\b|\().*)",
+    _FLAGS,
+)
+_SUMMARIZED: Final = re.compile(rf"SUMMARIZE\s++({NAME}(?:\.{NAME})?)\s*+", _FLAGS)
 _DESCRIBE: Final = re.compile(rf"{_EXPLAIN}({NAME}(?:\.{NAME})?)\s*+", _FLAGS)
 _DUMPED: Final = re.compile(
     r"(SELECT (?:\w++,\s++)++)(?:JSON_EXTRACT\(HISTOGRAM, '[^'\\]*+'\)|EXTRA)"
@@ -50,11 +57,14 @@ _DUMPED: Final = re.compile(
 _USER_FUNCTIONS: Final = ("USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER")
 _CATALOG: Final = CatalogFlavor("mysql", catalog_setup)
 _PLAN: Final = (Output("plan", "plan", TEXT),)
+_TYPES: Final = {Kind.TEXT: TEXT, Kind.INTEGER: INTEGER, Kind.DECIMAL: decimal(2)}
+_SUMMARY: Final = tuple(Output(n, n, _TYPES[kind.kind]) for n, kind in SUMMARY_COLUMNS.items())
 
 
 def returns_rows(text: str) -> bool:
-    """Return whether `text` returns rows. Queries, SHOW and DESCRIBE do."""
-    return bool(_QUERY.match(text) or text[:4].upper() == "SHOW" or _DESCRIBE.match(text))
+    """Return whether `text` returns rows. Queries, SHOW, DESCRIBE and SUMMARIZE do."""
+    is_of_table = _DESCRIBE.match(text) or _SUMMARIZED.match(text)
+    return bool(_QUERY.match(text) or text[:4].upper() == "SHOW" or is_of_table)
 
 
 class MySqlDialect(NamedTuple):
@@ -76,6 +86,8 @@ class MySqlDialect(NamedTuple):
         tables = Tables(self, context)
         if describe := _DESCRIBE.fullmatch(text):
             text = f"SHOW COLUMNS FROM {describe[1]}"
+        if summarized := _SUMMARIZED.fullmatch(text):
+            text = f"SUMMARIZE SELECT * FROM {summarized[1]}"  # noqa: S608 - it is parsed next
         if dumped := _DUMPED.match(text):
             text = f"{dumped[1]}NULL AS EXTRA{text[dumped.end() :]}"
         is_show = text[:4].upper() == "SHOW"
@@ -90,13 +102,19 @@ class MySqlDialect(NamedTuple):
         translator, session = context.translators.mysql, tables.session_context()
         if self.values is None:
             count, columns = translator.describe(query["query"], session, context.compile_lock)
-            return Translation("", Description(count, _PLAN if query["explain"] else columns))
-        limit = NO_LIMIT if is_show else self.variables.number("sql_select_limit")
+            columns = _PLAN if query["explain"] else _SUMMARY if query["summarize"] else columns
+            return Translation("", Description(count, columns))
+        limit = (
+            NO_LIMIT if is_show or query["summarize"] else self.variables.number("sql_select_limit")
+        )
         rows = translator.translate(
             query["query"], session, self.values, limit, context.compile_lock
         )
         if query["explain"]:
             rows = Relation(rows.sql, _PLAN)
+        elif query["summarize"]:
+            names = [(column.engine_name, column.name) for column in rows.columns]
+            rows = Relation(summary_of(rows.sql, names), _SUMMARY)
         description = Description(len(self.values), rows.columns)
         varies = tables.has_read_session or "connection_id" in text.lower()
         if rows.constants is not None:
@@ -107,7 +125,7 @@ class MySqlDialect(NamedTuple):
             description,
             tables.catalog(),
             verify=tables.check_unchanged,
-            is_explained=bool(query["explain"]),
+            explain=f"EXPLAIN{' ANALYZE' * bool(query['analyze'])}" if query["explain"] else "",
             reads_clock=varies,
         )
 

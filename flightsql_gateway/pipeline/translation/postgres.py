@@ -7,10 +7,12 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import EpochRetired, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
+from accel_dask.query_planner.distribute.summaries import SUMMARY_COLUMNS
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.contents import catalog_setup
@@ -18,11 +20,15 @@ from accel_dask.sql.frontends.postgres.settings import Settings
 from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
 from accel_dask.sql.frontends.postgres.translate.scope import name_hint
 from accel_dask.sql.frontends.postgres.types import Field
+from accel_dask.sql.types import Kind
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
+from flightsql_gateway.pipeline.translation.summaries import summary_of
 
 _CATALOG: Final = CatalogFlavor("postgres", catalog_setup)
 _PLAN: Final = (Field("QUERY PLAN", types.TEXT),)
+_TYPES: Final = {Kind.TEXT: types.TEXT, Kind.INTEGER: types.INT8, Kind.DECIMAL: types.numeric(2, 9)}
+_SUMMARY: Final = tuple(Field(name, _TYPES[kind.kind]) for name, kind in SUMMARY_COLUMNS.items())
 
 
 class PostgresDialect(NamedTuple):
@@ -32,8 +38,8 @@ class PostgresDialect(NamedTuple):
     parameters: Parameters
     """The statement's parameters. The translator infers their types and stores them here."""
     process_id: int = 0
-    explain: bool = False
-    """Whether to return the plan of the query instead of its rows."""
+    command: str = ""
+    """`EXPLAIN`, `EXPLAIN ANALYZE` or `SUMMARIZE`, if one of them is applied to the query."""
 
     @property
     def name(self) -> str:
@@ -43,8 +49,12 @@ class PostgresDialect(NamedTuple):
         session = self.session_context(context)
         result = context.translators.postgres.translate(text, session, context.compile_lock)
         varies = "pg_backend_pid" in text.lower()
-        if self.explain:
-            return Translation(result.sql, _PLAN, reads_clock=varies, is_explained=True)
+        if self.command == "SUMMARIZE":
+            names = [(f"_{n}", column.name) for n, column in enumerate(result.columns, 1)]
+            sql = summary_of(result.sql, names)
+            result = structs.replace(result, sql=sql, columns=_SUMMARY, row=None)
+        elif self.command:
+            return Translation(result.sql, _PLAN, reads_clock=varies, explain=self.command)
         if result.row is not None:
             values = [pa.array([value], pa.string()) for value in result.row]
             row = pa.record_batch(values, [column.name for column in result.columns])

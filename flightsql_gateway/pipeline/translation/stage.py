@@ -73,7 +73,7 @@ class TranslationStage:
         translation = request.dialect.translate(text, context._replace(now=lambda: now))
         source = Statement(translation.sql)
         query = Query(
-            sql=f"EXPLAIN {source.text}" if translation.is_explained else source.text,
+            sql=f"{translation.explain} {source.text}" if translation.explain else source.text,
             source=source,
             principal=principal,
             parameters=request.parameters,

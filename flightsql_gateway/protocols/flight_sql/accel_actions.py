@@ -119,11 +119,12 @@ def explain(body: bytes, call: FlightCall) -> bytes:
             options=call.options,
             time_zone=call.time_zone,
         )
-    with call.pipeline.prepared(request, call.is_cancelled) as query:
-        plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
-    return json.dumps(
-        explanation(query, plan, call.pipeline.results, call.pipeline.advice)
-    ).encode()
+    pipeline = call.pipeline
+    with pipeline.prepared(request, call.is_cancelled) as query:
+        _, text = explanation(
+            query, pipeline.planner, pipeline.results, pipeline.advice, call.is_cancelled
+        )
+    return json.dumps(text).encode()
 
 
 def read_body(body: bytes) -> dict[str, Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -34,6 +33,7 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     Set,
     Show,
     Statement,
+    Summarize,
     TransactionControl,
 )
 from accel_dask.sql.frontends.postgres.translate.context import Parameters
@@ -127,15 +127,19 @@ class Runner:
         This also infers the types of the statement's parameters. Call `refresh` first.
         """
         self.transaction.check(statement)
-        if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare | Copy):
+        has_query = QueryText | SessionCall | Explain | Summarize | Declare | Copy
+        if as_of and not isinstance(statement, has_query):
             raise InvalidQuery("AS OF can only be used with a query.")
         match statement:
-            case QueryText(text):
-                return self._query(text + as_of, parameters)
+            case QueryText(text) | Summarize(QueryText(text)):
+                command = "SUMMARIZE" if isinstance(statement, Summarize) else ""
+                return self._query(text + as_of, parameters, command)
             case SessionCall():
                 return self._call(statement, parameters)
-            case Explain(query):
-                return self._explain(statement, query.text + as_of, parameters)
+            case Explain(query, analyzes):
+                command = "EXPLAIN ANALYZE" if analyzes else "EXPLAIN"
+                plan, fields = self._translate(query.text + as_of, parameters, command)
+                return Portal(statement, fields, Rows(self._batches(plan)))
             case Copy(query):
                 source = self._query(query.text + as_of, Parameters([], ()))
                 return Portal(statement, rows=source.rows, copied=source.columns)
@@ -212,8 +216,8 @@ class Runner:
         self.portals.discard()
         self.session.close()
 
-    def _query(self, text: str, parameters: Parameters) -> Portal:
-        query, columns = self._translate(text, parameters)
+    def _query(self, text: str, parameters: Parameters, command: str = "") -> Portal:
+        query, columns = self._translate(text, parameters, command)
         if not query.principal.is_restricted:
             return Portal(None, columns, Rows(self._batches(query)))
         epochs: dict[DatasetId, EpochNumber] = {}
@@ -235,28 +239,13 @@ class Runner:
 
         return Portal(None, columns, Rows(self._batches(query, on_start), check))
 
-    def _explain(self, statement: Explain, text: str, parameters: Parameters) -> Portal:
-        plan, columns = self._translate(text, parameters, explain=True)
-        query = self._translate(text, parameters)[0] if statement.analyzes else None
-
-        def lines() -> Batches:
-            yield from self._batches(plan)
-            if query is not None:
-                start = time.perf_counter()
-                count = sum(map(len, self._batches(query)))
-                elapsed_ms = (time.perf_counter() - start) * 1000
-                measured = [f"Actual Rows: {count}", f"Execution Time: {elapsed_ms:.3f} ms"]
-                yield pa.record_batch({columns[0].name: measured})
-
-        return Portal(statement, columns, Rows(lines()))
-
     def _translate(
-        self, text: str, parameters: Parameters, *, explain: bool = False
+        self, text: str, parameters: Parameters, command: str = ""
     ) -> tuple[Query, tuple[Field, ...]]:
         settings, session = self.transaction.settings, self.session
         request = Request(
             principal=session.principal,
-            dialect=PostgresDialect(settings, parameters, self._backend.process_id, explain),
+            dialect=PostgresDialect(settings, parameters, self._backend.process_id, command),
             text=text,
             transaction=session.transaction,
         )

@@ -117,3 +117,30 @@ def test_sketches_are_merged_for_arguments_of_any_type(world: SpreadWorld) -> No
     calls += [f"approx_quantile({one}, [0, 1]) FILTER (WHERE id % 70 = 2)" for one in ordered]
     calls += [f"avg({one})" for one in ("moment", "instant", "nanos", "clock")]
     check(world, selecting(calls, "GROUP BY k ORDER BY k"))
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SUMMARIZE t",
+        'summarize SELECT n + 1 AS "it\'s", [n] AS l, moment::TIMESTAMP_MS AS ms FROM t WHERE k',
+        "SUMMARIZE (SELECT n, name FROM t WHERE id + 1 < 0)",
+        "WITH a AS (SELECT wide, day FROM t) SELECT * FROM (SUMMARIZE a) AS s ORDER BY 1",
+    ],
+)
+def test_summarize_merges_partial_results(world: SpreadWorld, sql: str) -> None:
+    plan = world.plan(sql)
+    assert all("partial results" in source.because for source in plan.fragments[0].inputs)
+    found, expected = world.relation(plan), world.plain.sql(sql)
+    assert (found.columns, found.types) == (expected.columns, expected.types)
+    for row, wanted in zip(found.fetchall(), expected.fetchall(), strict=True):
+        assert row[:5] + row[10:] == wanted[:5] + wanted[10:]
+        assert [one is None for one in row] == [one is None for one in wanted]
+        if wanted[6] is None:
+            assert row[5] == wanted[5]
+        else:  # The quartiles are estimates.
+            assert [*map(float, row[5:7])] == pytest.approx([*map(float, wanted[5:7])])
+            spread = float(wanted[6]) / 2
+            assert [*map(float, row[7:10])] == pytest.approx(
+                [*map(float, wanted[7:10])], abs=spread
+            )

@@ -19,14 +19,7 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
 from accel_dask.sql.frontends.duckdb.spans import SpanParser
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import HAS_COMMA, IS_PLUS, KEYWORD, WRITTEN
-
-LACKS_FROM: Final = "lacks_from"
-"""The `meta` key that marks the table `t` in `SUMMARIZE t`.
-
-The planner replaces `t` with a subquery over shards. DuckDB requires the keyword FROM between
-SUMMARIZE and that subquery, so the planner must insert the keyword too.
-"""
+from accel_dask.sql.tree import HAS_COMMA, IS_PLUS, KEYWORD, LACKS_FROM, WRITTEN
 
 _UNIT_POSITIONS: Final = {
     "DATE_DIFF": 0, "DATE_TRUNC": 0, "DATEDIFF": 0, "DATETRUNC": 0, "TIME_BUCKET": 2,
@@ -185,13 +178,16 @@ class Parser(SpanParser):
         return select
 
     def _parse_summarize(self) -> exp.Select:
+        keyword, meta = self._index - 1, {}
         query = self._parse_select(nested=True, parse_subquery_alias=False)
         if query is None:
             table = self._parse_table_parts()
             assert table is not None
-            table.meta[LACKS_FROM] = True
+            table.meta[LACKS_FROM] = meta[LACKS_FROM] = True
             query = _select_all_from(table)
-        return _select_all_from(exp.Summarize(this=self._parse_tail(query)))
+        summary = self._with_span(keyword, exp.Summarize(this=self._parse_tail(query)))
+        summary.meta.update(meta)
+        return _select_all_from(summary)
 
     def _parse_simplified_pivot(self, is_unpivot: bool | None = None) -> Any:
         pivot = super()._parse_simplified_pivot(is_unpivot) if is_unpivot else self._parse_wide()

@@ -16,7 +16,6 @@ from accel_dask.sql.compose import Composed, plain
 from accel_dask.sql.frontends.duckdb.assemble import Assembled, assemble
 from accel_dask.sql.frontends.duckdb.checks import check_tree, nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
-from accel_dask.sql.frontends.duckdb.grammar import LACKS_FROM
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.lexemes import (
     MAX_TEXT_BYTES,
@@ -25,6 +24,7 @@ from accel_dask.sql.frontends.duckdb.lexemes import (
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.source import SESSION_CALLS, Source, Tokens
 from accel_dask.sql.tree import (
+    LACKS_FROM,
     SPAN,
     Edit,
     Omitted,

@@ -198,7 +198,7 @@ def run_query(call: HttpCall, arguments: QueryArguments) -> Rows:
 
 def explain_query(call: HttpCall, arguments: ExplainArguments) -> Plan:
     """Return the plan of a query without running the query."""
-    sql = arguments.sql if explained(arguments.sql) is not None else f"EXPLAIN {arguments.sql}"
+    sql = f"EXPLAIN {explained(arguments.sql) or arguments.sql}"
     lines = run_query(call, QueryArguments(sql, arguments.parameters, MAX_ROWS))
     return Plan(lines.truncated, "\n".join(line for (line,) in lines.rows))
 

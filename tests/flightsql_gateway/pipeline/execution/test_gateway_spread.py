@@ -18,12 +18,14 @@ from spread_site import ROWS, TOKEN
 from spread_site import SpreadSite as Site
 
 from accel_dask.errors import (
+    AccelError,
     CpuLimit,
     ExecutorUnavailable,
     GatherLimit,
     InvalidQuery,
     NotResident,
     ReadOnly,
+    ScanLimit,
     UnknownTable,
     UnsupportedQuery,
 )
@@ -159,8 +161,57 @@ def test_explain_returns_the_plan(site: Site) -> None:
                  "part (hot) on w", "fragment 1 (hot)", "GROUP BY"):  # fmt: skip
         assert part in text, text
     assert site.ask("explain select 1").column_names == ["plan"]
-    for sql in ("explain drop table sales", "explain analyze select 1", "explain explain select 1"):
+    for sql in (
+        "explain drop table sales",
+        "explain analyze drop table sales",
+        "explain explain select 1",
+        "explain analyze explain select 1",
+    ):
         assert site.refusal(sql)[0] in {ReadOnly, UnsupportedQuery}
+
+
+def test_explain_analyze_measures_even_a_cached_statement(site: Site) -> None:
+    sql = "select store, max(ratio) from sales group by store"
+    site.ask(sql)
+    lines = site.ask(f"/* a */ explain analyze {sql}")["plan"].to_pylist()
+    assert "Actual Rows: 7" in lines
+    for start in ("fragment 1 (hot)", "Gathered: 7 rows", "CPU Time: ", "Execution Time: "):
+        assert any(line.startswith(start) for line in lines), start
+    assert "Actual Rows: 1" in site.ask("explain (analyze) select 1")["plan"].to_pylist()
+
+
+@pytest.mark.parametrize(
+    ("sql", "setting", "value", "error"),
+    [
+        ("select mad(id) from sales", "max_gather_rows", 900, GatherLimit),
+        ("select mad(id) from sales", "max_gather_bytes", 900, GatherLimit),
+        ("select min(id) from sales", "max_scan_rows", 900, ScanLimit),
+    ],
+)
+def test_explain_shows_the_plan_and_the_refusal(
+    site: Site, sql: str, setting: str, value: int, error: type[AccelError]
+) -> None:
+    headers = {f"x-accel-{setting.replace('_', '-')}": str(value)}
+    kind, message = site.refusal(sql, headers)
+    assert kind is error
+    assert f"{value} ({setting})" in message
+    text = "\n".join(site.ask(f"explain {sql}", headers)["plan"].to_pylist())
+    assert "fragment 1" in text
+    assert f"refused: [{error.code}]" in text
+    assert f"{value} ({setting})" in text
+
+
+@pytest.mark.parametrize("setting", ["max_gather_rows", "max_gather_bytes"])
+def test_transfer_that_fails_at_run_time_names_a_key(site: Site, setting: str) -> None:
+    sql = f"select count(distinct id) as {setting} from sales where store > 0"
+    kind, message = site.refusal(sql, {f"x-accel-{setting.replace('_', '-')}": "5000"})
+    assert kind is GatherLimit
+    assert f"5,000 ({setting})" in message
+    assert "max_result" not in message
+    assert "`accel-dask dataset set acme.sales distribute_by=id`" in message
+    with GatewayActions(site.url, "ann", TOKEN) as session:
+        (shape,) = (one for one in session.action("accel.history", {}) if one["sample"] == sql)
+    assert shape["large_transfers"] == 1
 
 
 def test_query_over_gather_limit_is_rejected_before_running(

@@ -29,6 +29,7 @@ from accel_dask.errors import (
     CpuLimit,
     DeadlineExceeded,
     ExecutorUnavailable,
+    GatherLimit,
     MemoryLimit,
     ResourceExhausted,
     RowLimit,
@@ -286,7 +287,15 @@ REASONS: tuple[tuple[FallbackPolicy, str, str, Callable[[FallbackWorld], None]],
     (BREACH, "breach", "DEADLINE_EXCEEDED", executor_hangs),
     *(
         (BREACH, "breach", error.code, executor_raises(error))
-        for error in (CpuLimit, MemoryLimit, RowLimit, ByteLimit, ScanLimit, DeadlineExceeded)
+        for error in (
+            CpuLimit,
+            GatherLimit,
+            MemoryLimit,
+            RowLimit,
+            ByteLimit,
+            ScanLimit,
+            DeadlineExceeded,
+        )
     ),
     (BREACH, "overload", "RESOURCE_EXHAUSTED", no_slot),
     (BREACH, "overload", "RESOURCE_EXHAUSTED", executor_raises(ResourceExhausted)),

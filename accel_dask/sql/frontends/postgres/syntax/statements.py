@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from accel_dask.errors import ReadOnly, TextLimit
+from accel_dask.model.names import quoted
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.syntax.copy import parse_copy
 from accel_dask.sql.frontends.postgres.syntax.expressions import QUERY_WORDS
@@ -21,6 +22,7 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     Set,
     Show,
     Statement,
+    Summarize,
     TransactionControl,
 )
 from accel_dask.sql.lexer.rules import WHITESPACE
@@ -111,6 +113,10 @@ def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
     if tokens.take("explain"):
         analyzes = _explain_options(tokens)
         return Explain(query(tokens.offset), analyzes)
+    if tokens.take("summarize"):
+        if tokens.key() in (*QUERY_WORDS, "("):
+            return Summarize(query(tokens.offset))
+        return Summarize(QueryText(f"SELECT * FROM {'.'.join(map(quoted, tokens.dotted()))}"))
     return _transaction(tokens) or _setting(tokens) or _cursor(tokens, query)
 
 

@@ -180,6 +180,13 @@ class Explain:
     """Whether the query also runs, as with EXPLAIN ANALYZE."""
 
 
+@dataclass(frozen=True, slots=True)
+class Summarize:
+    """DuckDB's statement that returns statistics for each column of a query."""
+
+    query: QueryText
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopyOptions:
     format: str
@@ -257,6 +264,7 @@ Statement = (
     QueryText
     | SessionCall
     | Explain
+    | Summarize
     | Copy
     | Show
     | Set
