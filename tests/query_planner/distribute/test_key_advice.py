@@ -111,11 +111,10 @@ def worlds() -> Iterator[Worlds]:
 
 def is_refused(world: SpreadWorld, sql: str) -> bool:
     try:
-        inputs = world.plan(sql).fragments[0].inputs
+        world.answer(sql)
     except GatherLimit:
         return True
-    parts = [part for source in inputs for part in source.parts]
-    return sum(len(world.sharded.sql(part.sql).fetchall()) for part in parts) > LIMIT
+    return sum(world.received.values()) > LIMIT
 
 
 def advice_for(world: SpreadWorld, sql: str) -> Advice:
@@ -135,7 +134,7 @@ def settings_in(advice: Advice) -> dict[str, Sequence[str]]:
 def test_advice_makes_the_statement_run(worlds: Worlds, sql: str) -> None:
     assert is_refused(worlds.of({}), sql)
     advice = advice_for(worlds.of({}), sql)
-    assert "acme.events" in advice.operation
+    assert f"acme.{'visits' if ' IN ' in sql else 'events'}" in advice.operation
     settings = {name: setting for name, (setting,) in settings_in(advice).items()}
     assert settings == CASES[sql]
     changed = worlds.of(settings)
