@@ -20,7 +20,7 @@ from accel_dask.sql.bind.nodes import clauses_of, limit_of, opaque_part
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
-from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.implicit_names import has_fixed_names
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 
@@ -83,12 +83,10 @@ class Subqueries:
         except NotMergeable:
             return False
         bodies = [query, *(cte.this for cte in ctes)]
-        # A column that is named after a subquery on a dataset has already been given an alias.
-        has_dataset = any(id(table) in names.scans for table in query.find_all(exp.Table))
         return (
             bool(partitioning.scans(reads, are_partitioned=True))
             and isinstance(query.parent, exp.Subquery | exp.CTE | exp.Exists)
-            and (has_dataset or not is_part_of_name(query))
+            and has_fixed_names(query, self._text)
             and not any(edit.start < start == edit.end for edit in self._text.edits)
             and len({folded(cte.alias) for cte in ctes}) == len(ctes)
             and all(map(names.is_closed, bodies))

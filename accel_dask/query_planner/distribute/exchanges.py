@@ -58,7 +58,11 @@ from accel_dask.sql.bind.nodes import conjuncts_of, opaque_part, own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
-from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.frontends.duckdb.implicit_names import (
+    has_fixed_names,
+    name_preserving_edits,
+    subquery_name_edits,
+)
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits, table_edit
 from accel_dask.sql.tree import Edit
 
@@ -154,6 +158,7 @@ def _text_of(names: Names, tenant: TenantId, series: Sequence[Series]) -> Splice
     text.edits.extend(guard_edits(series, text))
     text.edits.extend(tie_edits(text, names))
     text.edits.extend(name_preserving_edits(parsed, text.edits[len(parsed.edits) :]))
+    text.edits.extend(subquery_name_edits(text))
     return text
 
 
@@ -236,7 +241,8 @@ class _Splitter:
         clauses = from_clauses(select)
         items = [clause.this for clause in clauses]
         is_direct = any(id(item) in self._spread for item in items)
-        if not is_direct and all(id(item) in self._names.scans for item in items):
+        has_only_tables = all(id(item) in self._names.scans for item in items)
+        if not is_direct and (has_only_tables or not has_fixed_names(select, self._text)):
             return None
         try:
             merge, reason = self._merge_in_any_round(select)

@@ -104,6 +104,8 @@ select to_json(x) from (select avg(d), avg(d)::date from t) x
 select to_json(x) from (select acme.t.id + 1, acme.t.GG from acme.t) x
 with c as (from t) select to_json(x) from (select (select id from c order by k, gg, nm limit 1)) x
 with c as (from t) select to_json(x) from (select (select date_trunc('month', d) as m from c where id = 3)) x
+with c as (from t) select (select count(*) from c), (select max(id) from c where k = 1) + 1
+with c as (from t) select (select count(*) from c), count(*) from t
 select column_name from (summarize select k, sum(id)::int, (select max(id)::int from t) from t group by k)
 unpivot (select (select max(id)::bigint from t), 1::bigint b) on columns(*)
 pivot t on k in (0, 1) using max(date_part('year', ts)), count(*) group by gg

@@ -54,6 +54,38 @@ def is_part_of_name(node: exp.Expr) -> bool:
     return False
 
 
+def has_fixed_names(node: exp.Expr, text: SplicedText) -> bool:
+    """Return whether `text` has an alias for each result column that is named after `node`."""
+    given = {edit.start for edit in text.edits if edit.alias}
+    around: exp.Expr | None = node
+    while around is not None:
+        if _is_named_by_text(around) and (text.span(around) or (0, 0))[1] not in given:
+            return False
+        around = around.parent
+    return True
+
+
+def subquery_name_edits(text: SplicedText) -> list[Edit]:
+    """Return aliases for the result columns that are named after a subquery on a CTE.
+
+    A column whose name cannot be predicted gets none. The gate names those that read a dataset.
+    """
+    written, edits = SplicedText(text.parsed, numbered_marks(text.parsed)), []
+    given = {edit.start for edit in text.edits if edit.alias}
+    for select in text.parsed.find_all(exp.Select) if text.parsed.find_all(exp.CTE) else ():
+        for item in filter(_is_named_by_text, select.expressions):
+            span = text.span(item)
+            is_open = span and span[1] not in given and any(map(cte_of, item.find_all(exp.Table)))
+            if span and is_open and (name := derived_name(written.cut(*span))):
+                edits.append(_alias_edit(span[1], name))
+    return edits
+
+
+def _alias_edit(end: int, name: str) -> Edit:
+    alias = identifier(name)
+    return Edit(start=end, end=end, replacement=Sql(" AS {}", alias), alias=alias)
+
+
 def is_window_part_of_name(select: exp.Select) -> bool:
     """Return whether DuckDB names a result column of `select` after a window of its WINDOW clause.
 
@@ -99,8 +131,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
                 )
             if name is None and all((edit.start, edit.end) in marks for edit in inside):
                 continue  # the edits change at most a parameter number in the name
-            alias = identifier(name or written)
-            yield Edit(start=span[1], end=span[1], replacement=Sql(" AS {}", alias), alias=alias)
+            yield _alias_edit(span[1], name or written)
 
 
 def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
