@@ -376,8 +376,12 @@ def _keys_of(scope: SelectScope) -> list[exp.Expr] | None:
 
 
 def _repeats_key(group: exp.Expr, scope: SelectScope) -> bool:
-    """Return whether GROUP BY spells a key in two ways, which DuckDB takes for two keys."""
+    """Return whether GROUP BY might spell a key in two ways, which DuckDB can take for two keys."""
     elements = set(group_elements(group))
+    # A USING column that has no known source can still be the same as a qualified column.
+    columns = {*filter(None, map(scope.underlying, group.find_all(exp.Column)))}
+    if any(source and ("", name) in columns for source, name in columns):
+        return True
     return len({identity(element, scope) for element in elements}) < len(elements)
 
 

@@ -21,6 +21,7 @@ from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of, unparenthesized
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source, type_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.tree import called
 from accel_dask.sql.types import Type
 
 _COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
@@ -89,15 +90,22 @@ def outer_join(scope: SelectScope, partitioning: Partitioning, names: Names) -> 
         return None
     conditions = _conditions(scope)
     read = {_source_of(one, names) for part in conditions for one in part.find_all(exp.Column)}
-    if not read.isdisjoint({None, *scope.sources} - {*preserved}) and not any(
-        isinstance(one, (*_COMPARISONS, exp.In, exp.Like))
-        and _source_of(one.this, names) is padded
-        and not one.find(exp.Query)
-        for one in conditions
-    ):
+    reads_only_preserved = read.isdisjoint({None, *scope.sources} - {*preserved})
+    if not (reads_only_preserved or any(_rejects_nulls(one, padded, names) for one in conditions)):
         return None
     operands = _join_operands(join, preserved, padded, scope, names)
     return Deferred(operands, outer_join=join) if operands else None
+
+
+def _rejects_nulls(condition: exp.Expr, source: Source, names: Names) -> bool:
+    """Return whether `condition` is never true if all columns of `source` are NULL."""
+    # A comparison with ALL is true for an empty list.
+    has_all = any(isinstance(one, exp.All) or called(one) == "all" for one in condition.walk())
+    return (
+        isinstance(condition, (*_COMPARISONS, exp.In, exp.Like))
+        and _source_of(condition.this, names) is source
+        and not (has_all or condition.find(exp.Query))
+    )
 
 
 def _join_operands(

@@ -139,7 +139,7 @@ class SourceWriter:
         names = [self._write_item(item) for item in select.expressions]
         for clause in select.iter_expressions():
             if clause.arg_key not in {"expressions", "from_", "joins", "where"}:
-                self._replace(clause, is_item=isinstance(clause, exp.Group | exp.Distinct))
+                self._replace(clause, is_item=isinstance(clause, exp.Group))
         fields = [key for key in self._known if "\0" in key[1]]
         if any((source, name.partition("\0")[0]) in self._known for source, name in fields):
             raise NotMergeable("the query uses both a struct and one of its fields")

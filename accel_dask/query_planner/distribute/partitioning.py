@@ -401,7 +401,9 @@ class _Joins:
         """Return the pairs of columns that are equal in the rows that `clause` matches."""
         on = clause.args.get("on")
         pairs = _equalities(conjuncts_of(on), self._names) if on is not None else []
-        for name in (folded(one.name) for one in clause.args.get("using") or ()):
+        using = [folded(one.name) for one in clause.args.get("using") or ()]
+        # ASOF JOIN compares the last column of USING with >=.
+        for name in using[:-1] if clause.args.get("method") == "ASOF" else using:
             # After an earlier USING, the name can stand for the column of any of these sources.
             left = [(one, name) for one in self._visible if name in one.columns]
             placed = [self._columns.get(key) for key in left]

@@ -34,6 +34,7 @@ COLOCATED: Final = {
     "SELECT count(*) FROM visits FULL JOIN orders USING (k)": PARTIAL,
     "SELECT count(*) FROM visits JOIN kinds USING (k) JOIN users USING (k)": PARTIAL,
     "SELECT count(*) FROM visits a, kinds d, users u WHERE a.k = d.k AND d.k = u.k": PARTIAL,
+    "SELECT count(*) FROM visits ASOF JOIN users USING (k, j)": PARTIAL,
     "SELECT count(*) FROM visits a ASOF JOIN orders b ON a.k = b.k AND a.v >= b.v": PARTIAL,
     (
         "SELECT max(v) FROM users WHERE k IN (SELECT k FROM orders GROUP BY k HAVING sum(v) > 9)"
@@ -98,6 +99,22 @@ def transfers(plan: QueryPlan) -> list[str]:
 @pytest.mark.parametrize("sql", COLOCATED)
 def test_statement_on_the_key_transfers_no_table_rows(world: SpreadWorld, sql: str) -> None:
     assert transfers(checked_plan(world, sql)) == [COLOCATED[sql]]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(*), sum(b.v) FROM visits ASOF JOIN users b USING (j, k)",
+        "SELECT count(*), sum(b.v) FROM visits ASOF LEFT JOIN plans b USING (k)",
+        "SELECT count(*) FROM (SELECT DISTINCT ON (k) j AS k FROM visits)",
+        """SELECT count(*) FROM kinds r LEFT JOIN visits a ON r.k = a.k
+        WHERE a.j <> ALL ([]::INTEGER[]) AND a.v IS NULL""",
+        """SELECT k, a.k, count(*) FROM visits a JOIN orders USING (k)
+        GROUP BY GROUPING SETS ((k), (a.k), ())""",
+    ],
+)
+def test_statement_that_only_resembles_a_splittable_one(world: SpreadWorld, sql: str) -> None:
+    checked_plan(world, sql)
 
 
 @pytest.mark.parametrize(
