@@ -70,6 +70,8 @@ REWRITES = {
     "distribute/items: merged result columns": r"accel_p\d",
     "distribute/disjoint: groups that lie on one executor": r"complete results of",
     "distribute/exchanges: gathered rows": r"rows of acme\.spread",
+    "distribute/computed: a subquery for all executors": r"step input_\d+: a subquery",
+    "distribute/aliases: an alias in WHERE": r"WHERE \(fee \+ 1\) > ",
     "distribute/limits: a limit without an order": r"complete after any",
     "distribute/samples: a distributed sample": r"random\(\) AS sample_",
     "distribute/summaries: SUMMARIZE as aggregates": r"AS summarized",
@@ -225,6 +227,25 @@ def test_twins_agree_under_every_rewrite(twins: Twins) -> None:
     findings = compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + 5000)))
     assert_twins_agree(findings)
     assert findings.rewrites == {(name, side) for name in REWRITES for side in (0, 1)}
+
+
+def test_twins_agree_on_statements_in_several_rounds(twins: Twins) -> None:
+    statements = [
+        "SELECT count(*) AS n FROM spread WHERE fee > (SELECT avg(fee) FROM spread)",
+        "SELECT count(*) AS n FROM shared WHERE n IN (SELECT id % 7 FROM spread)",
+        "SELECT fee + 1 AS g FROM spread t WHERE g > 50",
+        "SELECT email, count(*) AS n FROM spread GROUP BY 1 ORDER BY n DESC, 1 LIMIT 3",
+    ]
+    for site in twins.sites:  # With this limit, the planner regards the tables as large.
+        site.set_quota(max_gather_rows=4000)
+    try:
+        findings = compare(twins, requests_for(statements))
+    finally:
+        for site in twins.sites:
+            site.set_quota()
+    assert not findings.differences
+    applied = {name.partition(":")[0] for name, _ in findings.rewrites}
+    assert applied >= {"distribute/computed", "distribute/aliases"}
 
 
 def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:

@@ -49,6 +49,7 @@ _GRAMMAR: Final = {
         d!  SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t WHERE fee > {count}) wrapped
         d   SELECT {measure} FROM {table} t UNION ALL SELECT max(n) + 1 FROM shared ORDER BY max(n) + 1
         d   SELECT day, max({value}) AS v FROM spread t GROUP BY day
+        d   SELECT fee + 1 AS g FROM spread t WHERE g > (SELECT avg(fee) FROM spread) + {count}
         d   SELECT {measure}, {measure} FROM {table} t
         d   SELECT count(*) AS n FROM (FROM shared USING SAMPLE 3 ROWS) s, {table} t WHERE {filter}
         d   SELECT typeof(coalesce({hidden}, {label})) AS k FROM (SELECT NULL AS {hidden}) s, {table} t LIMIT 1

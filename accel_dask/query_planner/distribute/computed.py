@@ -79,7 +79,7 @@ class Subqueries:
         names, partitioning = self._names, self._partitioning
         try:
             reads, ctes = partitioning.reads([query]), self.ctes(query)
-            start, _ = span_of(query, self._text)
+            start, _ = self._span(query)
         except NotMergeable:
             return False
         bodies = [query, *(cte.this for cte in ctes)]
@@ -92,6 +92,15 @@ class Subqueries:
             and all(map(names.is_closed, bodies))
             and not any(opaque_part(one) for body in bodies for one in body.find_all(exp.Select))
         )
+
+    def _span(self, node: exp.Expr) -> tuple[int, int]:
+        """Return the span of `node`. In an assembled tree, a SELECT may have none of its own."""
+        text = self._text
+        start = text.start_of(node) if isinstance(node, exp.Select) else None
+        if text.span(node) or start is None or node.args.get("with_"):
+            return span_of(node, text)
+        clauses = (one for one in node.iter_expressions() if not isinstance(one, exp.Distinct))
+        return start, max(span_of(one, text)[1] for one in clauses)
 
     def ctes(self, query: exp.Expr) -> list[exp.CTE]:
         """Return the CTEs outside `query` that it needs, in the order of the text."""
@@ -112,14 +121,14 @@ class Subqueries:
         The edit includes the preceding parenthesis or space. It is thus not within the span of
         `query`, whose own text stays available, and it takes precedence over the edits there.
         """
-        start, end = span_of(query, self._text)
+        start, end = self._span(query)
         sql = f"{self._text.text[start - 1]}SELECT * FROM {table}"  # noqa: S608 - a generated name
         return Edit(start=start - 1, end=end, replacement=sql)
 
     def sql(self, query: exp.Expr) -> str:
         """Return a statement that evaluates `query`. All edits inside must have been made."""
         text = self._text
-        body, *ctes = (text.cut(*span_of(node, text)) for node in (query, *self.ctes(query)))
+        body, *ctes = (text.cut(*self._span(node)) for node in (query, *self.ctes(query)))
         distinct = "DISTINCT " * _is_list(query)
         return f"WITH {', '.join(ctes)} " * bool(ctes) + f"SELECT {distinct}* FROM ({body})"  # noqa: S608
 
