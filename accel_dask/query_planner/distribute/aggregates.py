@@ -70,7 +70,7 @@ def _signature(row: Function, kind: Type, arguments: list[exp.Expr]) -> str:
     last = unparenthesized(arguments[-1])
     is_list = isinstance(last, exp.Array)
     numbers = last.expressions if is_list else [last]
-    if not numbers or not all(map(_is_fixed_number, numbers)):
+    if not numbers or not all(map(is_fixed_number, numbers)):
         return ""
     state = TIMESTAMP if is_list and state.kind is Kind.TIMESTAMP else state
     digits = ", ".join(one.name for one in numbers)
@@ -78,7 +78,8 @@ def _signature(row: Function, kind: Type, arguments: list[exp.Expr]) -> str:
     return f"{types}, [NULL, {f'[{digits}]' if is_list else digits}]"
 
 
-def _is_fixed_number(node: exp.Expr) -> bool:
+def is_fixed_number(node: exp.Expr) -> bool:
+    """Return whether `node` is a number that is the same in every run of the statement."""
     return isinstance(node, exp.Literal) and not node.is_string and parameter_of(node) is None
 
 

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.query_planner.distribute.aggregates import is_fixed_number
 from accel_dask.query_planner.distribute.blocks import Block
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
@@ -259,7 +260,7 @@ class _Reader:
 
 
 def _is_zero(node: exp.Expr) -> bool:
-    return isinstance(node, exp.Literal) and not node.is_string and node.name == "0"
+    return is_fixed_number(node) and node.name == "0"
 
 
 def _reads_other_rows(node: exp.Expr) -> bool:

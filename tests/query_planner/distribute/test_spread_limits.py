@@ -32,6 +32,8 @@ select x // 2, s.y from flights
 select x, now() is null as missing from flights where gap > 15
 select x + 1 as y from (select * from flights where gap > 15) f
 with f as (select x from flights where flag) select * from f
+select f.* from flights f where x % 20 = 0 and gap > 1
+select x from (select x from flights) join (values (3), (59)) v(x) using (x)
 select x from (select x from flights) where x % 20 = 0
 select x from flights where flag union all select x from flights where gap > 15
 """
@@ -44,9 +46,7 @@ select geomean(x + 1) > 26 from (select x from flights where x > 1)
 select x.max() from (select x from flights)
 select (select max(f.x)) from (select x from flights) f
 select x, count(*) over () from (select x from flights)
-select f.* from flights f where x % 20 = 0 and gap > 1
 select unnest(case when x > 55 then [x] else [] end) from (select x from flights)
-select x from (select x from flights) join (values (3), (59)) v(x) using (x)
 select carrier from flights union select small from flights
 select x from flights except select x from flights where x < 58
 select column_name, count from (summarize select x from flights)
