@@ -231,6 +231,13 @@ class Conditions:
                 # The same is true of a correlated subquery.
                 scope = self._bindings.scopes.get(id(node))
                 return scope is not None and (scope.outer is None or self._names.is_closed(node))
+            case exp.With():
+                # The binder does not resolve outer columns in a CTE, so it might be correlated.
+                owner = node.parent
+                while isinstance(owner, exp.SetOperation | exp.Subquery):
+                    owner = owner.this
+                scope = self._bindings.scopes.get(id(owner))
+                return scope is not None and scope.outer is None
             case _:
                 return True
 
