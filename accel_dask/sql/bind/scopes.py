@@ -133,6 +133,8 @@ class Names:
             is_name = column is not None and isinstance(column.this, exp.Identifier)
             if column is not None and is_name and not _is_known(column, scopes):
                 return False
+            if isinstance(node, exp.Subquery) and isinstance(node.parent, exp.From | exp.Join):
+                scopes = tuple(scope.before(node) for scope in scopes)
             if not isinstance(node, exp.Lambda):  # `opaque_part` handles columns inside lambdas
                 pending += [(child, scopes) for child in node.iter_expressions()]
         return True
@@ -196,6 +198,16 @@ class SelectScope:
     def is_known(self) -> bool:
         """Whether the columns of all sources are known."""
         return all(source.output.is_complete for source in self.sources)
+
+    def before(self, item: exp.Expr) -> SelectScope:
+        """Return the scope that the FROM item `item` sees, which has only the earlier sources."""
+        at = next((at for at, node in enumerate(self._nodes) if node is item), None)
+        if at is None:
+            return self
+        scope = copy(self)
+        scope.sources, scope._resolved = self.sources[:at], {}
+        scope._all = Joined(tuple(map(Member, scope.sources)))
+        return scope
 
     def is_alias(self, column: exp.Column) -> bool:
         """Return whether `column` refers to an alias in the select list.

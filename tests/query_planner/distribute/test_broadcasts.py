@@ -95,6 +95,17 @@ def test_rows_that_a_join_needs_are_not_filtered(world: SpreadWorld, sql: str) -
     check(world, sql)
 
 
+@pytest.mark.parametrize(
+    "subquery",
+    [
+        "SELECT max(leg) FROM (SELECT leg FROM flights) AS s",
+        "SELECT max(leg + s.x) FROM (SELECT 1) AS one, (SELECT leg, x FROM flights WHERE x < 3) AS s",
+    ],
+)
+def test_outer_column_with_the_name_of_a_result_column(world: SpreadWorld, subquery: str) -> None:
+    check(world.with_quota(), f"SELECT count(*) AS n FROM hops WHERE x < ({subquery})")
+
+
 def test_subquery_with_an_arbitrary_result_is_evaluated_once(world: SpreadWorld) -> None:
     sql = """WITH some_rows AS (SELECT x FROM flights LIMIT 9)
     SELECT sum(x) = (SELECT sum(x) FROM some_rows) AS same
