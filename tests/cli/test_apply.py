@@ -528,6 +528,13 @@ def test_malformed_documents_get_a_line(site: Site, text: str) -> None:
     assert [line for line, _ in reported(site.try_apply(text))] == [2]
 
 
+@pytest.mark.parametrize("spread", ["together", "everywhere"])
+def test_a_key_contradicts_an_explicit_spread(site: Site, spread: str) -> None:
+    done = site.try_apply(f"{FILE}        distribute_by: city\n        spread: {spread}\n")
+    assert reported(done) == [(13, "spread")]
+    assert f"spread={spread}" in str(done.exception)
+
+
 def test_sources_are_checked_before_the_first_write(site: Site) -> None:
     assert reported(site.run("apply", "-f", site.write(FILE.replace(", hive: no", "")))) == [
         (9, "source")

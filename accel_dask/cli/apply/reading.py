@@ -28,9 +28,9 @@ from accel_dask.connectors.secret_options import base_name
 from accel_dask.errors import ConfigError
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
-from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
+from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec, check_spread
 from accel_dask.model.datasets.fallback import FallbackSpec
-from accel_dask.model.ids import TenantId
+from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.tenant import Quota, Tenant, User
 
 MIN_TOKEN_LENGTH: Final = 32
@@ -252,6 +252,11 @@ class Reader(Walker):
     def _dataset(self, tenant: TenantId, name: str, value: Value) -> None:
         fields = self.fields(value, (*settings.DATASET_SECTIONS, *settings.DATASET))
         values = self._values(fields, settings.DATASET)
+        if "spread" in values:  # A `Dataset` cannot tell an explicit `together` from the default.
+            with self.reporting(fields["spread"].place):
+                spread, key = values.pop("spread"), values.get("distribute_by", "")
+                check_spread(DatasetId(tenant, name), key, spread)
+                values["spread"] = spread
         rollups = tuple(
             self._rollup(*entry) for entry in self.entries(fields.get("rollups")).items()
         )
