@@ -232,9 +232,8 @@ def test_skew_is_reported_for_large_datasets() -> None:
         assert part in warnings(world, ORDERS, *rows)["BUCKETS_SKEWED"]
 
 
-def test_small_and_unequal_numbers_of_buckets_are_reported() -> None:
+def test_small_number_of_buckets_is_reported_but_unequal_numbers_are_not() -> None:
     world = serving(ORDERS, replace(ITEMS, buckets=2))
     found = warnings(world, ITEMS, 100_000, 100_000)
-    assert found.keys() == {"TOO_FEW_BUCKETS", "BUCKETS_NOT_COLOCATED"}
+    assert found.keys() == {"TOO_FEW_BUCKETS"}
     assert "acme.items buckets=12" in found["TOO_FEW_BUCKETS"]
-    assert "acme.orders buckets=2" in found["BUCKETS_NOT_COLOCATED"]

@@ -35,19 +35,18 @@ class _Keyed(NamedTuple):
 def check_buckets(view: ClusterView, *under: str) -> Iterator[Problem]:
     """Yield warnings about the buckets of all serving epochs, or of the tenant `under`."""
     hosts = len(view.workers.keys() - draining_hosts(view))
-    by_family: dict[tuple[TenantId, str, str], list[_Keyed]] = {}
+    by_group: dict[tuple[TenantId, str], list[_Keyed]] = {}
     for serving in view.records(Serving, *under) if hosts > 1 else ():
         epoch = view.epoch(serving.dataset_id, serving.epoch)
         placement = view.placement(serving.dataset_id, serving.epoch)
         if epoch and placement and (key := epoch.distribution):
             rows = sum(shard.rows or 0 for shard in epoch.shards)
             one = _Keyed(epoch, key, without_incoming(view, placement), rows)
-            by_family.setdefault((epoch.tenant, key.function, key.family), []).append(one)
-    for datasets in by_family.values():
+            by_group.setdefault((epoch.tenant, key.colocation_group), []).append(one)
+    for datasets in by_group.values():
         for one in datasets:
             if one.rows >= _MIN_ROWS:
                 yield from _check_balance(one, hosts)
-        yield from _check_counts(datasets)
         yield from _check_hosts(view, datasets)
 
 
@@ -82,20 +81,6 @@ def _check_balance(dataset: _Keyed, hosts: int) -> Iterator[Problem]:
             "raise the number, also for the datasets that it is joined with, and publish them: "
             f"accel-dask dataset set {name} buckets={min(4 * hosts, MAX_BUCKETS)}",
         )
-
-
-def _check_counts(datasets: Sequence[_Keyed]) -> Iterator[Problem]:
-    """Yield a warning for each dataset whose number of buckets differs from the largest one's."""
-    largest, theirs, _, _ = max(datasets, key=lambda one: one.rows)
-    for epoch, own, _, _ in datasets:
-        if own.buckets != theirs.buckets:
-            yield Condition.BUCKETS_NOT_COLOCATED.problem(
-                epoch.dataset_id,
-                f"has {counted(own.buckets, 'bucket')} of {own.column}, but {largest.dataset_id} "
-                f"has {theirs.buckets} of {theirs.column}, so a join of the two transfers rows",
-                "set the same number and publish the dataset: accel-dask dataset set "
-                f"{epoch.dataset_id} buckets={theirs.buckets}",
-            )
 
 
 def _check_hosts(view: ClusterView, datasets: Sequence[_Keyed]) -> Iterator[Problem]:

@@ -58,7 +58,7 @@ class Condition(Enum):
         "One bucket or host has far more of a dataset's rows than the others.",
     )
     TOO_FEW_BUCKETS = _WARNING, "A dataset has fewer buckets than the cluster has hosts."
-    BUCKETS_NOT_COLOCATED = _WARNING, "Datasets with keys of one type are not placed together."
+    BUCKETS_NOT_COLOCATED = _WARNING, "A repair has separated the buckets of colocated datasets."
 
     # Publishing
     NEVER_PUBLISHED = _WARNING, "A dataset was declared but never published."
