@@ -208,7 +208,7 @@ class Conditions:
         nodes = (node for node in self._names.parsed.nodes if type(node) not in _ALWAYS_ALLOWED)
         return self._bindings.is_complete and all(map(self._allows, nodes))
 
-    def _allows(self, node: exp.Expr) -> bool:
+    def _allows(self, node: exp.Expr) -> bool:  # noqa: PLR0911
         match node:
             case exp.Where() | exp.Having() | exp.Qualify():
                 return isinstance(node.parent, exp.Filter) or self.is_leakproof(node.this)

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from copy import copy
 from dataclasses import replace
 from functools import cached_property
+from itertools import takewhile
 
 from sqlglot import exp
 
@@ -133,8 +134,9 @@ class Names:
             is_name = column is not None and isinstance(column.this, exp.Identifier)
             if column is not None and is_name and not _is_known(column, scopes):
                 return False
-            if isinstance(node, exp.Subquery) and isinstance(node.parent, exp.From | exp.Join):
-                scopes = tuple(scope.before(node) for scope in scopes)
+            is_item = _is_query(node) and isinstance(node.parent, exp.From | exp.Join)
+            if is_item and scopes and scopes[0].select is node.parent_select:
+                scopes = (SelectScope(scopes[0].select, self, before=node), *scopes[1:])
             if not isinstance(node, exp.Lambda):  # `opaque_part` handles columns inside lambdas
                 pending += [(child, scopes) for child in node.iter_expressions()]
         return True
@@ -143,12 +145,15 @@ class Names:
 class SelectScope:
     """The sources in the FROM clause of one SELECT."""
 
-    def __init__(self, select: exp.Select, names: Names) -> None:
+    def __init__(self, select: exp.Select, names: Names, before: exp.Expr | None = None) -> None:
+        """Include all sources, or only those that the FROM item `before` can refer to."""
         self.select = select
         self._names = names
         from_ = select.args.get("from_")
         self._nodes = [from_.this] if from_ is not None else []
         self._nodes += [join.this for join in select.args.get("joins") or ()]
+        if before is not None:
+            self._nodes = [*takewhile(lambda node: node is not before, self._nodes)]
         known = names.bindings.sources
         self.sources = tuple(
             known.get(id(node)) or Source(folded(node.alias_or_name), UNKNOWN_OUTPUT)
@@ -198,16 +203,6 @@ class SelectScope:
     def is_known(self) -> bool:
         """Whether the columns of all sources are known."""
         return all(source.output.is_complete for source in self.sources)
-
-    def before(self, item: exp.Expr) -> SelectScope:
-        """Return the scope that the FROM item `item` sees, which has only the earlier sources."""
-        at = next((at for at, node in enumerate(self._nodes) if node is item), None)
-        if at is None:
-            return self
-        scope = copy(self)
-        scope.sources, scope._resolved = self.sources[:at], {}
-        scope._all = Joined(tuple(map(Member, scope.sources)))
-        return scope
 
     def is_alias(self, column: exp.Column) -> bool:
         """Return whether `column` refers to an alias in the select list.

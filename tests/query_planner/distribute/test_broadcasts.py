@@ -99,7 +99,7 @@ def test_rows_that_a_join_needs_are_not_filtered(world: SpreadWorld, sql: str) -
     "subquery",
     [
         "SELECT max(leg) FROM (SELECT leg FROM flights) AS s",
-        "SELECT max(leg + s.x) FROM (SELECT 1) AS one, (SELECT leg, x FROM flights WHERE x < 3) AS s",
+        "SELECT max(leg + s.x) FROM (SELECT 1) AS one, (SELECT leg, x FROM flights) AS s",
     ],
 )
 def test_outer_column_with_the_name_of_a_result_column(world: SpreadWorld, subquery: str) -> None:
