@@ -16,7 +16,7 @@ ENV PATH=/opt/accel-dask/bin:$PATH
 RUN python3 -m venv /opt/accel-dask
 
 FROM environment AS package
-ARG EXTRAS=server,mysql,olap
+ARG EXTRAS=server,mysql,olap,trino
 ARG PIP_NO_INDEX=false
 WORKDIR /source
 COPY LICENSE README.md pyproject.toml requirements.lock ./

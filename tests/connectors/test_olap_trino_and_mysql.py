@@ -13,6 +13,7 @@ from typing import Any
 import duckdb
 import pytest
 from freezing import frozen
+from gateway_actions import GatewayActions
 from olap_world import KINDS, LIMITS, TENANT, USERS, EngineWorld, Worlds, columns_of, compile_sql
 from query_results import difference, gateway_client, plain_result
 from trino_server import PASSWORD, USER
@@ -33,9 +34,10 @@ from accel_dask.errors import (
     SourceUnavailable,
 )
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
-from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.model.datasets.dataset import Dataset, SourceSpec, Spread
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.tenant import Quota
 from accel_dask.sql.fallback.from_clause import Table
 
 if "trino" not in KINDS:
@@ -221,3 +223,47 @@ def test_gateway_reads_the_served_snapshot_on_trino(
     assert trino.raw("SELECT count(*) FROM events") != [(1000,)]
     pinned = "SELECT 1 FROM system.runtime.queries WHERE query LIKE '%RANK()%VERSION AS OF%'"
     assert trino.raw(f"{pinned} AND query NOT LIKE '%system.runtime%'")
+
+
+@pytest.mark.cluster
+def test_transfers_that_are_too_large_run_on_trino(
+    trino: EngineWorld, lakehouse: Lakehouse
+) -> None:
+    numbers = "i % 50 AS visitor, i AS request, 'word ' || i AS phrase, i % 7 AS width"
+    hits = duckdb.sql(f"SELECT {numbers} FROM range(5000) AS t(i)").to_arrow_table()
+    table = lakehouse.catalog.create_table("ns.hits", schema=hits.schema)
+    table.append(hits)
+    trino.server.register("hits", table.location())
+    options = {"uri": trino.server.uri, "table": "hits", "user": USER}
+    spec = FallbackSpec(
+        engine="trino", policy=FallbackPolicy.ON_BREACH, options=tuple(sorted(options.items()))
+    )
+    dataset = lakehouse.dataset(
+        "acme", "hits", fallback=spec, spread=Spread.SPREAD, distribute_by="visitor", buckets=4
+    )
+    routes = {
+        "SELECT count(DISTINCT visitor) FROM hits": "hot",
+        "SELECT count(DISTINCT phrase) FROM hits": "olap",
+        (
+            "SELECT request, width, count(*) AS n, sum(visitor), avg(width) FROM hits "
+            "WHERE phrase <> '' GROUP BY request, width ORDER BY n DESC LIMIT 10"
+        ): "olap",
+    }
+    with LocalAccelCluster(LocalOptions(workers=2)) as cluster:
+        token = cluster.create_tenant("acme", Quota(max_gather_rows=500))
+        cluster.create_dataset(dataset)
+        cluster.publish("acme", "hits")
+        cluster.wait_routed()
+        with (
+            gateway_client(cluster, "acme", token) as client,
+            GatewayActions(cluster.gateway_urls[0], "acme", token) as actions,
+        ):
+            for sql, route in routes.items():
+                found = client.ask(sql).rows
+                assert actions.receipts(1)[0]["route"] == route
+                # Any ten of the tied groups are a right result.
+                rows = (
+                    duckdb.from_arrow(hits).query("hits", sql.removesuffix(" LIMIT 10")).fetchall()
+                )
+                assert len({*found}) == min(len(rows), 10)
+                assert {*found} <= {*rows}
