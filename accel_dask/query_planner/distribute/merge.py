@@ -219,10 +219,12 @@ class Merge:
             columns, slack, least = [*self._columns.items()], needed.slack, needed.least
             with_score = dict(columns if is_plain else columns[:count]) | {SCORE: needed.score}
             candidates = placeholders.add(lambda run: run.candidates)
-            # Other keys could fail on rows that WHERE or a join removes.
+            # The tests have subqueries. Beside the user's, they can keep DuckDB from turning a
+            # cross product into joins. Other keys could fail on rows that WHERE or a join removes.
+            has_subquery = any(one.find(exp.Query) for one in clauses_of(block.select, "where"))
             tests = [
                 may_be_wanted(columns[at][1], at, candidates)
-                for at, key in enumerate(block.keys)
+                for at, key in enumerate(() if has_subquery else block.keys)
                 if isinstance(key, exp.Column) and (kind := names.type_of(key)) and not kind.parts
             ]
             scored = self._with + self._branch(self._part_text, with_score)

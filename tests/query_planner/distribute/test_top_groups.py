@@ -208,3 +208,15 @@ def test_explain_shows_the_rounds_in_order(world: SpreadWorld) -> None:
     lines = explain(world.plan(PAGES)).splitlines()
     made = [line.partition(":")[0] for line in lines if line.startswith(("input", "step"))]
     assert made == [f"{'step' if n % 2 else 'input'} input_{n}" for n in range(5)]
+
+
+def test_candidates_are_not_tested_beside_a_subquery_in_where(world: SpreadWorld) -> None:
+    """In TPC-H's query 21, DuckDB would then evaluate a cross product of the tables."""
+
+    def tests_rows(sql: str) -> bool:
+        *_, last = world.with_quota(max_gather_rows=1000).plan(sql).fragments[0].inputs
+        assert last.round == 2
+        return "page IN (" in last.parts[0].sql
+
+    assert tests_rows(PAGES)
+    assert not tests_rows(PAGES.replace("GROUP BY", "WHERE EXISTS (SELECT kind) GROUP BY"))
