@@ -32,7 +32,7 @@ from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import inspection_results
 
-MAX_EPOCH_BYTES: Final = 600_000
+MAX_EPOCH_BYTES: Final = 660_000
 """The maximum encoded size of an epoch's record and its placement record together.
 
 A transaction is limited to 1,500,000 bytes, and a switch between epochs writes the records of both
@@ -42,7 +42,7 @@ MAX_STATS_BYTES: Final = 300_000
 """The maximum size of the column statistics of all shards of an epoch."""
 MAX_FIELDS_BYTES: Final = 100_000
 """The maximum total size of an epoch's statistics for STRUCT fields."""
-_SHARD_BYTES: Final = 200
+_SHARD_BYTES: Final = 220
 """The bytes that one shard adds to the epoch and placement records, excluding its statistics."""
 MAX_BOUND_CHARACTERS: Final = 48
 _FIXED_BYTES: Final = 75
