@@ -14,8 +14,14 @@ import msgspec
 import pyarrow as pa
 from msgspec import Meta, Struct
 
-from accel_dask.errors import InvalidQuery, InvalidRequest, QueryCancelled, UnknownTable
-from flightsql_gateway.pipeline.local import explained
+from accel_dask.errors import (
+    InvalidQuery,
+    InvalidRequest,
+    QueryCancelled,
+    UnknownTable,
+    UnsupportedQuery,
+)
+from flightsql_gateway.pipeline.local import explained, is_analyzed
 from flightsql_gateway.protocols.http import datasets
 from flightsql_gateway.protocols.http.calls import HttpCall
 from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows
@@ -199,6 +205,10 @@ def run_query(call: HttpCall, arguments: QueryArguments) -> Rows:
 def explain_query(call: HttpCall, arguments: ExplainArguments) -> Plan:
     """Return the plan of a query without running the query."""
     sql = f"EXPLAIN {explained(arguments.sql) or arguments.sql}"
+    if is_analyzed(sql):
+        raise UnsupportedQuery(
+            "explain_query does not run queries. Send EXPLAIN ANALYZE to run_query instead."
+        ).public()
     lines = run_query(call, QueryArguments(sql, arguments.parameters, MAX_ROWS))
     return Plan(lines.truncated, "\n".join(line for (line,) in lines.rows))
 
