@@ -197,7 +197,7 @@ def test_oversized_frame_is_rejected_before_allocation(
     odd = RawPeer(head + b"x" * 100_000)
     raw_peers.append(odd)
     other = world.peer(batch(1))
-    with pytest.raises(GatherLimit, match="5,000,000 .max_gather_bytes"):
+    with pytest.raises(GatherLimit, match=r"5,000,000 \(max_gather_bytes"):
         world.rows((odd.source(), other.source()), max_bytes=5_000_000)
     with pytest.raises(MemoryLimit, match="executor_memory_bytes"):
         world.rows((odd.source(), other.source()), max_bytes=2**40)
