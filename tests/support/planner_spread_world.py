@@ -154,8 +154,8 @@ class SpreadWorld:
             for step in (step for step in fragment.steps if step.round == round_):
                 tables[step.name] = _sent(self._query(step, tables, values))
         parts = [part for one in fragment.inputs for part in one.parts]
-        texts = " ".join(query.sql for query in (fragment, *fragment.steps, *parts))
-        assert set(_INPUT.findall(texts)) >= set(tables)
+        all_sql = " ".join(query.sql for query in (fragment, *fragment.steps, *parts))
+        assert set(_INPUT.findall(all_sql)) >= set(tables)
         return self._query(fragment, tables, values)
 
     def _input(
