@@ -43,7 +43,9 @@ ClaimValues = Mapping[str, str | Iterable[str]]
 """Maps each claim's name to a value or a list of values."""
 
 _MAX_TOKEN_DAYS = 36_500
-_MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent", "result_cache_bytes"})
+_MAY_BE_ZERO = frozenset(
+    {"cpu_guarantee_percent", "cpu_limit_percent", "result_cache_bytes", "suspend_after_ms"}
+)
 
 
 def create_tenant(

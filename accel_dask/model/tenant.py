@@ -101,6 +101,11 @@ class Quota:
     """The maximum CPU that the tenant can use on each host, in percent of one core. The limit
     applies even if the host is idle. 0 means no limit.
     """
+    suspend_after_ms: int = 300_000
+    """How long an executor can be idle before it is suspended. A host suspends it earlier if
+    another tenant needs the room, and the next query resumes it. 0 pins the tenant: its executors
+    keep running, and their memory and CPU guarantee are reserved at all times.
+    """
     cold_memory_bytes: int = 384 * MIB
     """The memory limit of each cold executor, which reads the shards that are not in memory from
     the source. This memory is in addition to `memory_bytes_per_host`, and is needed only on hosts
@@ -129,6 +134,11 @@ class Quota:
             concurrency=self.cold_concurrency,
             reserve_concurrency=min(self.reserve_concurrency, self.cold_concurrency),
         )
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether the tenant's executors are never suspended."""
+        return self.suspend_after_ms == 0
 
     @property
     def shard_bytes_per_host(self) -> int:
