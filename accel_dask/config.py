@@ -550,6 +550,28 @@ class QueryLogSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ShardStoreSettings:
+    """The shard store, which keeps durable copies of shard and rollup files."""
+
+    store_dir: str = ""
+    """Location of the copies: a directory, or an object store URL such as `s3://bucket/shards`. All
+    masters and hosts need read and write access to the same location. Do not share it between
+    clusters. If not set, no copies are kept. A local cluster sets this automatically.
+    """
+    max_bytes: int = 20 * 1024 * 1024 * 1024
+    """Size limit of the store. The copies of older epochs are deleted to meet it. The copies of
+    files that are in memory are always kept.
+    """
+    keep_epochs: int = 2
+    """Number of replaced epochs of each dataset that the store keeps for `rollback`."""
+
+    def __post_init__(self) -> None:
+        for name in ("max_bytes", "keep_epochs"):
+            if (value := getattr(self, name)) < 0:
+                raise ConfigError(f"shard_store.{name} must not be negative, but is {value}.")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """All settings, with one attribute per section of the settings file."""
 
@@ -562,6 +584,7 @@ class Settings:
     log: LogSettings = field(default_factory=LogSettings)
     tracing: TracingSettings = field(default_factory=TracingSettings)
     query_log: QueryLogSettings = field(default_factory=QueryLogSettings)
+    shard_store: ShardStoreSettings = field(default_factory=ShardStoreSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
     """Certificates for Dask's connections. They are used by `accel-dask serve` and the other
     commands. If not set, Dask's own configuration applies.

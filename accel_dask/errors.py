@@ -337,6 +337,16 @@ class ShardDamaged(LoadError):
     retryable = True
 
 
+class ShardStoreUnavailable(LoadError):
+    """The shard store cannot be read or written. Hosts load from peers or the source instead."""
+
+    advice = (
+        "Check that `[shard_store] store_dir` has free space, and that all masters and hosts can "
+        "write to it."
+    )
+    retryable = True
+
+
 class LoaderCrashed(LoadError):
     """The loader process exited without a result."""
 

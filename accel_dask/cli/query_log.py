@@ -21,7 +21,7 @@ from accel_dask.model.counted import counted
 from accel_dask.model.tenant import MIB
 
 if TYPE_CHECKING:
-    from accel_dask.query_log.files import Sink
+    from accel_dask.object_stores.sinks import Sink
 
 audits = typer.Typer(help="Read and verify the audit log.", no_args_is_help=True)
 USAGE_EXAMPLES = examples("accel-dask usage", "accel-dask usage --month 2026-11 --json")
@@ -123,7 +123,7 @@ def audit_verify(
 @contextmanager
 def _open_log(config: Path | None) -> Iterator[tuple[Sink, QueryLogSettings]]:
     from accel_dask.object_stores.options import is_remote
-    from accel_dask.query_log.files import open_sink
+    from accel_dask.object_stores.sinks import open_sink
 
     settings = connection.cluster_settings(config).query_log
     if not settings.log_dir:

@@ -23,6 +23,7 @@ from accel_dask.config import (
     MasterSettings,
     QueryLogSettings,
     Settings,
+    ShardStoreSettings,
     StoreSettings,
     WebSettings,
     settings_to_toml,
@@ -210,6 +211,7 @@ class LocalAccelCluster:
             ),
             web=WebSettings(token_file=str(self._web_token_file())),
             query_log=QueryLogSettings(log_dir=str(self.directory / "query-log")),
+            shard_store=ShardStoreSettings(store_dir=str(self.directory / "shard-store")),
             dask=tls,
         )
         self._store = open_store(self.settings.store)

@@ -191,7 +191,7 @@ def get_record(store: StateStore, path: Path) -> Versioned[Record] | None:
 
 
 def new_cluster_key() -> str:
-    """Return a random value for `ClusterMeta.ticket_key`."""
+    """Return a random value for a key of `ClusterMeta`."""
     return secrets.token_hex(_TICKET_KEY_BYTES)
 
 
@@ -213,6 +213,7 @@ def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
             format_version=FORMAT_VERSION,
             incarnation=1,
             ticket_key=new_cluster_key(),
+            shard_key=new_cluster_key(),
         )
         try:
             create_record(store, meta)

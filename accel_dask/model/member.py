@@ -66,6 +66,10 @@ class ClusterMeta:
     """The lowest number that a new epoch can have. It is raised when a backup is restored."""
     accepted_keys: tuple[AcceptedKey, ...] = ()
     """The old or upcoming keys that are also accepted during a key rotation. See `admin.keys`."""
+    shard_key: str = ""
+    """The key that signs the copies in the shard store, in hexadecimal. Neither a key rotation nor
+    a restore changes it, because all copies would become invalid.
+    """
 
     @property
     def path(self) -> Path:

@@ -171,15 +171,15 @@ class Objects:
             response = self._store(root).get(key, options={"range": (0, size)})
             return memoryview(response.bytes()), int(response.meta["size"])
 
-    def write(self, location: str, content: bytes) -> None:
-        """Create or replace an object.
+    def write(self, location: str, content: bytes | Iterator[bytes]) -> None:
+        """Create or replace an object atomically. An iterator is sent as a multipart upload.
 
         Raises:
             ConfigError, SourceUnavailable: See `list`.
         """
         root, key = split(location)
         with _translated_errors(location):
-            _library().put(self._store(root), key, content)
+            _library().put(self._store(root), key, content, max_concurrency=4)
 
     def delete(self, locations: Sequence[str]) -> None:
         """Delete objects from one bucket, ignoring missing ones. See `write` for errors."""

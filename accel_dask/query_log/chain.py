@@ -24,7 +24,8 @@ from accel_dask.config import QueryLogSettings, read_file_text
 from accel_dask.errors import ConfigError
 from accel_dask.model.codec import encode
 from accel_dask.model.system_tables import AUDIT, HOUR_MS
-from accel_dask.query_log.files import LogFile, Partition, Sink, list_files
+from accel_dask.object_stores.sinks import Sink
+from accel_dask.query_log.files import LogFile, Partition, list_files
 from accel_dask.query_log.tables import Row, from_parquet, schema_of
 
 _MIN_KEY_CHARACTERS: Final = 32

@@ -23,7 +23,8 @@ from accel_dask.model.system_tables import (
     Selection,
     SystemTable,
 )
-from accel_dask.query_log.files import LogFile, Partition, Sink, list_files, start_of
+from accel_dask.object_stores.sinks import Sink
+from accel_dask.query_log.files import LogFile, Partition, list_files, start_of
 from accel_dask.query_log.tables import USAGE_TOTALS, from_parquet, schema_of, summed
 
 # These sets list what is visible, so that a new column is hidden until it is added here.

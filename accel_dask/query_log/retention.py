@@ -7,7 +7,8 @@ from collections import Counter
 
 from accel_dask.config import QueryLogSettings
 from accel_dask.model.system_tables import AUDIT, QUERIES, USAGE
-from accel_dask.query_log.files import Sink, list_files
+from accel_dask.object_stores.sinks import Sink
+from accel_dask.query_log.files import list_files
 
 
 def apply_retention(sink: Sink, settings: QueryLogSettings, today: dt.date) -> None:

@@ -19,8 +19,9 @@ from accel_dask.model.system_tables import (
     SystemTable,
 )
 from accel_dask.model.tenant import MIB
+from accel_dask.object_stores.sinks import Sink
 from accel_dask.query_log.chain import Chain
-from accel_dask.query_log.files import Partition, Sink, day_of, new_name
+from accel_dask.query_log.files import Partition, day_of, new_name
 from accel_dask.query_log.tables import (
     Row,
     from_parquet,

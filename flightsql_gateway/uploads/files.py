@@ -22,7 +22,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.tenant import MIB
 from accel_dask.object_stores.options import is_remote
-from accel_dask.query_log.files import open_sink
+from accel_dask.object_stores.sinks import open_sink
 from flightsql_gateway.uploads.rules import cluster_of, is_needed, is_ordered
 
 PART_BYTES: Final = 32 * MIB
@@ -55,8 +55,8 @@ class UploadFiles:
         rows, limit = 0, self._settings.upload_bytes_per_tenant
         for number, part in enumerate(self._parts(schema, batches)):
             content = _parquet(part)
-            files = self._sink.sizes(f"{upload.cluster}/{upload.dataset.tenant}")
-            if (total := sum(size for _, size in files) + len(content)) > limit:
+            files = self._sink.entries(f"{upload.cluster}/{upload.dataset.tenant}")
+            if (total := sum(file.size_bytes for file in files) + len(content)) > limit:
                 raise QuotaExceeded(
                     f"The uploaded files of tenant {upload.dataset.tenant} would take at least "
                     f"{total:,} bytes, and the limit is {limit:,}. Drop an uploaded dataset, or "
@@ -103,7 +103,7 @@ class UploadFiles:
     def listing(self, prefix: str) -> dict[UploadId, list[str]]:
         """Return the files of each upload below the directory `prefix`. Other files are ignored."""
         found = defaultdict(list)
-        for name, _ in self._sink.sizes(prefix):
+        for name, _, _ in self._sink.entries(prefix):
             if upload := UploadId.parse("/".join(name.split("/")[:4]).partition(".")[0]):
                 found[upload].append(name)
         return found

@@ -30,8 +30,9 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.system_tables import AUDIT, DAY_MS, HOUR_MS, QUERIES, Selection
 from accel_dask.model.tenant import User
+from accel_dask.object_stores.sinks import Sink, open_sink
 from accel_dask.query_log.chain import verify
-from accel_dask.query_log.files import Partition, Sink, day_of, list_files, open_sink, start_of
+from accel_dask.query_log.files import Partition, day_of, list_files, start_of
 from accel_dask.query_log.reader import audit_records, visible_rows
 from accel_dask.query_log.retention import apply_retention
 from accel_dask.query_log.writer import Writer

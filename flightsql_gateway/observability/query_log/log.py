@@ -34,8 +34,9 @@ from accel_dask.model.member import META_PATH, Gateway
 from accel_dask.model.principal import Principal
 from accel_dask.model.system_tables import AUDIT, DAY_MS, QUERIES, SystemTable
 from accel_dask.model.tenant import Tenant, User, tenant_path, user_path
+from accel_dask.object_stores.sinks import Sink, open_sink
 from accel_dask.query_log.chain import audit_key
-from accel_dask.query_log.files import CLUSTER, Partition, Sink, day_of, open_sink, partition_of
+from accel_dask.query_log.files import CLUSTER, Partition, day_of, partition_of
 from accel_dask.query_log.retention import apply_retention
 from accel_dask.query_log.tables import Row
 from accel_dask.query_log.writer import Writer
