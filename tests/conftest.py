@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 import pymysql
 import pytest
 from assembled_trees import checked_assemble
+from drill import Drill
 from hypothesis import settings
 from object_store import ObjectStore
 from olap_world import KINDS, EngineWorld, Worlds
@@ -62,6 +64,13 @@ def _shared_mysql_tls_context() -> Iterator[None]:
 @pytest.fixture
 def lakehouse(tmp_path: Path) -> Lakehouse:
     return Lakehouse(tmp_path / "lakehouse")
+
+
+@pytest.fixture
+def drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Drill]:
+    """Provide the harness of a fault drill. The test starts its cluster."""
+    with closing(Drill(tmp_path, monkeypatch)) as found:
+        yield found
 
 
 @pytest.fixture(scope="session")
