@@ -50,7 +50,7 @@ def status(
 ) -> None:
     """Show the cluster's health, datasets, hosts and gateways.
 
-    Problems are listed first, each with a suggested fix.
+    Problems are listed first. Each root cause has a suggested fix, and its consequences follow it.
     """
     try:
         state = _read_state(config)
@@ -66,7 +66,8 @@ def status(
         if not check:
             _print_tables(state, config, is_all=is_all)
     if check and state.problems:
-        raise typer.Exit(ERROR if state.problems[0].severity is Severity.ERROR else WARNING)
+        has_error = any(problem.severity is Severity.ERROR for problem in state.problems)
+        raise typer.Exit(ERROR if has_error else WARNING)
 
 
 def _read_state(config: Path | None) -> Summary:
@@ -89,9 +90,11 @@ def _print_problems(state: Summary) -> None:
     for number, problem in enumerate(problems[:_SHOWN_PROBLEMS]):
         severity, color = problem.severity, colors[problem.severity]
         message = f"{problem.subject} {problem.problem} -> {problem.advice}"
-        if number:
+        if problem.cause:  # Its own remedy would distract from that of the cause.
+            console.print(Text.assemble("  as a result, ", (severity, color), f" {problem}"))
+        elif number:
             console.print(Text.assemble((severity, color), " ", message))
-        else:  # The most severe problem comes first.
+        else:  # The cause of the most severe problem comes first.
             console.print(message, style=color)
     if len(problems) > _SHOWN_PROBLEMS:
         console.print(

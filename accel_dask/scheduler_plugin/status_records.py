@@ -38,6 +38,10 @@ class Problem:
     """A description of the problem, phrased to follow `subject`, such as "was never published"."""
     advice: str
     """The remedy: an instruction or a command."""
+    affects: tuple[str, ...] = ()
+    """The other subjects whose problems this one can explain. `*` stands for all subjects."""
+    cause: str = ""
+    """The code of the problem that explains this one, or "" if this problem is a root cause."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.problem}"

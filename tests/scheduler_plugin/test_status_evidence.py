@@ -70,6 +70,18 @@ def test_firewall_is_an_error_only_if_it_blocks_all_replicas(world: World) -> No
     assert verdict(world) == (2, {"HOST_UNREACHABLE", "DATASET_UNREACHABLE"})
 
 
+def test_root_cause_precedes_the_errors_that_it_explains(world: World) -> None:
+    world.declare(make_dataset(name="unrelated"))
+    world.write(report(world, *HOSTS))
+    found = summarize(world.view, world.now_ns).problems
+    assert [(one.code, one.cause) for one in found] == [
+        ("HOST_UNREACHABLE", ""),
+        ("DATASET_UNREACHABLE", "HOST_UNREACHABLE"),
+        ("HOST_UNREACHABLE", ""),
+        ("NEVER_PUBLISHED", ""),
+    ]
+
+
 @pytest.mark.parametrize(
     ("code", "in_a_row", "expected"),
     [

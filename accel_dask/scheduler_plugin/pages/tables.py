@@ -108,8 +108,8 @@ def render_overview(state: Summary) -> str:
         f"<span>{escape(label)}</span></div>"
         for value, label, bad in tiles
     )
-    worst = state.problems[0].severity if state.problems else ""
-    kind = {"": "well", "warning": "warned"}.get(worst, "ill")
+    severities = {problem.severity.value for problem in state.problems}
+    kind = "ill" if "error" in severities else "warned" if severities else "well"
     headline = f'<div class="{kind}">{escape(state.headline)}</div>'
     return f'<div class="accel">{headline}<div class="tiles">{body}</div></div>'
 

@@ -4,15 +4,21 @@ To add a condition, add a member to `Condition`. Then yield `Condition.NAME.prob
 of the checks that are listed in `health.py`. The new condition then appears in the status, the
 metric `accel_condition`, the reference documentation and the alert rules. Add a condition only if
 an operator can act on it, because every condition makes `accel-dask status --check` fail.
+
+If the condition causes other conditions, or results from them, also add it to `causes.py`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import Enum, unique
+from typing import Final
 
 from accel_dask.scheduler_plugin.status_records import Problem, Severity
 
 _ERROR, _WARNING = Severity.ERROR, Severity.WARNING
+EVERYTHING: Final = "*"
+"""Stands for all subjects in `Problem.affects`."""
 
 
 @unique
@@ -79,7 +85,9 @@ class Condition(Enum):
         self.severity = severity
         self.description = description
 
-    def problem(self, subject: object, message: str, remedy: str) -> Problem:
+    def problem(
+        self, subject: object, message: str, remedy: str, affects: Iterable[object] = ()
+    ) -> Problem:
         """Return an occurrence of this condition.
 
         Args:
@@ -87,6 +95,7 @@ class Condition(Enum):
                 contain values that keep changing.
             message: The rest of a sentence that begins with `subject`.
             remedy: An instruction or a command.
+            affects: The subjects, besides `subject`, whose problems this one can explain.
         """
         return Problem(
             code=self.name,
@@ -94,4 +103,5 @@ class Condition(Enum):
             subject=str(subject),
             problem=message,
             advice=remedy,
+            affects=tuple(sorted(set(map(str, affects)))),
         )

@@ -18,8 +18,9 @@ from accel_dask.model.ids import DatasetId, GatewayId, ShardId, WorkerId
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.servable import MAX_UNSERVABLE
+from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
-from accel_dask.scheduler_plugin.status.conditions import Condition
+from accel_dask.scheduler_plugin.status.conditions import EVERYTHING, Condition
 from accel_dask.scheduler_plugin.status_records import Problem
 
 FORGET_MINUTES: Final = 10
@@ -122,12 +123,14 @@ def check_metastore(probes: Probes) -> Iterator[Problem]:
             "etcd",
             "has no quorum: queries still run, but nothing can be published or repaired",
             f"restart {silent}" if silent else "repair the network between the etcd members",
+            [EVERYTHING],
         )
     else:
         yield Condition.ETCD_UNREACHABLE.problem(
             "etcd",
             "does not respond to this master, so this status might be out of date",
             f"check {silent}, and the network between this master and etcd",
+            [EVERYTHING],
         )
 
 
@@ -178,8 +181,20 @@ def check_paths(
         )
     for host, addresses in sorted(hosts.items()):
         yield Condition.HOST_UNREACHABLE.problem(
-            f"host {host}", f"cannot be reached from {', '.join(sorted(addresses))}", _CHECK_PATH
+            f"host {host}",
+            f"cannot be reached from {', '.join(sorted(addresses))}",
+            _CHECK_PATH,
+            datasets_on(view, host),
         )
+
+
+def datasets_on(view: ClusterView, host: WorkerId) -> set[DatasetId]:
+    """Return the datasets that have shards placed on a host."""
+    return {
+        placement.dataset_id
+        for placement in view.records(Placement)
+        if any(host in hosts for hosts in placement.groups)
+    }
 
 
 def _probed(

@@ -38,8 +38,9 @@ from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
 from accel_dask.scheduler_plugin.status.buckets import check_buckets
+from accel_dask.scheduler_plugin.status.causes import by_cause
 from accel_dask.scheduler_plugin.status.certificates import check_certificates
-from accel_dask.scheduler_plugin.status.conditions import Condition
+from accel_dask.scheduler_plugin.status.conditions import EVERYTHING, Condition
 from accel_dask.scheduler_plugin.status.evidence import (
     NO_PROBES,
     Probes,
@@ -57,10 +58,7 @@ from accel_dask.scheduler_plugin.status.waiting import (
     request_waits_for,
     waiting_for,
 )
-from accel_dask.scheduler_plugin.status_records import (
-    Problem,
-    Severity,
-)
+from accel_dask.scheduler_plugin.status_records import Problem
 
 _SLOW_REQUEST_NS: Final = 60 * 10**9
 """A publish request that has been pending for longer than this is reported as a problem."""
@@ -84,7 +82,7 @@ _REMEDIES: Final = {
 
 
 def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tuple[Problem, ...]:
-    """Return all problems of the cluster, errors first."""
+    """Return all problems of the cluster, each root cause followed by its consequences."""
     routes = build_routing(view).datasets
     gateways = serving_gateways(view, probes)
     in_grace = {key for key, route in routes.items() if is_in_grace_period(view, route, gateways)}
@@ -102,7 +100,7 @@ def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tupl
         )
     findings += _check_failed_queries(view, gateways)
     findings += [problem for check in _CHECKS for problem in check(view)]
-    return tuple(sorted(findings, key=lambda problem: problem.severity is not Severity.ERROR))
+    return by_cause(findings)
 
 
 def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
@@ -175,13 +173,17 @@ def _check_cluster(
         )
     if not view.workers and not has_unregistered_hosts:
         yield Condition.NO_HOST.problem(
-            "the cluster", "has no worker host, so no data is loaded", "start a worker host"
+            "the cluster",
+            "has no worker host, so no data is loaded",
+            "start a worker host",
+            [EVERYTHING],
         )
     if view.leader is None:
         yield Condition.NO_LEADER.problem(
             "the cluster",
             "has no leading master: queries still run, but nothing can be published",
             "start a Dask scheduler, or check its log",
+            [EVERYTHING],
         )
     if history := view.find(LongHistory, LONG_HISTORY_PATH):
         yield Condition.ETCD_NOT_COMPACTED.problem(
@@ -443,7 +445,7 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
 
 
 def headline(findings: Sequence[Problem], served: int, publishing: int) -> str:
-    """Summarize the cluster's health in one line, with the worst problem and its remedy.
+    """Summarize the cluster's health in one line, with the first root cause and its remedy.
 
     `served` counts the datasets that are being served, and `publishing` those being published.
     """
