@@ -20,7 +20,7 @@ from accel_dask.admin.datasets import (
 )
 from accel_dask.admin.keys import rotate_key
 from accel_dask.admin.providers import create_provider, drop_provider
-from accel_dask.admin.rollback import roll_back
+from accel_dask.admin.rollback import hold_at_stored, restorable_epochs, roll_back
 from accel_dask.admin.tenants import (
     Holdings,
     change_quota,
@@ -70,11 +70,13 @@ __all__ = [
     "drop_view",
     "find_dataset",
     "grant",
+    "hold_at_stored",
     "hold_dataset",
     "holdings",
     "publish",
     "publish_result",
     "release_dataset",
+    "restorable_epochs",
     "resume_workers",
     "revoke",
     "roll_back",

@@ -1,6 +1,7 @@
-"""Rolls datasets back to earlier snapshots (epochs) that are still in memory.
+"""Rolls datasets back to earlier snapshots (epochs) that are in memory or in the shard store.
 
-A rollback is a single commit to the metastore. It needs neither the master nor the source.
+A rollback to an epoch in memory is a single commit to the metastore, and needs no master. A
+rollback to a stored epoch is a hold that the next publish completes. Neither needs the source.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ from accel_dask.model.commit import (
     UnchangedUnder,
     unchanged,
 )
-from accel_dask.model.datasets.dataset import Dataset, Hold
-from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, advance
+from accel_dask.model.datasets.dataset import Dataset, Hold, restriction_digest
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, StoredEpoch, advance
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.model.serving.placement import Serving, placement_path
-from accel_dask.model.sets import members_of
+from accel_dask.model.sets import members_of, switch_of
 
 
 def roll_back(
@@ -87,7 +88,9 @@ def rollback_commit(
         if snapshot is None and member.hold and _is_newer(view, route):
             return None  # The last switch was itself a rollback, loaded from the source.
         epochs = view.epochs_of(member.dataset_id)
-        hold = Hold(snapshot=route.snapshot_id.snapshot, since_ns=now_ns, because=because)
+        hold = Hold(
+            snapshot=route.snapshot_id.snapshot, since_ns=now_ns, because=because, epoch=route.epoch
+        )
         changes.append(Put(replace(member, hold=hold)))
         changes += [
             change for epoch in epochs for change in _rollback_changes(epoch, route.epoch, now_ns)
@@ -100,6 +103,77 @@ def rollback_commit(
             UnchangedUnder((Epoch.KIND, *member.dataset_id), view.revision),
             *(unchanged(view, epoch.path) for epoch in epochs if epoch.number == route.epoch),
         ]
+    return Commit(
+        requirements=tuple(requires), changes=tuple(changes), because=f"roll back dataset {dataset}"
+    )
+
+
+def hold_at_stored(
+    store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
+) -> dict[DatasetId, Hold]:
+    """Hold `dataset` and its epoch set at earlier epochs in the shard store, and return the holds.
+
+    The epochs are chosen as in `roll_back`. The caller must then publish `dataset`. If that fails,
+    the master removes the holds. If the epochs are not stored, change nothing and return no holds.
+    """
+
+    def attempt(view: ClusterView) -> dict[DatasetId, Hold]:
+        commit = stored_rollback_commit(view, dataset, snapshot, because, time.time_ns())
+        if commit is None:
+            return {}
+        commit_records(store, commit)
+        written = (change.record for change in commit.changes if isinstance(change, Put))
+        return {d.dataset_id: d.hold for d in written if isinstance(d, Dataset) and d.hold}
+
+    return retry_on_conflict(store, attempt)
+
+
+def restorable_epochs(view: ClusterView, dataset: Dataset) -> list[StoredEpoch]:
+    """Return the stored epochs that the dataset's current settings permit, newest first."""
+    restriction, stored = restriction_digest(dataset), view.stored_epochs(dataset.dataset_id)
+    return [one for one in reversed(stored) if one.restriction == restriction]
+
+
+def stored_rollback_commit(
+    view: ClusterView, dataset: DatasetId, snapshot: str | None, because: str, now_ns: int
+) -> Commit | None:
+    """Return the commit that holds `dataset` and its epoch set at stored epochs, or None."""
+    served = {m: e for m in members_of(view, dataset) if (e := view.serving_epoch(m.dataset_id))}
+    stored = {member: restorable_epochs(view, member) for member in served}
+    switches = [
+        one.served_until
+        for epochs in stored.values()
+        for one in epochs
+        if snapshot is None or (one.dataset_id, one.snapshot_id.snapshot) == (dataset, snapshot)
+    ]
+    if not switches:
+        return None
+    switch = max(switches)
+    changes: list[Change] = []
+    requires: list[Requirement] = [UnchangedUnder((Dataset.KIND, dataset.tenant), view.revision)]
+    for member, serving in served.items():
+        candidates: list[Epoch | StoredEpoch] = [serving, *stored[member]]
+        target = next((one for one in candidates if one.served_from < switch), None)
+        if target is None or (target is not serving and target.served_until < switch):
+            return None
+        assert target.snapshot_id is not None
+        hold = Hold(
+            snapshot=target.snapshot_id.snapshot,
+            since_ns=now_ns,
+            because=because,
+            before=member.hold and replace(member.hold, before=None),
+            epoch=target.number,
+        )
+        changes.append(Put(replace(member, hold=hold)))
+        if loading := view.open_epoch(member.dataset_id):
+            changes += _rollback_changes(loading, target.number, now_ns)
+        requires += [
+            unchanged(view, member.path),
+            unchanged(view, target.path),
+            UnchangedUnder((Epoch.KIND, *member.dataset_id), view.revision),
+        ]
+    if running := switch_of(view, dataset):  # Its canceled epochs would fail the rollback.
+        changes.append(Delete(running.path))
     return Commit(
         requirements=tuple(requires), changes=tuple(changes), because=f"roll back dataset {dataset}"
     )

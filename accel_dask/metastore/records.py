@@ -212,6 +212,7 @@ def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
             cluster_id=cluster_id or uuid.uuid4().hex,
             format_version=FORMAT_VERSION,
             incarnation=1,
+            created_ns=time.time_ns(),
             ticket_key=new_cluster_key(),
             shard_key=new_cluster_key(),
         )

@@ -22,6 +22,7 @@ from accel_dask.model.datasets.epoch import (
     EpochState,
     LastEpoch,
     ShardSummary,
+    StoredEpoch,
     epoch_path,
 )
 from accel_dask.model.datasets.polls import POLLS_PATH, Poll, Polls
@@ -95,6 +96,7 @@ Record = (
     | SetSwitch
     | Share
     | SqlView
+    | StoredEpoch
     | Tenant
     | User
     | Worker
@@ -170,6 +172,15 @@ class ClusterView(View):
     def epochs_of(self, dataset: DatasetId) -> tuple[Epoch, ...]:
         """Return the dataset's epochs, ordered by number."""
         return tuple(self.records(Epoch, *dataset))
+
+    def stored_epochs(self, dataset: DatasetId) -> tuple[StoredEpoch, ...]:
+        """Return the stored epochs that precede the dataset's serving epoch, oldest first."""
+        stored = tuple(self.records(StoredEpoch, *dataset))
+        serving = self.serving_epoch(dataset) if stored else None
+        if serving is None:
+            return ()
+        origin = serving.restored_from or serving.same_rows_as or serving.number
+        return tuple(one for one in stored if one.number < origin)
 
     def open_epoch(self, dataset: DatasetId) -> Epoch | None:
         """Return the epoch that is loading or validating, or None if there is none."""

@@ -62,6 +62,8 @@ class ClusterMeta:
     """The cluster's secret key, in hexadecimal. The keys that sign tickets and bearer tokens are
     derived from it.
     """
+    created_ns: int = 0
+    """The Unix time at which the cluster was created. A restore preserves it."""
     first_epoch: int = 1
     """The lowest number that a new epoch can have. It is raised when a backup is restored."""
     accepted_keys: tuple[AcceptedKey, ...] = ()
@@ -86,6 +88,8 @@ class Leader:
     address: str
     """The address of the master's Dask scheduler."""
     elected_at_ns: int
+    has_shard_store: bool = False
+    """Whether the master's settings name a shard store."""
 
     @property
     def path(self) -> Path:

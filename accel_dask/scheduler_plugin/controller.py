@@ -57,6 +57,7 @@ from accel_dask.scheduler_plugin.moves.mover import Mover, Rebalancer
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
+from accel_dask.scheduler_plugin.store_cleanup import StoreCleanup
 from accel_dask.system.health import ProcessHealth, why_stuck
 
 logger = logging.getLogger(__name__)
@@ -147,10 +148,16 @@ class Controller:
         self._advisor = Advisor(store)
         self._merging = Merging(store, self._jobs)
         self._history = HistoryCheck(store)
+        self._cleanup = StoreCleanup(store, settings.shard_store, self._jobs, lambda: self.view)
         self._mirror = Mirror(store, on_change=lambda _: self._wake.set())
         self._campaign = Campaign(
             store,
-            lambda: Leader(master=master, address=address, elected_at_ns=time.time_ns()),
+            lambda: Leader(
+                master=master,
+                address=address,
+                elected_at_ns=time.time_ns(),
+                has_shard_store=bool(settings.shard_store.store_dir),
+            ),
             settings.master.lease_seconds,
             may_renew=self.is_progressing,
             may_lead=may_lead,
@@ -288,7 +295,9 @@ class Controller:
             return
         assert token is not None
         ages = self._change_times.observe(view, time.monotonic(), self._loads.busy_hosts())
-        round_ = Round(view, time.time_ns(), self._settings.master, token, ages)
+        shard_store = self._settings.shard_store
+        keep_epochs = shard_store.keep_epochs if shard_store.store_dir else 0
+        round_ = Round(view, time.time_ns(), self._settings.master, token, ages, keep_epochs)
         written = [self._apply(commit) for commit in self._reconciler.commits(round_)]
         if not any(written) and not self._move_replicas(round_):
             for commit in self._publishing.commits(round_):
@@ -303,6 +312,8 @@ class Controller:
             self._merge(round_)
             if not self._is_behind(round_) and not self._is_uncertain:
                 any(map(self._apply, self.balancer.commits(round_)))
+            if discarded := self._cleanup.commit(round_):
+                self._apply(discarded)
             if note := self._history.commit(round_):
                 self._apply(note)
             if not self._is_behind(round_) and not self._is_uncertain:
@@ -336,6 +347,7 @@ class Controller:
         self._publishing.begin_term()
         self._merging = Merging(self._store, self._jobs)
         self._history = HistoryCheck(self._store)
+        self._cleanup.begin_term()
         self._sweep_blobs(token)
         self._term = token
 

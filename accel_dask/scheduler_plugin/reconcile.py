@@ -29,7 +29,14 @@ from accel_dask.model.datasets.dataset import (
     dataset_path,
     publish_path,
 )
-from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, LastEpoch, advance
+from accel_dask.model.datasets.epoch import (
+    OPEN_STATES,
+    Epoch,
+    EpochState,
+    LastEpoch,
+    StoredEpoch,
+    advance,
+)
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import IdleDeletes
 from accel_dask.model.guarantees import quotas_unchanged
@@ -61,6 +68,7 @@ from accel_dask.scheduler_plugin.epochs.sets import (
     switching_with,
     why_set_fails,
 )
+from accel_dask.scheduler_plugin.epochs.stored import stored_commits
 from accel_dask.scheduler_plugin.epochs.switch import (
     switch_commit,
     why_too_large,
@@ -119,7 +127,8 @@ class Reconciler:
 
     def __init__(self) -> None:
         self._datasets = Incremental[_Commits](
-            (Dataset, Epoch, Serving, PublishRequest, SetSwitch, Merge, EpochRollups), depth=2
+            (Dataset, Epoch, Serving, PublishRequest, SetSwitch, Merge, EpochRollups, StoredEpoch),
+            depth=2,
         )
         self._executors = Incremental[Commit](
             (ExecutorPlan, PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST), depth=2
@@ -254,6 +263,7 @@ def _dataset_commits(round_: Round, dataset: DatasetId, planned: _Planned) -> It
         elif epoch.state is not EpochState.FAILED and is_declared(view, dataset):
             yield from _advance(round_, epoch, planned)
     yield from _delete_old_failures(round_, dataset)
+    yield from stored_commits(round_, dataset)
     yield from set_commits(round_, dataset)
     yield from end_merge(round_, dataset)
     yield from rollup_commits(round_, dataset)
@@ -665,24 +675,26 @@ def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     yield round_.commit(
         _describe(epoch, "is deleted: no gateway routes to it any more"),
         (epoch.path, placement),
-        *_deletion_changes(round_.view, epoch),
+        *_deletion_changes(round_, epoch),
         Delete(placement),
     )
 
 
-def _deletion_changes(view: ClusterView, epoch: Epoch) -> tuple[Change, ...]:
+def _deletion_changes(round_: Round, epoch: Epoch) -> tuple[Change, ...]:
     """Return the metastore changes that delete `epoch`.
 
     If the epoch has the dataset's highest number, the number is saved so that it is never reused.
+    The deletion of a dataset is recorded too, because it permits deleting the dataset's copies.
     """
-    delete = Delete(epoch.path)
-    if any(other.number > epoch.number for other in view.epochs_of(epoch.dataset_id)):
+    view, key, delete = round_.view, epoch.dataset_id, Delete(epoch.path)
+    if any(other.number > epoch.number for other in view.epochs_of(key)):
         return (delete,)
     last = LastEpoch(tenant=epoch.tenant, dataset=epoch.dataset, number=epoch.number)
-    known = view.find(LastEpoch, last.path)
-    if known is not None and known.number >= epoch.number:
-        return (delete,)
-    return (Put(last), delete)
+    if (known := view.find(LastEpoch, last.path)) is not None:
+        last = replace(known, number=max(known.number, epoch.number))
+    if not is_declared(view, key):
+        last = replace(last, deleted_ns=round_.now_ns)
+    return (delete,) if last == known else (Put(last), delete)
 
 
 def fail_epoch(
@@ -700,9 +712,9 @@ def fail_epoch(
         Put(advance(epoch, EpochState.FAILED, because=because + hold_note, at_ns=round_.now_ns)),
         Delete(placement),
     ]
-    if released is not None:
-        changes.append(Put(released))
-        requires = (*requires, released.path, serving_path(epoch.dataset_id))
+    for dataset in released:
+        changes.append(Put(dataset))
+        requires = (*requires, dataset.path, serving_path(dataset.dataset_id))
     return round_.commit(
         _describe(epoch, f"failed: {because}{hold_note}"),
         (epoch.path, placement, *requires),
@@ -730,7 +742,7 @@ def _delete_old_failures(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
         yield round_.commit(
             _describe(epoch, "is deleted: its failure is no longer recent"),
             (epoch.path,),
-            *_deletion_changes(view, epoch),
+            *_deletion_changes(round_, epoch),
         )
 
 

@@ -66,6 +66,8 @@ class Round:
     settings: MasterSettings
     token: FencingToken
     ages: Ages
+    keep_epochs: int = 0
+    """The setting `shard_store.keep_epochs`, or 0 if the cluster has no shard store."""
 
     @property
     def now_ns(self) -> int:
@@ -77,7 +79,8 @@ class Round:
 
         `view` tracks which records and clocks a decision reads, so that the decision can be cached.
         """
-        return Round(view, self._now_ns, self.settings, self.token, self.ages.on(view))
+        ages = self.ages.on(view)
+        return Round(view, self._now_ns, self.settings, self.token, ages, self.keep_epochs)
 
     def commit(
         self, because: str, requires: Iterable[Requirement | Path], *changes: Change
@@ -268,7 +271,7 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
     return [
         other
         for other in view.epochs_of(epoch.dataset_id)
-        if other.number < epoch.number
+        if other.number < (epoch.restored_from or epoch.number)
         and other.state in states
         and other.cold is ColdPolicy.REFUSE
         and not has_restricted_data(dataset, other, epoch)

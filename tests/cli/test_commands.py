@@ -664,18 +664,16 @@ def test_failed_rollback_restores_previous_hold(run: Run, store: MemoryStore) ->
     assert (
         run("publish", "acme.orders", "--snapshot", "5", "--no-wait", "--no-check").exit_code == 0
     )
-    released, output = without_failed_hold(read_view(store), ORDERS, "5")
+    (released,), output = without_failed_hold(read_view(store), ORDERS, "5")
     assert released == FULL
     assert "held at snapshot 7" in output
     run("publish", "acme.orders", "--snapshot", "6", "--no-wait", "--no-check")
-    released, _ = without_failed_hold(read_view(store), ORDERS, "7")
-    assert released is not None
+    (released,), _ = without_failed_hold(read_view(store), ORDERS, "7")
     assert released.hold is not None
     assert released.hold.snapshot == "6"
     put_record(store, released)
     for snapshot in ("5", "6"):
-        released, _ = without_failed_hold(read_view(store), ORDERS, snapshot)
-        assert released is not None
+        (released,), _ = without_failed_hold(read_view(store), ORDERS, snapshot)
         put_record(store, released)
     assert declared(store) == replace(FULL, hold=None)
 

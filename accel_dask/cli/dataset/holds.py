@@ -14,12 +14,15 @@ from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_held, pub
 from accel_dask.cli.dataset.sources import CheckOption, no_history_advice, snapshot_advice
 from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, parse_dataset_id
 from accel_dask.cli.terminal import console
-from accel_dask.errors import ConfigError
+from accel_dask.errors import ConfigError, LoadError
+from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of
+from accel_dask.scheduler_plugin.status.health import check_only_copy
 
 BecauseOption = Annotated[
     str, typer.Option("--because", help="Reason to show in `accel-dask status`.")
@@ -74,8 +77,9 @@ def rollback(
     """Roll a dataset back to an earlier snapshot and hold it there.
 
     Repeat the command to go further back. If the earlier snapshot is still in memory (see the
-    setting retain_epochs), the rollback is immediate, and includes the datasets that switch
-    together with this one (its epoch set). Otherwise, the snapshot is loaded from the source.
+    setting retain_epochs), the rollback is immediate. Otherwise, it is loaded from the shard store.
+    Both kinds of rollback include the datasets that switch together with this one (its epoch set).
+    A snapshot that the shard store no longer has is loaded from the source.
     """
     dataset_id = parse_dataset_id(dataset)
     if snapshot and named and snapshot != named:
@@ -83,11 +87,12 @@ def rollback(
             f"Two different snapshots were given: {snapshot} and {named}. Specify only one."
         )
     with connection.cluster_store(config) as store:
-        if restored := admin.roll_back(store, dataset_id, snapshot or named, because):
+        snapshot = snapshot or named
+        restored = admin.roll_back(store, dataset_id, snapshot, because)
+        if restored := restored or _restore(store, dataset_id, snapshot, because, timeout):
+            view = read_view(store)
             for epoch in restored:
-                console.print(
-                    f"Rolled back to {epoch}, snapshot {_snapshot_name(epoch.snapshot_id)}."
-                )
+                _report(view, epoch)
             console.print(
                 f"The dataset is held until you run: accel-dask dataset release {dataset_id}"
             )
@@ -97,12 +102,47 @@ def rollback(
             raise ConfigError(
                 f"Cannot roll back {dataset_id}. The datasets {', '.join(map(str, members))} "
                 "form an epoch set and must roll back together, but not all of them have the "
-                "earlier epoch in memory. To allow future rollbacks, set retain_epochs=1 on "
-                "each dataset. To roll back this dataset alone, first remove it from the set: "
+                "earlier epoch in memory or in the shard store. To allow future rollbacks, raise "
+                "shard_store.keep_epochs, or set retain_epochs=1 on each dataset. To roll back "
+                "this dataset alone, first remove it from the set: "
                 f"accel-dask dataset set {dataset_id} epoch_set="
             )
-        wanted = snapshot or named or _previous_snapshot(view, dataset_id)
+        wanted = snapshot or _previous_snapshot(view, dataset_id)
         publish_held(store, dataset_id, wanted, because, check=check, timeout=timeout)
+
+
+def _restore(
+    store: StateStore, dataset: DatasetId, snapshot: str | None, because: str, timeout: float
+) -> tuple[Epoch, ...]:
+    """Roll back to epochs in the shard store, and return the epochs that are then served.
+
+    If the epochs are not stored, change nothing and return an empty tuple.
+
+    Raises:
+        LoadError: If the epochs cannot be loaded. The master has then removed the holds.
+    """
+    holds = admin.hold_at_stored(store, dataset, snapshot, because)
+    if not holds:
+        return ()
+    failure = f"Cannot roll back {dataset}, which keeps serving its current snapshot."
+    try:
+        publish_now(store, dataset, timeout=timeout)
+    except LoadError as error:
+        raise LoadError(f"{failure} {error}") from error
+    view = read_view(store)
+    if any(admin.find_dataset(view, member).hold != held for member, held in holds.items()):
+        raise LoadError(
+            f"The rollback of {dataset} did not take effect. Either an earlier publish request "
+            "failed to load it, or another command changed the hold in the meantime. Run "
+            "`accel-dask status --all` for details."
+        )
+    return tuple(filter(None, map(view.serving_epoch, holds)))
+
+
+def _report(view: ClusterView, epoch: Epoch) -> None:
+    console.print(f"Rolled back to {epoch}, snapshot {_snapshot_name(epoch.snapshot_id)}.")
+    for problem in check_only_copy(view, admin.find_dataset(view, epoch.dataset_id)):
+        console.print(f"warning: {problem} -> {problem.advice}", style="yellow")
 
 
 def release(
@@ -124,13 +164,24 @@ def release(
 
 
 def snapshots(dataset: DatasetArgument, config: ConfigOption = None) -> None:
-    """List the snapshots of a dataset's source, newest first."""
+    """List the snapshots to which a dataset can be rolled back, newest first.
+
+    The epochs in the shard store are listed first, followed by the snapshots of the source.
+    """
     from accel_dask.connectors.describe import snapshots_of
 
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
-    available = snapshots_of(admin.find_dataset(view, dataset_id))
+    declared = admin.find_dataset(view, dataset_id)
+    if stored := admin.restorable_epochs(view, declared):
+        table = Table("epoch", "snapshot", "replaced", "rows", title="In the shard store")
+        table.columns[1].overflow = "fold"
+        for one in stored:
+            cells = _time_and_rows(one.replaced_ns / 1e9, one.rows)
+            table.add_row(str(one.number), one.snapshot_id.snapshot, *cells)
+        console.print(table)
+    available = snapshots_of(declared)
     if not available:
         console.print(no_history_advice(dataset_id))
         return
@@ -141,11 +192,14 @@ def snapshots(dataset: DatasetArgument, config: ConfigOption = None) -> None:
         marks[epoch.snapshot_id.snapshot] = "served"
     table = Table("snapshot", "committed", "rows", "")
     for snapshot in available:
-        at = datetime.fromtimestamp(snapshot.committed_at_ms / 1000, UTC)
-        rows = "" if snapshot.rows is None else f"{snapshot.rows:,}"
-        mark = marks.get(snapshot.snapshot, "")
-        table.add_row(snapshot.snapshot, f"{at:%Y-%m-%d %H:%M:%S} UTC", rows, mark)
+        cells = _time_and_rows(snapshot.committed_at_ms / 1000, snapshot.rows)
+        table.add_row(snapshot.snapshot, *cells, marks.get(snapshot.snapshot, ""))
     console.print(table)
+
+
+def _time_and_rows(seconds: float, rows: int | None) -> tuple[str, str]:
+    at = datetime.fromtimestamp(seconds, UTC)
+    return f"{at:%Y-%m-%d %H:%M:%S} UTC", "" if rows is None else f"{rows:,}"
 
 
 def _snapshot_name(snapshot: SnapshotId | None) -> str | None:

@@ -95,9 +95,10 @@ def snapshot_advice(dataset: Dataset) -> str:
 def no_history_advice(dataset: DatasetId) -> str:
     """Return advice for a source without a snapshot history, such as a directory of files."""
     return (
-        f"The source of {dataset} has no snapshot history. Restore the data at the source and "
-        "publish again. To keep serving the current data while files change, run: accel-dask "
-        f"dataset hold {dataset}"
+        f"The source of {dataset} has no snapshot history, so a rollback can return only to the "
+        "epochs in the shard store (see shard_store.keep_epochs and max_bytes). For any other "
+        "snapshot, restore the data at the source and publish again. To keep serving the current "
+        f"data while files change, run: accel-dask dataset hold {dataset}"
     )
 
 

@@ -7,9 +7,10 @@ from enum import StrEnum
 from typing import ClassVar, Final
 
 from accel_dask.errors import ConfigError
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId
+from accel_dask.model.ids import DatasetId, EpochNumber, Path, ShardId, TenantId
 
 SHARD_TARGET_BYTES: Final = 64 * 1024 * 1024
 
@@ -96,6 +97,8 @@ class Hold:
     """The operator's reason for the hold."""
     before: Hold | None = None
     """The previous hold. It is restored if the newly held snapshot cannot be loaded."""
+    epoch: EpochNumber | None = None
+    """The retained or stored epoch to which a rollback returned, or None for any other hold."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -301,6 +304,12 @@ def snapshot_to_publish(dataset: Dataset, request: PublishRequest) -> str | None
     A snapshot named in the request takes precedence over the dataset's hold.
     """
     return request.snapshot or (dataset.hold.snapshot if dataset.hold else None)
+
+
+def restriction_digest(dataset: Dataset) -> str:
+    """Return a hash of the settings that exclude rows or columns of the source."""
+    options = map(dataset.source.option, ("table", "query"))
+    return digest((dataset.row_filter, sorted(dataset.columns), *options))
 
 
 def dataset_path(dataset: DatasetId) -> Path:

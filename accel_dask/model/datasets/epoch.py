@@ -188,6 +188,8 @@ class Epoch:
 
     Earlier shard merges created those epochs, so each of them has exactly this epoch's rows.
     """
+    restored_from: EpochNumber | None = None
+    """The number of the `StoredEpoch` from which a rollback created this epoch, or None."""
     busy_hosts: tuple[WorkerId, ...] = ()
     """The hosts that are too busy with other Dask tasks to start loading this epoch's shards.
 
@@ -203,7 +205,7 @@ class Epoch:
     """The metastore revision at which the master decided to start serving this epoch.
 
     When the datasets of an epoch set switch together, all of their new epochs get the same
-    revision.
+    revision. An epoch that a merge or a rollback created has the revision of its original.
     """
     served_until: int = 0
     """For a RETAINED epoch, the revision at which it stopped serving. This equals `served_from` of
@@ -261,6 +263,47 @@ class Epoch:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StoredEpoch:
+    """A replaced epoch whose files the shard store keeps, so that a rollback can load them.
+
+    It has no placement and uses no memory. Fields without a description are those of `Epoch`.
+    """
+
+    KIND: ClassVar[str] = "stored_epoch"
+
+    tenant: TenantId
+    dataset: str
+    number: EpochNumber
+    snapshot_id: SnapshotId
+    sequence: int
+    rows: int | None
+    """The row count, or None if it is unknown because of cold shards."""
+    plan_digest: str
+    rollup_keys: tuple[str, ...] = ()
+    """The `rollup_key` of each rollup that had files."""
+    restriction: str
+    """The `restriction_digest` of dataset settings that permit all of the epoch's data."""
+    declaration: str
+    source_query: str = ""
+    contradictions: tuple[Contradiction, ...] = ()
+    served_from: int
+    served_until: int
+    replaced_ns: int
+    """The Unix time at which the epoch stopped serving."""
+
+    @property
+    def dataset_id(self) -> DatasetId:
+        return DatasetId(self.tenant, self.dataset)
+
+    @property
+    def path(self) -> Path:
+        return (self.KIND, self.tenant, self.dataset, epoch_segment(self.number))
+
+    def __str__(self) -> str:
+        return f"{self.tenant}.{self.dataset}@{self.number}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LastEpoch:
     """The highest epoch number of a deleted dataset.
 
@@ -273,6 +316,8 @@ class LastEpoch:
     tenant: TenantId
     dataset: str
     number: EpochNumber
+    deleted_ns: int = 0
+    """The Unix time at which the dataset was deleted, or 0 if only its newest epoch was."""
 
     @property
     def path(self) -> Path:

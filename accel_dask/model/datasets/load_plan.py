@@ -14,6 +14,7 @@ from accel_dask.model.datasets.snapshot import (
     DataFile,
     PeriodBounds,
     SnapshotId,
+    SourceSnapshot,
 )
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
@@ -106,6 +107,8 @@ class LoadPlan:
     cut: str = ""
     """A digest of the sharding settings. A refresh reuses shards only if the digest is unchanged.
     """
+    snapshot: SourceSnapshot | None = None
+    """The snapshot without its files and columns. A rollback uses it in place of the source."""
 
     @property
     def shards(self) -> tuple[LoadTask, ...]:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
-from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.epoch import Epoch, EpochState, StoredEpoch
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.views.view import Index, derived
@@ -68,12 +68,14 @@ def needed_labels(view: ClusterView, dataset: DatasetId) -> frozenset[str]:
 
 
 _DIGESTS: Final = Index(Epoch, lambda e: {e.path[1:]: e.plan_digest} if _needs_source(e) else {})
+_STORED_DIGESTS: Final = Index(StoredEpoch, lambda stored: {stored.path[1:]: stored.plan_digest})
 
 
 @derived()
 def needed_digests(view: ClusterView) -> frozenset[str]:
     """Return the digests of the load plans that may still be read."""
-    return frozenset((*view.indexed(_DIGESTS), *(m.plan_digest for m in view.records(Merge))))
+    merges = (merge.plan_digest for merge in view.records(Merge))
+    return frozenset((*view.indexed(_DIGESTS), *view.indexed(_STORED_DIGESTS), *merges))
 
 
 def _needs_source(epoch: Epoch) -> bool:

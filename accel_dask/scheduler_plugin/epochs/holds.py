@@ -12,15 +12,17 @@ from dataclasses import replace
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset, Hold
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.sets import members_of
 
 
 def without_failed_hold(
     view: ClusterView, dataset: DatasetId, failed: str | None
-) -> tuple[Dataset | None, str]:
+) -> tuple[tuple[Dataset, ...], str]:
     """Remove a dataset's hold if the held snapshot could not be loaded.
 
-    `failed` is the ID of that snapshot. Return the updated dataset and a note for operators. Return
-    `(None, "")` if the dataset is not held at that snapshot or already serves it.
+    `failed` is the ID of that snapshot. Return the updated datasets and a note for operators. They
+    include the other members of an epoch set that the same rollback holds. Return `((), "")` if the
+    dataset is not held at that snapshot or already serves it.
 
     The hold is removed automatically because the operator might not notice the failure. If the hold
     remained, the dataset would never be refreshed again.
@@ -29,12 +31,17 @@ def without_failed_hold(
     serving = view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
     if declared is None or failed is None or failed == served:
-        return None, ""
+        return (), ""
     hold = _without(declared.hold, failed)
-    if hold == declared.hold:
-        return None, ""
+    if declared.hold is None or hold == declared.hold:
+        return (), ""
+    others = (
+        replace(member, hold=member.hold.before)
+        for member in members_of(view, dataset)
+        if member != declared and member.hold and member.hold.since_ns == declared.hold.since_ns
+    )
     where = f"still held at snapshot {hold.snapshot}" if hold else "no longer held"
-    return replace(declared, hold=hold), f" ({dataset} is {where})"
+    return (replace(declared, hold=hold), *others), f" ({dataset} is {where})"
 
 
 def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:

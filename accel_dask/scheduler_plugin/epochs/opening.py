@@ -29,6 +29,7 @@ from accel_dask.model.datasets.dataset import (
     PublishRequest,
     dataset_path,
     publish_path,
+    restriction_digest,
     snapshot_to_publish,
 )
 from accel_dask.model.datasets.epoch import (
@@ -38,6 +39,7 @@ from accel_dask.model.datasets.epoch import (
     LastEpoch,
     ServedSnapshot,
     ShardSummary,
+    StoredEpoch,
     last_epoch_path,
 )
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
@@ -100,6 +102,8 @@ class ActiveRequest:
     """The revision of the dataset's declaration."""
     number: EpochNumber
     """The number of the epoch to open."""
+    stored: StoredEpoch | None = None
+    """The epoch whose load plan replaces the source, if the request completes a rollback."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,6 +157,30 @@ def can_start(view: ClusterView, request: PublishRequest) -> bool:
     )
 
 
+def epoch_to_restore(view: ClusterView, request: PublishRequest) -> StoredEpoch | None:
+    """Return the stored epoch that `request` must load to complete a rollback, or None."""
+    dataset = view.dataset(request.dataset_id)
+    if dataset is None or dataset.hold is None or request.snapshot is not None:
+        return None
+    wanted = dataset.hold.epoch, restriction_digest(dataset)
+    stored = view.stored_epochs(dataset.dataset_id)
+    return next((one for one in stored if (one.number, one.restriction) == wanted), None)
+
+
+def restored_tasks(dataset: Dataset, plan: LoadPlan) -> tuple[LoadTask, ...]:
+    """Return the tasks of a stored epoch's plan, without references to shards in memory.
+
+    Raises:
+        NotAcceleratable: If the shards are buckets, but the dataset now allows cold reads.
+    """
+    if plan.tasks[0].distribution is not None and dataset.cold is ColdPolicy.ALLOW:
+        raise NotAcceleratable(
+            f"Snapshot {plan.snapshot_id} of {dataset.dataset_id} was loaded with a distribution "
+            "key, which cannot be used with cold=allow. Set cold=refuse, and roll back again."
+        )
+    return tuple(replace(task, made_of=(), without=()) for task in plan.tasks)
+
+
 def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
     """Return a commit that completes a publish request without loading anything, if possible.
 
@@ -166,7 +194,8 @@ def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
     if dataset is None or serving is None or serving.snapshot_id is None:
         return None
     is_served = snapshot_to_publish(dataset, request) == serving.snapshot_id.snapshot
-    if not is_served or serving.declaration != declaration_digest(dataset):
+    is_changed = serving.declaration != declaration_digest(dataset)
+    if not is_served or is_changed or epoch_to_restore(view, request):
         return None
     return _nothing_new(round_, request, serving) if _can_stay(view, serving, dataset) else None
 
@@ -232,6 +261,7 @@ def load_plan(
         columns=epoch_columns(snapshot, tasks),
         tasks=tasks,
         cut=cut_digest(dataset, tasks[0]),
+        snapshot=replace(snapshot, files=(), columns=()),
     )
     return plan, encode(plan)
 
@@ -248,6 +278,8 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
     """
     view, dataset = round_.view, planned.dataset
     epoch = _new_epoch(round_, planned)
+    if planned.stored is not None:
+        epoch = _restored(epoch, planned.stored, planned.plan)
     serving = view.serving_epoch(dataset.dataset_id)
     if serving is not None and _is_same(serving, epoch) and _can_stay(view, serving, dataset):
         version = epoch.source_version or serving.source_version
@@ -258,7 +290,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
             source_version=version,
         )
         return _nothing_new(round_, planned.request, updated)
-    if serving is not None and epoch.is_older_than(serving):  # The table was rolled back.
+    if serving is not None and not planned.stored and epoch.is_older_than(serving):
         epoch = _with_reason(epoch, f"it is older than the previously served {serving.snapshot_id}")
     placed = residency(view, dataset, epoch.shards, epoch.columns, epoch.distribution)
     placement = Placement(
@@ -285,6 +317,22 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
         complete_request(round_, planned.request),
     )
     return record_in_set(view, epoch.dataset_id, epoch, commit)
+
+
+def _restored(epoch: Epoch, stored: StoredEpoch, plan: LoadPlan) -> Epoch:
+    """Return `epoch` with the settings under which the shards of `stored` were loaded."""
+    epoch = replace(
+        epoch,
+        restored_from=stored.number,
+        served_from=stored.served_from,
+        declaration=stored.declaration,
+        row_filter=plan.tasks[0].row_filter,
+        source_query=stored.source_query,
+        contradictions=one_per_column((*stored.contradictions, *epoch.contradictions)),
+        # Without a version, the poller would use that of the replaced epoch and miss its data.
+        source_version=stored.snapshot_id.snapshot,
+    )
+    return _with_reason(epoch, f"it restores epoch {stored.number} from the shard store")
 
 
 def _with_reason(epoch: Epoch, more: str) -> Epoch:
@@ -364,10 +412,10 @@ def refuse(
     )
     commit = round_.commit(
         f"{failed} failed: {because}",
-        (*_request_requirements(request), failed.path),
+        (*_request_requirements(request), failed.path, *(one.path for one in released)),
         Put(failed),
         complete_request(round_, request),
-        *((Put(released),) if released else ()),
+        *map(Put, released),
     )
     return record_in_set(round_.view, dataset, failed, commit)
 

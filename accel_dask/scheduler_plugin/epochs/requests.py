@@ -26,10 +26,11 @@ from accel_dask.errors import (
     StoreError,
 )
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.blobs import put_blob
+from accel_dask.metastore.blobs import get_blob, put_blob
 from accel_dask.metastore.outages import retry_during_outage
 from accel_dask.metastore.records import create_record, new_publish_request, put_record
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import (
     Dataset,
@@ -37,6 +38,7 @@ from accel_dask.model.datasets.dataset import (
     dataset_path,
     snapshot_to_publish,
 )
+from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.datasets.polls import Reading
 from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.ids import DatasetId, EpochNumber
@@ -54,6 +56,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     CouldEvict,
     PlannedPublish,
     can_start,
+    epoch_to_restore,
     is_current,
     is_short_of_memory,
     load_plan,
@@ -62,6 +65,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     open_epoch,
     refuse,
     resolve_if_served,
+    restored_tasks,
 )
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served, is_blocked_by_merge
@@ -213,6 +217,7 @@ class Publishing:
             dataset=dataset,
             dataset_revision=declared.mod_revision,
             number=next_number(view, key),
+            stored=epoch_to_restore(view, request),
         )
         abandoned = self._jobs.abandoned(key)
         plan = partial(self._plan, taken, view.meta.cluster_id, round_.token, abandoned)
@@ -225,10 +230,32 @@ class Publishing:
             for job in self._jobs.values()
         )
         now = round_.ages.now
-        if self._jobs.start(
-            key, _PLAN, taken, now, self._with_source(dataset, plan), is_extra=is_first
-        ):
+        restore = partial(self._restore, taken, round_.token)
+        run = restore if taken.stored else self._with_source(dataset, plan)
+        if self._jobs.start(key, _PLAN, taken, now, run, is_extra=is_first):
             self._taken_at[key] = now
+
+    def _restore(self, taken: ActiveRequest, token: FencingToken) -> PlannedPublish:
+        """Prepare a rollback to a stored epoch on a background thread, without the source."""
+        assert taken.stored is not None
+        is_wanted = partial(self._is_wanted, taken)
+        read = partial(get_blob, self._store, taken.stored.plan_digest)
+        plan = decode(retry_during_outage(read, is_wanted), LoadPlan)
+        assert plan.snapshot is not None
+        snapshot = replace(plan.snapshot, columns=plan.columns)
+        plan = replace(plan, epoch=taken.number, tasks=restored_tasks(taken.dataset, plan))
+        write = partial(put_blob, self._store, encode(plan), token)
+        return PlannedPublish(
+            request=taken.request,
+            dataset=taken.dataset,
+            dataset_revision=taken.dataset_revision,
+            number=taken.number,
+            stored=taken.stored,
+            snapshot=snapshot,
+            plan=plan,
+            plan_digest=retry_during_outage(write, is_wanted),
+            refusal=self._column_error(taken, plan.columns),
+        )
 
     def _plan(
         self,
@@ -375,6 +402,8 @@ class Publishing:
         for key, job in self._jobs.items():
             if isinstance(key, DatasetId) and job.is_done:
                 self._end(round_, key, job)
+                if isinstance(job.outcome, PlannedPublish) and job.outcome.stored:
+                    self._pin_restored(round_, job.outcome)
         planning = [k for k, job in self._jobs.items() if isinstance(k, DatasetId)]
         for dataset, pin in self._pins.releasable(round_.view, planning):
             if self._uses_pins(dataset):
@@ -475,6 +504,25 @@ class Publishing:
             case _:
                 logger.error("A job of unknown kind finished: %s", job)
         self._forget(key)
+
+    def _pin_restored(self, round_: Round, planned: PlannedPublish) -> None:
+        """Pin the snapshot of a rollback in the background, as part of a sweep.
+
+        The rollback does not wait for the pin, because it must work while the source is down.
+        Extracts cannot be pinned again, because their files have been deleted.
+        """
+        dataset, snapshot = planned.dataset, planned.snapshot
+        if not self._settings.pin_snapshots or _extracts(dataset):
+            return
+        assert round_.view.meta is not None
+        cluster, sweep = round_.view.meta.cluster_id, self._sweeping(round_, dataset)
+
+        def pin(source: SnapshotSource) -> object:
+            name = snapshot.snapshot_id.snapshot
+            source.pin(snapshot, pin_label(cluster, dataset.dataset_id, name))
+            return sweep(source)
+
+        self._start(round_, dataset, _SWEEP, dataset, pin)
 
     def _record_leftovers(self, round_: Round, planned: PlannedPublish) -> None:
         """Remember the snapshot pin and the load plan that were created for a publish.

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.model.codec import encode
-from accel_dask.model.commit import Commit, Put, Requirement
+from accel_dask.model.commit import Change, Commit, Put, Requirement, path_of
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import dataset_path
 from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
@@ -21,6 +21,7 @@ from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.tenant import tenant_path
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement
 from accel_dask.scheduler_plugin.epochs.retention import replaced
+from accel_dask.scheduler_plugin.epochs.stored import stored_changes
 from accel_dask.scheduler_plugin.epochs.watermarks import watermark_of
 from accel_dask.scheduler_plugin.reach import Reach, reach_of_epoch
 from accel_dask.scheduler_plugin.round import (
@@ -48,7 +49,7 @@ def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
     executors of an epoch.
     """
     view = round_.view
-    changes: list[Put] = []
+    changes: list[Change] = []
     requires: list[Requirement | Path] = [tenant_path(epochs[0].tenant)]
     pairs: list[tuple[WorkerId, ShardId]] = []
     descriptions = []
@@ -69,14 +70,15 @@ def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
             requires += [plan.path, executor_path(plan.worker, plan.tenant, plan.generation)]
         pairs += live_pairs(view, placement)
         descriptions.append(f"{epoch} serves now, {because}")
-    requires += [*(change.record.path for change in changes), *replicas_unchanged(view, pairs)]
+    requires += [*map(path_of, changes), *replicas_unchanged(view, pairs)]
     return round_.commit("; ".join(descriptions), requires, *changes)
 
 
-def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) -> Iterator[Put]:
+def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) -> Iterator[Change]:
     view, now_ns = round_.view, round_.now_ns
     old = view.serving_epoch(epoch.dataset_id)
-    since = old.served_from if old and epoch.same_rows_as is not None else view.revision
+    is_derived = epoch.same_rows_as is not None or epoch.restored_from is not None
+    since = epoch.served_from if is_derived else view.revision
     dataset = view.dataset(epoch.dataset_id)
     watermark = watermark_of(view, epoch, dataset.watermark) if dataset else None
     complete = with_measurements(view, epoch, placement)
@@ -88,6 +90,7 @@ def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) ->
     )
     if old is not None:
         yield Put(replaced(round_, old, epoch))
+        yield from stored_changes(round_, old, epoch)
 
 
 def why_too_large(commit: Commit) -> str:

@@ -74,6 +74,7 @@ class Condition(Enum):
     POLL_FAILED = _WARNING, "A dataset's source could not be polled."
     DATA_INCOMPLETE = _WARNING, "A served snapshot might be missing data."
     HOLD_NOT_SERVED = _WARNING, "A dataset is held at a snapshot that it does not serve."
+    ONLY_COPY_IN_MEMORY = _WARNING, "A rolled back snapshot might exist only in memory."
 
     # Configuration
     ABOVE_QUOTA = _WARNING, "A tenant's shards exceed its quota."

@@ -254,6 +254,8 @@ def _check_dataset(
                 f"is held at {dataset.hold.snapshot} but serves {served}",
                 f"{publish}; or, to follow the source again: accel-dask dataset release {key}",
             )
+        if not route.missing_because:
+            yield from check_only_copy(view, dataset)
     for name in plain_secrets(dataset):
         yield Condition.PLAIN_SECRET.problem(
             key,
@@ -276,6 +278,29 @@ def _check_dataset(
             f"could not be polled, {poll.failures} {times} in a row: {poll.error}",
             "check its source; polling continues automatically",
         )
+
+
+def check_only_copy(view: ClusterView, dataset: Dataset) -> Iterator[Problem]:
+    """Yield a warning if the dataset was rolled back to data that hosts might be unable to reload.
+
+    Of all sources, only a directory of Parquet files can neither pin nor extract a snapshot.
+    """
+    is_rolled_back = dataset.hold is not None and dataset.hold.epoch is not None
+    has_no_store = view.leader is not None and not view.leader.has_shard_store
+    if is_rolled_back and has_no_store and dataset.source.connector == "parquet":
+        yield Condition.ONLY_COPY_IN_MEMORY.problem(
+            dataset.dataset_id,
+            "serves an earlier snapshot whose only copy might be in memory, because its source "
+            "has no history and the cluster has no shard store",
+            "set shard_store.store_dir, or correct the source's files and run: accel-dask dataset "
+            f"release {dataset.dataset_id}",
+        )
+
+
+def _publish_newest(view: ClusterView, dataset: DatasetId) -> str:
+    """Return the command that publishes the newest snapshot. `publish` does not lift a hold."""
+    declared = view.dataset(dataset)
+    return f"accel-dask {'dataset release' if declared and declared.hold else 'publish'} {dataset}"
 
 
 def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterator[Problem]:
@@ -315,7 +340,7 @@ def _check_serving(
             key,
             f"cannot be queried: {route.missing_because}" + (f"; {waits_for}" if waits_for else ""),
             "missing shards reload automatically if possible; otherwise fix the source, or "
-            f"publish a snapshot that still exists: accel-dask publish {key}",
+            f"publish a snapshot that still exists: {_publish_newest(view, key)}",
         )
         return
     missing = missing_replicas(view, epoch)
@@ -348,7 +373,8 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
         yield condition.problem(
             key,
             f"could not be read by {', '.join(sorted(hosts))}: {because}",
-            f"restore access to its files, or publish the current ones: accel-dask publish {key}",
+            "restore access to its files, or publish the current ones: "
+            f"{_publish_newest(view, key)}",
         )
 
 
