@@ -5,7 +5,7 @@ from __future__ import annotations
 from accel_dask.metastore.base import DeleteOp, StateStore, Transaction
 from accel_dask.metastore.keys import key_of
 from accel_dask.metastore.records import put_record
-from accel_dask.model.ids import Revision, WorkerId
+from accel_dask.model.ids import Path, Revision, WorkerId
 from accel_dask.model.member import worker_path
 from accel_dask.model.serving.move import Drain, DrainCause, drain_path
 
@@ -22,6 +22,12 @@ def mark_draining(store: StateStore, worker: WorkerId, cause: DrainCause) -> Rev
         return put_record(store, record)
     host = store.get(key_of(worker_path(worker)))
     return Revision(0) if host is None else put_record(store, record, host.lease_id)
+
+
+def lease_of(store: StateStore, path: Path) -> int:
+    """Return the ID of the lease that a record is attached to, or 0 if there is none."""
+    found = store.get(key_of(path))
+    return found.lease_id if found else 0
 
 
 def unmark_draining(store: StateStore, worker: WorkerId, *causes: DrainCause) -> None:

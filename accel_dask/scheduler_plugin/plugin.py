@@ -143,7 +143,9 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._certificates.start()
         self._prober = Prober(store, lambda: controller.view, lambda: controller.is_leader)
         self._prober.start()
-        self._scaling = DaskScaling(scheduler, store, settings.master, lambda: controller.view)
+        self._scaling = DaskScaling(
+            scheduler, record.address, store, settings.master, lambda: controller.view
+        )
         self._scaling.install()
         self._register_with(scheduler)
         logger.info(

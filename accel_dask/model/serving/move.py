@@ -20,7 +20,9 @@ class DrainCause(StrEnum):
     SHUTDOWN = "shutdown"
     """The host is shutting down. The drain ends when the host's lease ends."""
     RETIREMENT = "retirement"
-    """Dask is retiring the host's worker. The drain ends when the host's lease ends."""
+    """Dask is retiring the host's worker. The drain ends with the lease of the master that handles
+    the request, or with the host's lease once the worker is retired.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

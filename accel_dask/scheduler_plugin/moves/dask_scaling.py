@@ -14,16 +14,20 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Any, Final
 
 from accel_dask.config import MasterSettings
+from accel_dask.errors import StoreError, StoreUnavailable
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.drains import mark_draining, unmark_draining
+from accel_dask.metastore.drains import lease_of, unmark_draining
+from accel_dask.metastore.records import put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.guarantees import promises_of
 from accel_dask.model.ids import WorkerId
+from accel_dask.model.member import master_path, worker_path
 from accel_dask.model.moves import drain_progress, draining_hosts, tenants_on
-from accel_dask.model.serving.move import DrainCause
+from accel_dask.model.serving.move import Drain, DrainCause
 from accel_dask.scheduler_plugin.moves.demand import Demand
 from accel_dask.scheduler_plugin.moves.drains import can_drain
 
@@ -57,12 +61,14 @@ class DaskScaling:
     def __init__(
         self,
         scheduler: Any,
+        address: str,
         store: StateStore,
         settings: MasterSettings,
         view: Callable[[], ClusterView],
     ) -> None:
         self.demand = Demand(settings.target_utilization)
         self._scheduler = scheduler
+        self._address = address
         self._store = store
         self._timeout_seconds = settings.scale_in_seconds
         self._view = view
@@ -110,12 +116,13 @@ class DaskScaling:
             workers = self._scheduler.workers_to_close(**selection)
         hosts = {address: WorkerId(known[address]) for address in workers if address in known}
         retired: dict[str, Any] = {}
+        leases = {
+            host: await asyncio.to_thread(lease_of, self._store, worker_path(host))
+            for host in hosts.values()
+        }
         try:
             # Mark all hosts before waiting, so that replicas do not move from one to another.
-            revisions = [
-                await asyncio.to_thread(mark_draining, self._store, host, DrainCause.RETIREMENT)
-                for host in hosts.values()
-            ]
+            revisions = [await asyncio.to_thread(self._mark, w) for w in leases if leases[w]]
             empty = await self._wait(set(hosts.values()), max(revisions, default=0))
             retired |= await self._dask_retire(
                 [address for address, host in hosts.items() if host in empty],
@@ -124,9 +131,32 @@ class DaskScaling:
                 stimulus_id=stimulus_id,
             )
         finally:
-            for host in (host for address, host in hosts.items() if address not in retired):
-                await asyncio.to_thread(unmark_draining, self._store, host, DrainCause.RETIREMENT)
+            for address, host in hosts.items():
+                await asyncio.to_thread(self._end, host, leases[host] if address in retired else 0)
         return retired
+
+    def _mark(self, host: WorkerId) -> int:
+        """Mark a host as draining for as long as this master lives, and return the revision.
+
+        No other process knows about the request, so none would end the drain after a crash.
+
+        Raises:
+            StoreUnavailable: If this master is not registered.
+        """
+        if not (lease_id := lease_of(self._store, master_path(self._address))):
+            raise StoreUnavailable(
+                f"Cannot retire {host}, because this master is not registered in the metastore. "
+                "Retry in a few seconds."
+            )
+        return put_record(self._store, Drain(worker=host, cause=DrainCause.RETIREMENT), lease_id)
+
+    def _end(self, host: WorkerId, lease_id: int) -> None:
+        """Attach a retired host's mark to its lease. Remove the mark if there is no such lease."""
+        if lease_id:
+            with suppress(StoreError):  # The host has already exited.
+                put_record(self._store, Drain(worker=host, cause=DrainCause.RETIREMENT), lease_id)
+                return
+        unmark_draining(self._store, host, DrainCause.RETIREMENT)
 
     async def _wait(self, hosts: set[WorkerId], revision: int) -> set[WorkerId]:
         """Wait until each host is empty or cannot be emptied, and return the empty hosts."""
