@@ -226,8 +226,6 @@ class HostSettings:
     """Time limit for moving the host's replicas to other hosts after SIGTERM. With 0, the host
     stops without moving them.
     """
-    executor_grace_seconds: float = 300.0
-    """How long an executor keeps serving queries after its host's lease has expired."""
     loader_memory_bytes: int = 1024 * 1024 * 1024
     """DuckDB memory limit for each loader."""
     load_stall_seconds: float = 300.0
@@ -400,8 +398,9 @@ class GatewaySettings:
     """Maximum time that running queries get to finish at shutdown, after `shutdown_delay_seconds`.
     """
     frozen_serving_seconds: float = 3600.0
-    """How long the gateway keeps using its last routing table if the metastore is unreachable. The
-    gateway stops earlier if hosts report that the table is out of date.
+    """How long queries continue while the metastore is unreachable. Hosts adopt the highest value
+    of all gateways. A gateway stops earlier if hosts report that its routing table is out of date.
+    This is also the longest time for which a gateway that is cut off can miss a revocation.
     """
     tls_cert_file: str = ""
     """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""

@@ -10,6 +10,8 @@ import time
 from contextlib import ExitStack, closing
 from typing import Final
 
+from prometheus_client import Gauge
+
 from accel_dask.config import (
     GatewaySettings,
     QueryLogSettings,
@@ -199,6 +201,11 @@ class GatewayApp:
             last_contact=self.routing.last_contact,
         )
         self._metrics.registry.register(HealthCollector(self._health))
+        Gauge(
+            "accel_gateway_serving_seconds_left",
+            "Time until the gateway stops serving if it receives no response from the metastore",
+            registry=self._metrics.registry,
+        ).set_function(self.routing.seconds_left)
         self._report_token = secrets.token_urlsafe()
         self._health_server: HealthServer | None = None
         self._flight: FlightEndpoint | None = None
@@ -308,7 +315,8 @@ class GatewayApp:
         """Return the gateway's response to a probe. Masters and `accel-dask status` send probes."""
         reason = self._why_not_alive() or self.why_not_ready()
         record = self._registration.record() if self._registration and not reason else None
-        return encode(GatewayReport(why_not_ready=reason, record=record))
+        left = self.routing.seconds_left()
+        return encode(GatewayReport(why_not_ready=reason, record=record, seconds_left=left))
 
     def _why_not_alive(self) -> str:
         if self._http is not None and not self._http.is_alive():

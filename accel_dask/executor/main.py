@@ -61,7 +61,7 @@ class ExecutorProcess:
         self._engine: Engine | None = None
         self._handler: TicketHandler | None = None
         self._server: TicketServer | None = None
-        self._lease_status = LeaseStatus(time.monotonic(), 0.0)
+        self._lease_status = LeaseStatus(time.monotonic())
         self._drain_deadline: float | None = None
         self._send_lock = threading.Lock()
         self._address_space_bytes = 0
@@ -93,7 +93,7 @@ class ExecutorProcess:
         _confine_file_access(spec)
         if is_on(Speedup.SHORT_SWITCHES):
             sys.setswitchinterval(0.0005)
-        self._lease_status = LeaseStatus(time.monotonic(), spec.grace_seconds)
+        self._lease_status = LeaseStatus(time.monotonic() + spec.grace_seconds)
         set_stack_size(ENGINE_STACK_BYTES)
         engine_class = Engine if spec.cold is None else ColdEngine
         self._engine = engine_class(spec, self._abort, die_frozen=True)
@@ -168,7 +168,7 @@ class ExecutorProcess:
                 self._send({"pong": number, "in_flight": self._handler.in_flight, "unread": unread})
                 self._check_address_space()
             case {"lease": float() | int() as deadline}:
-                self._lease_status.extend(deadline)
+                self._lease_status.deadline = deadline
                 self._lease_status.last_change = command.get("last_change", 0)
             case {"drain": float() | int() as seconds}:
                 self._lease_status.is_draining = True

@@ -94,11 +94,7 @@ class ExecutorSpec:
     port: int = 0
     """The port to listen on. With 0, the operating system chooses the port."""
     grace_seconds: float = 300.0
-    """How long the executor keeps serving after the host's lease has expired.
-
-    Until the host first reports when its lease expires, this time is counted from the executor's
-    start.
-    """
+    """How long the executor serves after its start, unless the host sets another deadline."""
     stuck_seconds: float = 1.0
     """The CPU time that a query may still use after an interrupt.
 

@@ -484,7 +484,10 @@ class LocalAccelCluster:
                 else:
                     argv.append(f"--no-{protocol}")
             name = f"gateway-{index}"
-            self._running().start(ProcessSpec(name=name, argv=tuple(argv), environ=self._environ()))
+            # `accel-dask status` probes this port while etcd has no quorum.
+            metrics = {"ACCEL_GATEWAY_METRICS_PORT": str(self._reserved.reserve_any())}
+            environ = metrics | self._environ()
+            self._running().start(ProcessSpec(name=name, argv=tuple(argv), environ=environ))
         self.gateway_urls = tuple(f"grpc://127.0.0.1:{port}" for port in self._ports.gateways)
 
     def _environ(self) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
@@ -11,6 +11,7 @@ from accel_dask.model.member import Gateway
 
 REPORT_PATH: Final = "/report"
 """The URL path at which a gateway serves its `GatewayReport`, on the metrics port."""
+_DEFAULT_SERVING_SECONDS: Final = 3600.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +37,8 @@ class KnownGateway:
     """
     life_sign_in: str = ""
     """See `Gateway.life_sign_in`."""
+    frozen_serving_seconds: float = _DEFAULT_SERVING_SECONDS
+    """The gateway's setting of this name. Hosts keep serving for as long as any gateway does."""
 
     @property
     def path(self) -> Path:
@@ -56,3 +59,11 @@ class GatewayReport:
 
     The record comes directly from the gateway, so it can be newer than the metastore's copy.
     """
+    seconds_left: float | None = None
+    """How much longer the gateway serves without the metastore, or None if that is unknown."""
+
+
+def longest_serving_seconds(gateways: Iterable[KnownGateway]) -> float:
+    """Return how long the last of `gateways` keeps serving without the metastore."""
+    limits = (gateway.frozen_serving_seconds for gateway in gateways)
+    return max(limits, default=_DEFAULT_SERVING_SECONDS)

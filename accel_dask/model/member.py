@@ -248,6 +248,11 @@ class Gateway:
     show whether the gateway can reach it. The value is 0 until the gateway's first probes have
     finished.
     """
+    skewed_clocks: tuple[tuple[WorkerId, int], ...] = ()
+    """The hosts whose clocks differ much from the gateway's, and how many seconds each is ahead.
+
+    The number is negative for a clock that is behind.
+    """
     unservable: tuple[DatasetId, ...] | None = None
     """The datasets that this gateway cannot serve, because a shard has no reachable executor.
 

@@ -38,10 +38,22 @@ class ProbeReply:
     The executor's host determines this value. See `LastChange`.
     """
     has_expired: bool = False
-    """Whether the executor now rejects all queries because its grace period has ended.
+    """Whether the executor now rejects all queries because its host has lost the metastore.
 
-    See `executor_grace_seconds`.
+    See `frozen_serving_seconds`.
     """
+    clock_ms: int = 0
+    """The Unix time on the host's clock, or 0 if it is unknown. See `Ticket.clock_offsets_ms`."""
+
+    def clock_offset_ms(self, sent_ms: int, received_ms: int) -> int:
+        """Return how far the host's clock is certainly ahead of the clock that timed the probe.
+
+        The result is negative if the host's clock is behind. A slow probe is not mistaken for an
+        offset, so the result is 0 for synchronized clocks.
+        """
+        if not self.clock_ms:
+            return 0
+        return max(self.clock_ms - received_ms, 0) + min(self.clock_ms - sent_ms, 0)
 
 
 class LastChange:

@@ -22,7 +22,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "etcd has no quorum. Queries still run, but nothing can be published or repaired."
+          summary: "etcd has no quorum. Nothing can be published or repaired, and queries run only for a limited time."
           runbook: docs/how-to/respond-to-alerts.md#acceletcdnoquorum
 
       - alert: AccelGracePeriod
@@ -31,7 +31,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.subject }} is served by hosts that cannot reach etcd, and will soon be unavailable."
+          summary: "{{ $labels.subject }} is served by hosts that cannot reach etcd, and only for a limited time."
           runbook: docs/how-to/respond-to-alerts.md#accelgraceperiod
 
       - alert: AccelWrongResult
@@ -148,6 +148,14 @@ groups:
         annotations:
           summary: "No master is being scraped, so most other alerts cannot fire."
           runbook: docs/how-to/respond-to-alerts.md#accelnomastermetrics
+
+      - alert: AccelServingEndsSoon
+        expr: accel_gateway_serving_seconds_left < 1200 and ignoring (role) accel_metastore_silence_seconds > 30
+        labels:
+          severity: critical
+        annotations:
+          summary: "The gateway at {{ $labels.instance }} cannot reach etcd, and stops serving in {{ $value | humanizeDuration }}."
+          runbook: docs/how-to/respond-to-alerts.md#accelservingendssoon
 
       - alert: AccelProcessDown
         expr: up{job=~".*accel.*"} == 0

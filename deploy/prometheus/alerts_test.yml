@@ -33,7 +33,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: "critical", code: "ETCD_NO_QUORUM", subject: "etcd" }
             exp_annotations:
-              summary: "etcd has no quorum. Queries still run, but nothing can be published or repaired."
+              summary: "etcd has no quorum. Nothing can be published or repaired, and queries run only for a limited time."
               runbook: docs/how-to/respond-to-alerts.md#acceletcdnoquorum
       - { alertname: AccelOtherWarning, eval_time: 40m, exp_alerts: [] }
 
@@ -49,7 +49,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: "critical", code: "DATASET_IN_GRACE_PERIOD", subject: "acme.orders" }
             exp_annotations:
-              summary: "acme.orders is served by hosts that cannot reach etcd, and will soon be unavailable."
+              summary: "acme.orders is served by hosts that cannot reach etcd, and only for a limited time."
               runbook: docs/how-to/respond-to-alerts.md#accelgraceperiod
       - { alertname: AccelOtherWarning, eval_time: 40m, exp_alerts: [] }
 
@@ -276,6 +276,28 @@ tests:
             exp_annotations:
               summary: "The gateway at g1 cannot reach etcd."
               runbook: docs/how-to/respond-to-alerts.md#accelmetastorecontactlost
+
+  - name: a gateway is about to stop serving
+    interval: 1m
+    input_series:
+      - series: accel_metastore_silence_seconds{role="gateway", instance="g1"}
+        values: 0+60x60
+      - series: accel_gateway_serving_seconds_left{instance="g1"}
+        values: 3600-60x60
+      # This gateway has a short limit, but is in contact with etcd.
+      - series: accel_metastore_silence_seconds{role="gateway", instance="g2"}
+        values: 1x60
+      - series: accel_gateway_serving_seconds_left{instance="g2"}
+        values: 299x60
+    alert_rule_test:
+      - { alertname: AccelServingEndsSoon, eval_time: 39m, exp_alerts: [] }
+      - alertname: AccelServingEndsSoon
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: { severity: "critical", instance: "g1" }
+            exp_annotations:
+              summary: "The gateway at g1 cannot reach etcd, and stops serving in 19m 0s."
+              runbook: docs/how-to/respond-to-alerts.md#accelservingendssoon
 
   - name: one tenant is above its concurrency limit
     interval: 1m

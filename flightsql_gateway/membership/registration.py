@@ -24,7 +24,7 @@ from accel_dask.metastore.records import delete_record, put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.gateway_reports import KnownGateway
-from accel_dask.model.ids import DatasetId, GatewayId, Revision
+from accel_dask.model.ids import DatasetId, GatewayId, Revision, WorkerId
 from accel_dask.model.member import Gateway, Mismatch, WireProtocol
 from accel_dask.model.reachability import CONFIGURATION
 from accel_dask.model.servable import unservable
@@ -47,6 +47,8 @@ log = logging.getLogger(__name__)
 
 _REFRESH_SECONDS: Final = 2.0
 _RETRY_SECONDS: Final = 1.0
+_SKEWED_MS: Final = 5000
+"""The smallest offset of a host's clock that is reported to operators."""
 
 
 class Registration:
@@ -85,6 +87,7 @@ class Registration:
             http_port=http_port,
             report_token=report_token,
             life_sign_in=self._liveness.seen_in,
+            frozen_serving_seconds=routing.frozen_serving_seconds,
         )
         self._known_with: Lease | None = None
         """The lease during which `_known` was last written."""
@@ -105,6 +108,7 @@ class Registration:
         self._mismatches = mismatches
         self._query_log = query_log
         self._paths = paths
+        self._clock_offsets_ms = routing.clock_offsets_ms
         self._lease: Lease | None = None
         self._wake = threading.Condition()
         self._view = ClusterView(0, {})
@@ -242,6 +246,11 @@ class Registration:
             unreachable=paths.unreachable,
             unreached=paths.unreached,
             probed_revision=paths.probed_revision,
+            skewed_clocks=tuple(
+                (WorkerId(worker), round(ms / 1000))
+                for worker, ms in sorted(self._clock_offsets_ms().items())
+                if abs(ms) >= _SKEWED_MS
+            ),
             held_epochs=self._transactions.held(),
             life_sign_in=self._liveness.seen_in,
             unservable=self._unservable(),

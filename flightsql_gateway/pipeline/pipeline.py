@@ -313,7 +313,14 @@ class Pipeline:
             self.user_rates.admit(query.principal, self.routing.current())
             plan = self.planner.plan(query, record)
             key, seconds = self.routing.ticket_key(), plan.limits.deadline_ms / 1000
-            signed = ticket_of(plan, key, seconds, record.query_id, query.principal.user)
+            signed = ticket_of(
+                plan,
+                key,
+                seconds,
+                record.query_id,
+                query.principal.user,
+                clock_offsets_ms=self.routing.clock_offsets_ms(),
+            )
         except BaseException as error:
             record.finish(error)
             raise

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
 from accel_dask.errors import StoreUnavailable, Unauthenticated
@@ -48,6 +48,9 @@ class HostReports(Protocol):
     def is_isolated(self) -> bool:
         """Return True if executors exist but none of them responds."""
 
+    def clock_offsets_ms(self) -> Mapping[str, int]:
+        """Return how far each host's clock is ahead. Synchronized hosts are omitted."""
+
 
 class RoutingCache:
     """Caches the routing table, and rebuilds it whenever the metastore's contents change.
@@ -83,6 +86,7 @@ class RoutingCache:
         """A function to call after queries have switched to a new table. It must not block."""
         self._on_deferral_end = on_deferral_end
         self._hosts = hosts
+        self.clock_offsets_ms: Final = hosts.clock_offsets_ms
         self._may_be_unregistered = may_be_unregistered
         self._catching_up_until = 0.0
         """The end of the catch-up period after a metastore outage.
@@ -97,14 +101,14 @@ class RoutingCache:
         self._disabled_here: DisabledRollups = frozenset()
         self._reported: DisabledRollups = frozenset()
         """The rollups that are reported as wrong in the metastore record of any gateway."""
-        self._frozen_serving_seconds = frozen_serving_seconds
+        self.frozen_serving_seconds = frozen_serving_seconds
         self._lease_seconds = lease_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()
         self._building = threading.Lock()
         """A lock that serializes table builds, so that an old table never replaces a new one."""
         self._applying_since: float | None = None
-        self._last_known = LastKnown()
+        self._last_known = LastKnown(frozen_serving_seconds)
         self._view = ClusterView(0, {})
         self._router = Router()
         self._table = self._latest = self._router.table(self._view)
@@ -289,10 +293,10 @@ class RoutingCache:
         is_silent = silence > self._lease_seconds / 2
         if is_silent or now < self._catching_up_until:
             self._check_changes(now, silence)
-        if silence > self._frozen_serving_seconds:
+        if silence > self.frozen_serving_seconds:
             raise StoreUnavailable(
                 f"This gateway has not reached the metastore for {silence:.0f} s, which exceeds "
-                f"frozen_serving_seconds ({self._frozen_serving_seconds:.0f} s). {_RETRY}"
+                f"frozen_serving_seconds ({self.frozen_serving_seconds:.0f} s). {_RETRY}"
             )
         if is_silent and self._may_be_unregistered() and self._hosts.is_isolated():
             raise StoreUnavailable(
@@ -323,6 +327,10 @@ class RoutingCache:
     def last_contact(self) -> float:
         """Return the monotonic time of the last response from the metastore."""
         return self._mirror.last_contact
+
+    def seconds_left(self) -> float:
+        """Return how much longer queries can run if the metastore does not respond again."""
+        return max(self.last_contact() + self.frozen_serving_seconds - time.monotonic(), 0.0)
 
     def may_be_outdated(self) -> bool:
         """Return whether the master might have switched epochs without waiting for this gateway.

@@ -2,8 +2,9 @@
 
 A slow metastore can let leases expire repeatedly. An executor keeps serving for a while without a
 lease, and it validates every ticket itself. The gateway therefore still uses such an executor for
-shards that no other executor has. The gateway stops using the executor after `GRACE_SECONDS`. It
-stops sooner if the executor does not respond, or if the master no longer wants that executor.
+shards that no other executor has. The gateway stops using the executor after
+`frozen_serving_seconds`. It stops sooner if the executor does not respond, or if the master no
+longer wants that executor.
 """
 
 from __future__ import annotations
@@ -11,19 +12,17 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import Path
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
 
-GRACE_SECONDS: Final = 300.0
-
 
 class LastKnown:
     """The last known records of executors that are no longer registered. Thread-safe."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, grace_seconds: float, clock: Callable[[], float] = time.monotonic) -> None:
+        self._grace_seconds = grace_seconds
         self._clock = clock
         self._lock = threading.Lock()
         self._view = ClusterView(0, {})
@@ -49,7 +48,7 @@ class LastKnown:
                 path: (since, executor)
                 for path, (since, executor) in self._lost.items()
                 if view.get((ExecutorPlan.KIND, *path[1:]))
-                and now - since < GRACE_SECONDS
+                and now - since < self._grace_seconds
                 and addresses.get(executor.address, executor.incarnation) == executor.incarnation
             }
         return self.lost()

@@ -92,6 +92,8 @@ class Paths:
     def __init__(self) -> None:
         self.last_change = 0
         """The greatest `ProbeReply.last_change` that any executor has reported."""
+        self.clock_offsets_ms: dict[str, int] = {}
+        """See `Ticket.clock_offsets_ms`. The dictionary is replaced, never mutated."""
         self.version = 0
         """A counter that increases whenever an executor's `PathState` changes."""
         self.has_settled = False
@@ -142,6 +144,12 @@ class Paths:
             self.version += old.state is not PathState.REACHED
         if not host.targets:
             del self._hosts[key.worker]
+            self._set_clock(key.worker, 0)
+
+    def _set_clock(self, worker: WorkerId, offset_ms: int) -> None:
+        if offset_ms != self.clock_offsets_ms.get(worker, 0):
+            offsets = {**self.clock_offsets_ms, worker: offset_ms}
+            self.clock_offsets_ms = {name: ms for name, ms in offsets.items() if ms}
 
     def schedule_samples(self) -> None:
         """On each host, schedule probes for one reachable and one unreachable executor."""
@@ -170,7 +178,7 @@ class Paths:
                     taken.append(target)
         return taken
 
-    def record(self, target: Target, reply: ProbeReply | None) -> None:
+    def record(self, target: Target, reply: ProbeReply | None, clock_offset_ms: int = 0) -> None:
         """Store the result of a probe. `reply` is None if the executor did not respond."""
         state = PathState.FAILED
         if reply is not None:
@@ -180,6 +188,8 @@ class Paths:
         if (host := self._hosts.get(key.worker)) is None:
             return
         host.probing.discard(target)
+        if reply is not None:
+            self._set_clock(key.worker, clock_offset_ms)
         if host.targets.get(key) is not target:
             return  # The executor was replaced during the probe.
         host.targets[key] = host.targets.pop(key)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Final
@@ -88,6 +88,10 @@ class Prober:
         with self._lock:
             return self._paths.last_change
 
+    def clock_offsets_ms(self) -> Mapping[str, int]:
+        """Return how far each host's clock is ahead. Synchronized hosts are omitted."""
+        return self._paths.clock_offsets_ms
+
     def is_isolated(self) -> bool:
         """Return True if executors exist but none of them responds."""
         with self._lock:
@@ -123,7 +127,7 @@ class Prober:
             self._has_settled.set()
 
     def _probe(self, target: Target) -> None:
-        reply, started = None, time.monotonic()
+        reply, started, sent_ms = None, time.monotonic(), time.time_ns() // 1_000_000
         try:
             is_routine = target.state is PathState.REACHED
             reply = self._reply_of(target.executor.address, may_reuse=is_routine)
@@ -132,8 +136,9 @@ class Prober:
                 reply = self._reply_of(target.executor.address, logging.INFO)
         except Exception:
             log.exception("Failed to probe the executor at %s.", target.executor.address)
+        offset_ms = reply.clock_offset_ms(sent_ms, time.time_ns() // 1_000_000) if reply else 0
         with self._lock:
-            self._paths.record(target, reply)
+            self._paths.record(target, reply, offset_ms)
         self._wake.set()
 
     def _reply_of(

@@ -182,6 +182,7 @@ def test_large_result_arrives_complete_and_ordered(site: Site, shared: Shared) -
          StaleEpoch),
         ({"tokens": (EpochToken(dataset="sold", epoch=EPOCH, shards=()),)}, None),
         ({"expires_at_ms": 1}, StaleEpoch),
+        ({"expires_at_ms": 1, "clock_offsets_ms": {"another-host": 2**42}}, StaleEpoch),
     ],
     ids=["another tenant's", "unknown shard", "nothing read", "expired"],
 )  # fmt: skip
@@ -530,7 +531,7 @@ def test_missing_shard_fails_the_launch_by_name(site: Site) -> None:
 
 def test_without_a_lease_an_executor_stops_serving_after_its_grace(site: Site) -> None:
     executor = site.launch(grace_seconds=0.0)
-    with pytest.raises(StaleEpoch, match="lease"):
+    with pytest.raises(StaleEpoch, match="frozen_serving_seconds"):
         site.count(executor)
     executor.extend_lease(time.monotonic() + 30)
     wait_until(lambda: _serves(site, executor), 5)

@@ -177,11 +177,11 @@ def test_process_joins_or_changes_only_a_cluster_of_adjacent_versions(store: Mem
 
 def test_executor_accepts_only_tickets_of_adjacent_versions() -> None:
     attachments = [("flights", 1, "a")]
-    spec = SimpleNamespace(attachments=attachments, tenant="acme")
+    spec = SimpleNamespace(worker="host-1", attachments=attachments, tenant="acme")
     engine: Any = SimpleNamespace(
         spec=spec, peers=SimpleNamespace(keys=(KEY,)), run=lambda ticket, *_: ticket
     )
-    handler = TicketHandler(engine, LeaseStatus(float("inf"), 0))
+    handler = TicketHandler(engine, LeaseStatus(float("inf")))
 
     def start(**fields: object) -> Any:
         signed = sign(encode(json.loads(encode(TICKET)) | fields), KEY)

@@ -70,6 +70,25 @@ def test_firewall_is_an_error_only_if_it_blocks_all_replicas(world: World) -> No
     assert verdict(world) == (2, {"HOST_UNREACHABLE", "DATASET_UNREACHABLE"})
 
 
+def test_status_without_quorum_counts_down_and_reports_the_end(world: World) -> None:
+    def found(response: GatewayReport) -> list[tuple[str, str, str]]:
+        probes = Probes(members=(ALONE, DOWN), gateways={KNOWN.gateway: response})
+        state = summarize(world.view, world.now_ns, probes=probes)
+        return [(one.code, one.cause, one.problem) for one in state.problems]
+
+    ((code, _, message),) = found(GatewayReport(seconds_left=125))
+    assert code == "ETCD_NO_QUORUM"
+    assert "2 min 5 s" in message
+    cause, *others = found(GatewayReport(why_not_ready="No metastore.", seconds_left=0))
+    assert "have stopped" in cause[2]
+    assert [one[:2] for one in others] == [("NO_GATEWAY", code), ("GATEWAY_UNREGISTERED", code)]
+
+
+def test_skewed_clock_is_a_warning(world: World) -> None:
+    world.write(report(world, skewed_clocks=((HOSTS[0], -15),)))
+    assert verdict(world) == (1, {"CLOCK_SKEW"})
+
+
 def test_root_cause_precedes_the_errors_that_it_explains(world: World) -> None:
     world.declare(make_dataset(name="unrelated"))
     world.write(report(world, *HOSTS))

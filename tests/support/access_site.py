@@ -169,7 +169,7 @@ class AccessSite(ServingWorld):
         engine = (ColdEngine if is_cold else Engine)(spec, print)
         self._executors.callback(engine.close)
         engine.rehearse()
-        lease = LeaseStatus(time.monotonic(), 3600)
+        lease = LeaseStatus(time.monotonic() + 3600)
         handler = TicketHandler(engine, lease)
         threads = {FrameKind.TICKET: engine.threads, FrameKind.PART: engine.part_threads}
         server = TicketServer(

@@ -27,7 +27,7 @@ class Followers:
         self._settings: MasterSettings | None = None
         self._wanted = WantedLoads()
         self._router = Router()
-        self._last_known = LastKnown(lambda: 0.0)
+        self._last_known = LastKnown(3600.0, lambda: 0.0)
 
     def commits(self, round_: Round) -> tuple[Commit, ...]:
         if round_.settings != self._settings:  # Only tests change settings at run time.

@@ -26,30 +26,29 @@ from accel_dask.system.logs import logged_query
 class LeaseStatus:
     """Tracks whether this executor can still accept new queries.
 
-    The executor stops accepting queries when it is being replaced. It also stops if its host's
-    metastore lease has expired and the grace period has passed.
+    The executor stops accepting queries when it is being replaced. It also stops at a deadline,
+    which its host postpones for as long as the host is in contact with the metastore.
     """
 
-    def __init__(self, lease_deadline: float, grace_seconds: float) -> None:
-        self.lease_deadline = lease_deadline
-        """The time at which the host's lease expires, in monotonic seconds. All processes of a host
-        share that clock.
-        """
+    def __init__(self, deadline: float) -> None:
+        self.deadline = deadline
+        """The deadline in monotonic seconds. All processes of a host share that clock."""
         self.is_draining = False
         self.last_change = 0
         """See `ProbeReply.last_change`."""
-        self._grace_seconds = grace_seconds
-
-    def extend(self, lease_deadline: float) -> None:
-        """Record that the host has renewed its lease until `lease_deadline`."""
-        self.lease_deadline = max(self.lease_deadline, lease_deadline)
 
     def probe_reply(self) -> bytes:
         """Return the encoded `ProbeReply`, which is the payload of the response to a ping."""
-        return encode(ProbeReply(last_change=self.last_change, has_expired=self._has_expired()))
+        return encode(
+            ProbeReply(
+                last_change=self.last_change,
+                has_expired=self._has_expired(),
+                clock_ms=time.time_ns() // 1_000_000,
+            )
+        )
 
     def _has_expired(self) -> bool:
-        return time.monotonic() > self.lease_deadline + self._grace_seconds
+        return time.monotonic() > self.deadline
 
     def check(self) -> None:
         """Raise `StaleEpoch` if the executor must not accept tickets."""
@@ -57,8 +56,8 @@ class LeaseStatus:
             raise StaleEpoch("This executor is being replaced. Retry the query.")
         if self._has_expired():
             raise StaleEpoch(
-                "This executor no longer accepts queries, because its host's lease in the "
-                "metastore has expired. Retry the query."
+                "This executor no longer accepts queries, because its host has not reached the "
+                "metastore within gateway.frozen_serving_seconds. Restore that connection."
             )
 
 
@@ -133,7 +132,8 @@ class TicketHandler:
                 "this address."
             )
         logged_query.set((ticket.query_id, self._engine.spec.tenant))  # The caller resets it.
-        if ticket.expires_at_ms < time.time() * 1000:
+        offset_ms = ticket.clock_offsets_ms.get(self._engine.spec.worker, 0)
+        if ticket.expires_at_ms + offset_ms < time.time() * 1000:
             raise StaleEpoch(
                 "The gateway's signed request (ticket) expired before it reached the executor. "
                 "Retry the query."

@@ -149,7 +149,7 @@ class Ticket(Struct, frozen=True, kw_only=True):
     """An Arrow IPC stream with one row and one column per parameter. Empty if there are none."""
     tokens: tuple[EpochToken, ...]
     expires_at_ms: int
-    """The wall-clock time after which the ticket is rejected."""
+    """The Unix time after which the ticket is rejected, on the clock of the gateway."""
     timeout_ms: int
     """The query's timeout, counted from when the executor accepts the ticket.
 
@@ -181,6 +181,11 @@ class Ticket(Struct, frozen=True, kw_only=True):
 
     Each executor is identified by its incarnation, a random ID that changes with every start. An
     address would not be specific enough, because a later executor can reuse the port.
+    """
+    clock_offsets_ms: dict[str, int] = {}
+    """How far the clock of each host is ahead of the gateway's, by worker name. The default is 0.
+
+    The gateway measures the offsets with its probes, so clocks need not be synchronized.
     """
 
 

@@ -33,6 +33,7 @@ class Condition(Enum):
     GATEWAY_UNREGISTERED = _WARNING, "A gateway is running but has lost contact with the metastore."
     HOST_UNREACHABLE = _WARNING, "A gateway cannot reach the executors on a host."
     HOST_DETACHED = _WARNING, "A host's Dask worker is not connected to the leader's scheduler."
+    CLOCK_SKEW = _WARNING, "The clocks of a host and a gateway differ by five seconds or more."
     QUERY_LOG_FAILING = _WARNING, "A gateway cannot write the query log, or has lost rows of it."
     INCOMPATIBLE_VERSION = _ERROR, "Two processes run versions that do not work together."
 

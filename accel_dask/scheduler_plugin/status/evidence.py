@@ -13,7 +13,7 @@ from typing import Final
 
 from accel_dask.metastore.base import MemberHealth
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.gateway_reports import GatewayReport, KnownGateway
+from accel_dask.model.gateway_reports import GatewayReport, KnownGateway, longest_serving_seconds
 from accel_dask.model.ids import DatasetId, GatewayId, ShardId, WorkerId
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import DatasetRoute
@@ -21,6 +21,7 @@ from accel_dask.model.servable import MAX_UNSERVABLE
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.scheduler_plugin.status.conditions import EVERYTHING, Condition
+from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status_records import Problem
 
 FORGET_MINUTES: Final = 10
@@ -80,7 +81,7 @@ def is_in_grace_period(view: ClusterView, route: DatasetRoute, gateways: Sequenc
     """Return whether all gateways still serve a dataset although its executors are unregistered.
 
     When hosts lose contact with the metastore, the registrations of their executors expire.
-    Gateways keep using those executors for a few more minutes.
+    Gateways keep using those executors for up to `frozen_serving_seconds`.
     """
     reports = [gateway.unservable for gateway in gateways if gateway.unservable is not None]
     placement = view.placement(route.dataset_id, route.epoch)
@@ -102,7 +103,7 @@ def _may_have(view: ClusterView, host: WorkerId, shard: ShardId) -> bool:
     return host not in view.workers or (replica is not None and replica.state is ReplicaState.READY)
 
 
-def check_metastore(probes: Probes) -> Iterator[Problem]:
+def check_metastore(view: ClusterView, probes: Probes) -> Iterator[Problem]:
     """Yield warnings about the metastore.
 
     If etcd has no quorum, there is a single warning. Otherwise each failed member gets a warning.
@@ -121,16 +122,40 @@ def check_metastore(probes: Probes) -> Iterator[Problem]:
     elif any(member.revision for member in failed):
         yield Condition.ETCD_NO_QUORUM.problem(
             "etcd",
-            "has no quorum: queries still run, but nothing can be published or repaired",
+            f"has no quorum: {_outlook(view, probes)}, and nothing can be published or repaired",
             f"restart {silent}" if silent else "repair the network between the etcd members",
             [EVERYTHING],
         )
     else:
         yield Condition.ETCD_UNREACHABLE.problem(
             "etcd",
-            "does not respond to this master, so this status might be out of date",
+            "does not respond to this master, so this status might be out of date: "
+            + _outlook(view, probes),
             f"check {silent}, and the network between this master and etcd",
             [EVERYTHING],
+        )
+
+
+def _outlook(view: ClusterView, probes: Probes) -> str:
+    """Return a clause that states for how much longer queries run without the metastore."""
+    if not serving_gateways(view, probes):
+        return "queries have stopped"
+    serving = (one for one in probes.gateways.values() if one and not one.why_not_ready)
+    if left := [one.seconds_left for one in serving if one.seconds_left is not None]:
+        return f"queries stop in {age(max(left))}"
+    limit = longest_serving_seconds(view.records(KnownGateway))
+    return f"queries stop {age(limit)} after the outage began"
+
+
+def check_clocks(gateways: Sequence[Gateway]) -> Iterator[Problem]:
+    """Yield a warning for each host whose clock differs much from that of a gateway."""
+    skews = {host: (ahead, one.address) for one in gateways for host, ahead in one.skewed_clocks}
+    for host, (ahead, address) in sorted(skews.items()):
+        yield Condition.CLOCK_SKEW.problem(
+            f"host {host}",
+            f"has a clock that is {age(abs(ahead))} {'ahead of' if ahead > 0 else 'behind'} that "
+            f"of gateway {address}: queries run, but times in logs and receipts disagree",
+            "synchronize the clocks of both machines, for example with NTP",
         )
 
 
@@ -146,13 +171,14 @@ def check_gateways(view: ClusterView, probes: Probes) -> Iterator[Problem]:
                 f"{FORGET_MINUTES} minutes",
             )
         elif report.why_not_ready or probes.has_quorum:
+            limit = f" for at most {age(report.seconds_left)}" if report.seconds_left else ""
             yield Condition.GATEWAY_UNREGISTERED.problem(
                 subject,
                 "has lost contact with the metastore, and "
                 + (
                     f"is not ready: {report.why_not_ready}"
                     if report.why_not_ready
-                    else "is serving with its last routing table"
+                    else "is serving with its last routing table" + limit
                 ),
                 "check the gateway's log, and the network between the gateway and etcd",
             )

@@ -44,6 +44,7 @@ from accel_dask.scheduler_plugin.status.conditions import EVERYTHING, Condition
 from accel_dask.scheduler_plugin.status.evidence import (
     NO_PROBES,
     Probes,
+    check_clocks,
     check_gateways,
     check_metastore,
     check_paths,
@@ -87,10 +88,11 @@ def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tupl
     gateways = serving_gateways(view, probes)
     in_grace = {key for key, route in routes.items() if is_in_grace_period(view, route, gateways)}
     findings = [
-        *check_metastore(probes),
+        *check_metastore(view, probes),
         *_check_cluster(view, gateways, has_unregistered_hosts=bool(in_grace)),
         *check_detached_hosts(view, now_ns),
         *check_gateways(view, probes),
+        *check_clocks(gateways),
         *check_paths(view, gateways, routes),
     ]
     for dataset in view.records(Dataset):
@@ -331,7 +333,7 @@ def _check_serving(
         yield Condition.DATASET_IN_GRACE_PERIOD.problem(
             key,
             "is served by executors that have lost contact with the metastore, and that stop "
-            "after host.executor_grace_seconds",
+            "after gateway.frozen_serving_seconds",
             "check the hosts' logs, and the network between the hosts and etcd",
         )
         return

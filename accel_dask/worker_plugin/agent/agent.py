@@ -33,6 +33,7 @@ from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.compatibility import check_compatible
+from accel_dask.model.gateway_reports import KnownGateway, longest_serving_seconds
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, unexpired
 from accel_dask.model.reachability import LastChange
@@ -293,6 +294,11 @@ class HostAgent:
     def is_metastore_reachable(self) -> bool:
         return time.monotonic() - self._mirror.last_contact < _FRESH_SECONDS
 
+    def serve_until(self) -> float:
+        seconds = longest_serving_seconds(self._mirror.view.records(KnownGateway))
+        # With this margin, the gateways stop first, and clients get their more useful error.
+        return self._mirror.last_contact + seconds + self._settings.lease_seconds
+
     def last_change(self) -> Revision:
         return self._last_change.revision
 
@@ -327,7 +333,7 @@ class HostAgent:
             quota=plan.quota.for_cold() if is_cold else plan.quota,
             secrets=secrets,
             host=self._settings.host,
-            grace_seconds=self._settings.executor_grace_seconds,
+            grace_seconds=self.serve_until() - time.monotonic(),
             statement_hook=os.environ.get(HOOK_VARIABLE, ""),
         )
         with self._starts:

@@ -57,6 +57,9 @@ class HostContext(Protocol):
     def is_metastore_reachable(self) -> bool:
         """Return whether the metastore responded recently. If it did not, a request might block."""
 
+    def serve_until(self) -> float:
+        """Return the monotonic time at which executors stop, unless the metastore responds."""
+
     def last_change(self) -> Revision:
         """Return the revision of the latest change that makes older routing tables unsafe."""
 
@@ -243,8 +246,7 @@ class ExecutorKeeper:
             if (secrets := self._host.secrets(self.plan.tenant)) is not None:
                 running.use_secrets(secrets)
             self._register_if_needed()
-            if self._lease is not None and self._registered is not None:
-                running.extend_lease(self._lease.valid_until(), self._host.last_change())
+            running.extend_lease(self._host.serve_until(), self._host.last_change())
             self._wake.wait(_TICK_SECONDS)
 
     def _may_renew(self) -> bool:

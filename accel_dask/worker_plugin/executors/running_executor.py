@@ -94,7 +94,7 @@ class RunningExecutor:
     # Methods called by the host agent
 
     def extend_lease(self, deadline: float, last_change: int = 0) -> None:
-        """Allow the executor to serve until `deadline` (monotonic time), plus a grace period.
+        """Allow the executor to serve until `deadline` (monotonic time).
 
         The executor reports `last_change` to the gateways that probe it; see `ProbeReply`.
         """

@@ -100,7 +100,7 @@ class Execution:
                 run the query within `retry_seconds` and its deadline.
             DeadlineExceeded, QueryCancelled: If `scope` has ended.
         """
-        run = _Run(order, scope, self._routing.ticket_key(), self._clients, self._is_gone)
+        run = _Run(order, scope, self._routing, self._clients, self._is_gone)
         give_up_at = min(time.monotonic() + self.retry_seconds, scope.deadline)
         pause = _FIRST_PAUSE_SECONDS
         while True:
@@ -140,13 +140,14 @@ class _Run:
         self,
         order: Order,
         scope: CancelScope,
-        key: bytes,
+        routing: RoutingCache,
         clients: ExecutorClients,
         on_gone: Callable[[str], None],
     ) -> None:
         self._order = order
         self._scope = scope
-        self._key = key
+        self._key = routing.ticket_key()
+        self._clock_offsets_ms = routing.clock_offsets_ms
         self._clients = clients
         self._on_gone = on_gone
         self._open: dict[int, ExecutorStream] = {}
@@ -190,6 +191,7 @@ class _Run:
             ticket = ticket_of(
                 plan, self._key, self._scope.remaining(), order.query_id, order.user,
                 parameters=order.parameters, describe_only=order.describe_only,
+                clock_offsets_ms=self._clock_offsets_ms(),
             )  # fmt: skip
             self._sent += 1
             try:

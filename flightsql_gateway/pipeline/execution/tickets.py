@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import Final
 
@@ -10,6 +11,7 @@ import pyarrow as pa
 from msgspec import structs
 
 from accel_dask.model.codec import encode
+from accel_dask.model.routing import ExecutorRoute
 from accel_dask.model.serving.ticket import Input, Piece, Source, Step, Ticket, sign, tenant_key
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.query_planner.plan import Part, PartInput, QueryPlan
@@ -31,9 +33,11 @@ def ticket_of(
     *,
     parameters: bytes = b"",
     describe_only: bool = False,
+    clock_offsets_ms: Mapping[str, int] | None = None,
 ) -> bytes:
     """Return a signed ticket that lets an executor run `plan` within `remaining_seconds`."""
     fragment, limits = plan.fragments[0], plan.limits
+    offsets = clock_offsets_ms or {}
     timeout_ms = max(int(remaining_seconds * 1000), 1)
     ticket = Ticket(
         version=PROTOCOL,
@@ -52,6 +56,7 @@ def ticket_of(
         measure=is_worth_counting(plan),
         describe_only=describe_only,
         executors=tuple(map(_INCARNATION, fragment.candidates)),
+        clock_offsets_ms=_offsets_of(fragment.candidates, offsets),
     )
     key = tenant_key(cluster_key, plan.tenant)
     if not fragment.inputs:
@@ -59,7 +64,9 @@ def ticket_of(
     inputs = tuple(
         Input(
             name=source.name,
-            pieces=tuple(_piece(ticket, source, part, parameters, key) for part in source.parts),
+            pieces=tuple(
+                _piece(ticket, source, part, parameters, key, offsets) for part in source.parts
+            ),
             max_rows=source.max_rows,
             max_bytes=source.max_bytes,
             enough_rows=source.enough_rows,
@@ -84,6 +91,10 @@ def ticket_of(
     return sign(encode(structs.replace(ticket, inputs=inputs, steps=steps)), key)
 
 
+def _offsets_of(routes: Iterable[ExecutorRoute], offsets: Mapping[str, int]) -> dict[str, int]:
+    return {route.worker: offsets[route.worker] for route in routes if route.worker in offsets}
+
+
 def is_worth_counting(plan: QueryPlan) -> bool:
     """Return whether DuckDB should count the rows that it scans.
 
@@ -98,7 +109,14 @@ def is_worth_counting(plan: QueryPlan) -> bool:
     return rows is None or rows >= COUNTED_ROWS * engines
 
 
-def _piece(ticket: Ticket, source: PartInput, part: Part, parameters: bytes, key: bytes) -> Piece:
+def _piece(
+    ticket: Ticket,
+    source: PartInput,
+    part: Part,
+    parameters: bytes,
+    key: bytes,
+    offsets: Mapping[str, int],
+) -> Piece:
     """Return the signed tickets that request one part of a distributed query.
 
     The part has the same deadline as the whole query.
@@ -112,6 +130,7 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, parameters: bytes, key
         max_result_bytes=source.max_bytes,
         is_part=True,
         executors=tuple(map(_INCARNATION, part.candidates)),
+        clock_offsets_ms=_offsets_of(part.candidates, offsets),
     )
     signed = sign(encode(own), key)
     return Piece(

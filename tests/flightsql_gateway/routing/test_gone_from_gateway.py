@@ -21,7 +21,9 @@ from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import Quota, Tenant
 from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.observability.receipts import Receipt
-from flightsql_gateway.routing.last_known import GRACE_SECONDS, LastKnown
+from flightsql_gateway.routing.last_known import LastKnown
+
+GRACE_SECONDS = 3600.0
 
 FLIGHTS = make_dataset(replicas=2)
 
@@ -48,7 +50,7 @@ def routed(world: World, known: LastKnown) -> tuple[ExecutorRoute, ...]:
 
 def test_executor_without_lease_is_used_when_no_replica_exists() -> None:
     world, clock = serving_world(), Clock()
-    known = LastKnown(clock)
+    known = LastKnown(GRACE_SECONDS, clock)
     (route,) = routed(world, known)
     world.host_down("host-1")  # This is how a slow metastore sees a live host.
     for clock.now in (0.0, GRACE_SECONDS - 1):
@@ -59,7 +61,7 @@ def test_executor_without_lease_is_used_when_no_replica_exists() -> None:
 
 def test_unresponsive_executor_is_removed() -> None:
     world = serving_world()
-    known = LastKnown()
+    known = LastKnown(GRACE_SECONDS)
     (route,) = routed(world, known)
     assert not known.forget(route.address), "its record stands: it may be starting again"
     world.host_down("host-1")
@@ -71,7 +73,7 @@ def test_unresponsive_executor_is_removed() -> None:
 
 def test_registered_replica_is_preferred() -> None:
     world = serving_world(hosts=2)
-    known = LastKnown()
+    known = LastKnown(GRACE_SECONDS)
     assert len(routed(world, known)) == 2
     world.host_down("host-1")
     assert [route.worker for route in routed(world, known)] == ["host-2"]
@@ -79,7 +81,7 @@ def test_registered_replica_is_preferred() -> None:
 
 def test_stopped_executor_is_not_restored() -> None:
     world = serving_world()
-    known = LastKnown()
+    known = LastKnown(GRACE_SECONDS)
     routed(world, known)
     world.publish(FLIGHTS, ["c"], 2)
     world.gateway_applies("gw-1")

@@ -143,3 +143,11 @@ def test_changes_that_outdate_a_routing_table(view: ClusterView, counts: bool) -
     last.follow(BEFORE)
     last.follow(view)
     assert last.revision == (view if counts else BEFORE).revision
+
+
+@pytest.mark.parametrize(
+    ("clock_ms", "offset_ms"),
+    [(0, 0), (50_000, 0), (52_000, 0), (67_000, 15_000), (35_000, -15_000)],
+)
+def test_duration_of_a_probe_is_no_clock_offset(clock_ms: int, offset_ms: int) -> None:
+    assert ProbeReply(clock_ms=clock_ms).clock_offset_ms(50_000, 52_000) == offset_ms

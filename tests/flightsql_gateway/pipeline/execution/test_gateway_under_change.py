@@ -429,7 +429,7 @@ def test_gateway_stops_serving_after_long_partition(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, options = world.client("acme", "secret-of-acme")
-    monkeypatch.setattr(world.app.routing, "_frozen_serving_seconds", -1.0)
+    monkeypatch.setattr(world.app.routing, "frozen_serving_seconds", -1.0)
     with pytest.raises(flight.FlightUnavailableError, match="frozen_serving_seconds"):
         client.do_get(ticket("select 1"), options).read_all()
     client.close()

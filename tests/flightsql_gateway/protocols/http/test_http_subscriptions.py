@@ -415,7 +415,7 @@ def test_untrusted_routing_table_ends_the_stream(
 ) -> None:
     with subscribed(world, t=COUNT) as stream:
         stream.update()
-        monkeypatch.setattr(world.app.routing, "_frozen_serving_seconds", -1)
+        monkeypatch.setattr(world.app.routing, "frozen_serving_seconds", -1)
         assert stream.event("error")["code"] == StoreUnavailable.code
 
 
