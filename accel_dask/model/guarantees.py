@@ -1,8 +1,11 @@
 """Computes what each host has reserved for tenants, and prevents reservations beyond capacity.
 
-If a tenant has data on a host, the host reserves executor memory, space for shard files and a share
-of its CPU for that tenant. Reservations grow when the master places shards or an operator raises a
-quota.
+A host reserves executor memory, space for shard files and a share of its CPU for each pinned tenant
+that has data on it, and for each cold executor. All other tenants share a pool, which is as large
+as the needs of the largest of them. The host can therefore resume any tenant by suspending others.
+If the host has a shard store, it can also release the shard files of suspended tenants, so these
+files belong to the pool too. Reservations grow when the master places shards or an operator raises
+a quota.
 
 Two reservations may each fit on a host but exceed its capacity together. A commit that adds a
 reservation therefore fails if another reservation was added concurrently.
@@ -10,13 +13,13 @@ reservation therefore fails if another reservation was added concurrently.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Final, NamedTuple
 
 from accel_dask.errors import QuotaExceeded
-from accel_dask.model.cluster import ClusterView
-from accel_dask.model.commit import Commit, Put, Requirement, UnchangedUnder, apply_commit
+from accel_dask.model.cluster import ClusterView, Versioned
+from accel_dask.model.commit import Commit, Put, Requirement, UnchangedUnder, unchanged
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
@@ -24,8 +27,14 @@ from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.serving.rollups import EpochRollups
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.model.views.indexes import MERGES_BY_HOST, PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
+from accel_dask.model.views.indexes import (
+    MERGES_BY_HOST,
+    PLACEMENTS_BY_HOST,
+    PLANS_BY_TENANT,
+    ROLLUPS_BY_HOST,
+)
 from accel_dask.model.views.view import derived
 
 _OFFLINE: Final = (
@@ -40,29 +49,111 @@ _PROMISES: Final = (
 )  # fmt: skip
 
 
-@dataclass(frozen=True, slots=True)
+class Needs(NamedTuple):
+    """The resources that one tenant needs on one host while it runs."""
+
+    is_pinned: bool
+    cpu_percent: int
+    """The tenant's CPU guarantee, in percent of one core."""
+    executor_bytes: int = 0
+    cold_bytes: int = 0
+    """The memory of the tenant's cold executor, or 0 if the host runs none."""
+    releasable_bytes: int = 0
+    """The size of the tenant's files that the host can release while the tenant is suspended."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HostPromises:
     """The resources that one host has reserved."""
 
     files: Mapping[ShardId, int]
-    """The size of each shard file on the host.
+    """See `files_on`."""
+    releasable: frozenset[ShardId]
+    """The files that have been built, and that only unpinned tenants use.
 
-    A file that is no longer placed on the host still counts until the last executor stops using it.
+    The set is empty if the host has no shard store.
     """
-    executors: Mapping[tuple[TenantId, ExecutorKind], int]
-    """The memory reserved on the host for each tenant's executors.
+    tenants: Mapping[TenantId, Needs]
+    """The needs of each tenant on the host.
 
-    The amount normally comes from the tenant's current quota. If a running executor was started
-    with a larger quota, the larger amount is reserved instead.
+    They normally come from the tenant's current quota. If a planned executor has a larger quota,
+    the larger amount counts instead.
     """
-    cpu: Mapping[TenantId, int]
-    """Each tenant's CPU guarantee, in percent of one core."""
-    memory_bytes: int
-    """The total memory of files and executors."""
+    file_bytes: int
+    releasable_bytes: int
+    executor_bytes: int = 0
+    """The memory that the executors would need if all of them ran at once."""
+    reserved_bytes: int = 0
+    """The memory of the executors that are reserved individually."""
+    reserved_cpu_percent: int = 0
+    pool_bytes: int = 0
+    """The largest memory of any unpinned tenant, including its releasable files."""
+    pool_executor_bytes: int = 0
+    """The largest executor of any unpinned tenant."""
+    pool_cpu_percent: int = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory that the host needs in order to be able to run any of its tenants."""
+        return self.file_bytes - self.releasable_bytes + self.reserved_bytes + self.pool_bytes
+
+    @property
+    def resident_bytes(self) -> int:
+        """The same as `memory_bytes`, but without releasing any file."""
+        return self.file_bytes + self.reserved_bytes + self.pool_executor_bytes
 
     @property
     def cpu_percent(self) -> int:
-        return sum(self.cpu.values())
+        return self.reserved_cpu_percent + self.pool_cpu_percent
+
+    def with_executor(self, tenant: TenantId, quota: Quota, kind: ExecutorKind) -> HostPromises:
+        """Return the reservations after adding an executor, unless the host already has it."""
+        was = self.tenants.get(tenant)
+        if was and (was.cold_bytes if kind is ExecutorKind.COLD else was.executor_bytes):
+            return self
+        now = _with_executor(
+            was or Needs(quota.is_pinned, quota.cpu_guarantee_percent), quota, kind
+        )
+        tenants = {**self.tenants, tenant: now}
+        if was is None:
+            return replace(self, tenants=tenants).including([now])
+        return HostPromises(
+            files=self.files,
+            releasable=self.releasable,
+            tenants=tenants,
+            file_bytes=self.file_bytes,
+            releasable_bytes=self.releasable_bytes,
+        ).including(tenants.values())
+
+    def including(self, tenants: Iterable[Needs]) -> HostPromises:
+        """Return the reservations with the needs of `tenants` added to the totals."""
+        total, reserved, cpu = self.executor_bytes, self.reserved_bytes, self.reserved_cpu_percent
+        pool, executor, pool_cpu = self.pool_bytes, self.pool_executor_bytes, self.pool_cpu_percent
+        for is_pinned, percent, hot, cold, releasable in tenants:
+            total += hot + cold
+            reserved += cold + (hot if is_pinned else 0)
+            if not is_pinned:
+                pool, executor = max(pool, hot + releasable), max(executor, hot)
+            if is_pinned or cold:
+                cpu += percent
+            else:
+                pool_cpu = max(pool_cpu, percent)
+        return replace(
+            self,
+            executor_bytes=total,
+            reserved_bytes=reserved,
+            reserved_cpu_percent=cpu,
+            pool_bytes=pool,
+            pool_executor_bytes=executor,
+            pool_cpu_percent=pool_cpu,
+        )
+
+
+def _with_executor(needs: Needs, quota: Quota, kind: ExecutorKind) -> Needs:
+    is_pinned, percent, hot, cold, releasable = needs
+    if kind is ExecutorKind.COLD:
+        return Needs(is_pinned, percent, hot, max(cold, quota.cold_memory_bytes), releasable)
+    return Needs(is_pinned, percent, max(hot, quota.executor_memory_bytes), cold, releasable)
 
 
 def quotas_unchanged(view: ClusterView) -> Requirement:
@@ -84,17 +175,31 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
     Raises:
         QuotaExceeded: If one of the tenant's hosts has no room for the new quota.
     """
+    hosts = set(_hosts_of(view, tenant.tenant))
+    # The master reserves nothing for a tenant that does not exist, so creating one never conflicts
+    # with the publishes of other tenants.
+    is_new = not hosts and view.tenant(tenant.tenant) is None
     commit = Commit(
-        requirements=promises_unchanged(view),
+        requirements=(unchanged(view, tenant.path),) if is_new else promises_unchanged(view),
         changes=(Put(tenant),),
         because=f"the quota of tenant {tenant.tenant} was changed",
     )
-    before = promises(view, of_absent=True)
-    after = promises(apply_commit(view, commit), of_absent=True)
-    for worker, now in sorted(after.items()):
+    after = view.changed(
+        view.revision, {tenant.path: Versioned(tenant, view.revision, view.revision)}
+    )
+    for worker in sorted(hosts):
         host = view.workers.get(worker)
-        _check(tenant.tenant, worker, before[worker], now, host.record if host else None)
+        was, now = promises_of(view, worker), promises_of(after, worker)
+        _check(tenant, worker, was, now, host.record if host else None)
     return commit
+
+
+def _hosts_of(view: ClusterView, tenant: TenantId) -> Iterator[WorkerId]:
+    yield from map(WorkerId, view.names(PLANS_BY_TENANT, tenant))
+    for placement in view.records(Placement, tenant):
+        yield from placement.by_host
+    for rollups in view.records(EpochRollups, tenant):
+        yield from rollups.by_host
 
 
 def check_possible(view: ClusterView, tenant: Tenant) -> None:
@@ -127,7 +232,7 @@ def check_possible(view: ClusterView, tenant: Tenant) -> None:
 
 
 def _check(
-    tenant: TenantId, worker: WorkerId, was: HostPromises, now: HostPromises, host: Worker | None
+    tenant: Tenant, worker: WorkerId, was: HostPromises, now: HostPromises, host: Worker | None
 ) -> None:
     """Raise `QuotaExceeded` if a host's reservations would grow to more than its capacity.
 
@@ -136,15 +241,18 @@ def _check(
         now: The host's reservations after the change.
         host: The host's record, or None if the host is offline.
     """
+    unpin = ""
+    if any(needs.is_pinned for needs in now.tenants.values()):
+        unpin = "pin fewer tenants (suspend_after_ms=0 pins a tenant), "
     if now.memory_bytes > max(host.memory_bytes if host else 0, was.memory_bytes):
         detail = _OFFLINE
         if host:
             detail = (
                 f"has only {host.memory_bytes / MIB:.1f} MiB. Lower executor_memory_bytes or "
-                "cold_memory_bytes, or add a host."
+                f"cold_memory_bytes, {unpin}or add a host."
             )
         raise QuotaExceeded(
-            f"Tenant {tenant}: The memory reserved on host {worker} would rise from "
+            f"Tenant {tenant.tenant}: The memory reserved on host {worker} would rise from "
             f"{was.memory_bytes / MIB:.1f} MiB to {now.memory_bytes / MIB:.1f} MiB, but the "
             f"host {detail}"
         )
@@ -153,46 +261,77 @@ def _check(
         if host:
             detail = (
                 f"the limit for {counted(host.cores, 'core')} is {host.cores * 100}. Lower "
-                "cpu_guarantee_percent or add a host."
+                f"cpu_guarantee_percent, {unpin}or add a host."
             )
         raise QuotaExceeded(
-            f"Tenant {tenant}: The total cpu_guarantee_percent on host {worker} would rise from "
-            f"{was.cpu_percent} to {now.cpu_percent}, but {detail}"
+            f"Tenant {tenant.tenant}: The total cpu_guarantee_percent on host {worker} would "
+            f"rise from {was.cpu_percent} to {now.cpu_percent}, but {detail}"
         )
 
 
-def promises(view: ClusterView, *, of_absent: bool = False) -> dict[WorkerId, HostPromises]:
-    """Return the memory and CPU that each live host has reserved for tenants.
-
-    Args:
-        of_absent: Also include offline hosts that still have placements or executor plans.
-    """
-    named = (*view.names(ExecutorPlan), *view.names(PLACEMENTS_BY_HOST)) if of_absent else ()
-    return {worker: promises_of(view, worker) for worker in (*view.workers, *map(WorkerId, named))}
+def promises(view: ClusterView) -> dict[WorkerId, HostPromises]:
+    """Return the memory and CPU that each live host has reserved for tenants."""
+    return {worker: promises_of(view, worker) for worker in view.workers}
 
 
 @derived(Worker)
 def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
     """Return the memory and CPU that one host has reserved, even if the host is offline."""
-    files = _files_on(view, worker)
-    executors: dict[tuple[TenantId, ExecutorKind], int] = {}
-    for plan in view.records(ExecutorPlan, worker):
-        key = (plan.tenant, plan.kind)
-        executors[key] = max(_size(plan.quota, plan.kind), executors.get(key, 0))
+    files, tenants = files_on(view, worker), dict(_executor_needs(view, worker))
+    host = view.workers.get(worker)
+    releasable: frozenset[ShardId] = frozenset()
+    if host is not None and host.record.has_shard_store:
+        used: dict[TenantId, set[ShardId]] = {}
+        for placement in view.indexed(PLACEMENTS_BY_HOST, worker):
+            used.setdefault(placement.tenant, set()).update(placement.by_host[worker])
+        pooled, pinned = set[ShardId](), set[ShardId]()
+        for tenant, shards in used.items():
+            needs = tenants.get(tenant)
+            (pinned if needs is None or needs.is_pinned else pooled).update(shards)
+        built = (r.shard_id for r in view.records(Replica, worker) if r.file_bytes > 0)
+        releasable = frozenset(pooled.intersection(built) - pinned)
+        for tenant, shards in used.items():
+            if size := sum(map(files.__getitem__, shards & releasable)):
+                tenants[tenant] = Needs(*tenants[tenant][:-1], size)
+    return HostPromises(
+        files=files,
+        releasable=releasable,
+        tenants=tenants,
+        file_bytes=sum(files.values()),
+        releasable_bytes=sum(map(files.__getitem__, releasable)),
+    ).including(tenants.values())
+
+
+@derived(Worker)
+def _executor_needs(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId, Needs]:
+    """Return the needs of each tenant on a host, without its files."""
+    quotas, tenants = _quotas(view), dict[TenantId, Needs]()
     placed = (*view.names(PLACEMENTS_BY_HOST, worker), *view.names(ROLLUPS_BY_HOST, worker))
-    for tenant in map(TenantId, placed):
-        if view.tenant(tenant) is not None:
-            executors.setdefault((tenant, ExecutorKind.HOT), 0)
-    cpu = {}
-    for (tenant, kind), size in executors.items():
-        declared = view.tenant(tenant)
-        cpu[tenant] = (declared.quota if declared else Quota()).cpu_guarantee_percent
-        if declared is not None:
-            executors[tenant, kind] = max(size, _size(declared.quota, kind))
-    return HostPromises(files, executors, cpu, sum(files.values()) + sum(executors.values()))
+    for tenant in quotas.keys() & placed:
+        quota = quotas[tenant]
+        tenants[tenant] = Needs(
+            quota.is_pinned, quota.cpu_guarantee_percent, quota.executor_memory_bytes
+        )
+    for plan in view.records(ExecutorPlan, worker):
+        quota = quotas.get(plan.tenant, plan.quota)
+        needs = tenants.get(plan.tenant) or Needs(quota.is_pinned, quota.cpu_guarantee_percent)
+        needs = _with_executor(needs, quota, plan.kind)
+        tenants[plan.tenant] = _with_executor(needs, plan.quota, plan.kind)
+    return tenants
 
 
-def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
+@derived()
+def _quotas(view: ClusterView) -> Mapping[TenantId, Quota]:
+    """Return all quotas. A result that uses them has one dependency, and not one per tenant."""
+    return {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
+
+
+@derived(Worker)
+def files_on(view: ClusterView, worker: WorkerId, /) -> Mapping[ShardId, int]:
+    """Return the size of each shard file that is assigned to a host, including released files.
+
+    A file that is no longer placed on the host still counts until the last executor stops using it.
+    """
     files = {r.shard_id: r.file_bytes for r in view.records(Replica, worker) if r.file_bytes > 0}
     for merge in view.indexed(MERGES_BY_HOST, worker):
         for shard_id in merge.shards_on(worker):
@@ -239,7 +378,3 @@ def add_placement(shards_by_host: dict[WorkerId, set[ShardId]], placement: Place
     """Add the shards of `placement` to each host's set in `shards_by_host`."""
     for worker, shards in placement.by_host.items():
         shards_by_host.setdefault(worker, set()).update(shards)
-
-
-def _size(quota: Quota, kind: ExecutorKind) -> int:
-    return quota.cold_memory_bytes if kind is ExecutorKind.COLD else quota.executor_memory_bytes

@@ -139,6 +139,8 @@ class Worker:
     """The host's failure domain, or empty if it is unknown."""
     isolation: str = ""
     """Describes how this host keeps each executor from reading other tenants' files."""
+    has_shard_store: bool = False
+    """Whether the host can release shard files, and restore them from the shard store."""
     version: str
     protocol: int = FIRST_PROTOCOL
     dask_version: str = ""

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
-from accel_dask.model.guarantees import add_placement, promises_of
+from accel_dask.model.guarantees import add_placement, files_on, promises_of
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.routing import build_routing
@@ -58,7 +58,7 @@ def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int
         add_placement(shards, placement)
     used = {}
     for worker, placed in shards.items():
-        files = promises_of(view, worker).files
+        files = files_on(view, worker)
         used[worker] = rollup_bytes_on(view, worker).get(tenant, 0) + sum(files[s] for s in placed)
     in_all = declared.quota.memory_bytes_on_all_hosts - sum(used.values())
     return {
@@ -77,7 +77,7 @@ def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
     """
     promised, wanted = promises_of(view, worker), view.wanted_shards.get(worker, frozenset())
     leaving = sum(size for shard_id, size in promised.files.items() if shard_id not in wanted)
-    used = promised.memory_bytes - leaving + sum(rollup_bytes_on(view, worker).values())
+    used = promised.resident_bytes - leaving + sum(rollup_bytes_on(view, worker).values())
     return view.workers[worker].record.memory_bytes - used
 
 

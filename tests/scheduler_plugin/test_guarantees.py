@@ -59,6 +59,7 @@ def a_quota(executor_mib: int, cpu_percent: int) -> Quota:
         memory_bytes_per_host=executor_mib * MIB + 10 * SHARD_BYTES,
         executor_memory_bytes=executor_mib * MIB,
         cpu_guarantee_percent=cpu_percent,
+        suspend_after_ms=0,
     )
 
 

@@ -151,7 +151,7 @@ class View:
             return self._root
         node = self._at(address)
         if self._reads is not None:
-            self._reads.seen[address] = node
+            self._reads.seen[address] = _identity(node)
         return node
 
     def _at(self, address: Address) -> Any:
@@ -235,11 +235,16 @@ class View:
 
     def _is_valid(self, known: _Derived) -> bool:
         if known.checked is not self._root.stamp:
-            for address, node in known.reads.seen.items():
-                if self._at(address) is not node:
+            for address, identity in known.reads.seen.items():
+                if _identity(self._at(address)) is not identity:
                     return False
             known.checked = self._root.stamp
         return known.reads.until == math.inf
+
+
+def _identity(node: Any) -> object:
+    """Return an object that identifies `node`, but does not keep a replaced subtree in memory."""
+    return node.stamp if type(node) is Node else node
 
 
 def derived(

@@ -51,7 +51,7 @@ def removable_hosts(view: ClusterView, names: Collection[str], needed: int) -> s
         return empty
     if len(view.workers) <= needed or not draining_hosts(view).isdisjoint(view.workers):
         return set()
-    hosts.sort(key=lambda worker: (promises_of(view, worker).memory_bytes, worker))
+    hosts.sort(key=lambda worker: (promises_of(view, worker).resident_bytes, worker))
     return next(({worker} for worker in hosts[:_CANDIDATES] if can_drain(view, worker)), set())
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Spread
-from accel_dask.model.guarantees import promises_of
+from accel_dask.model.guarantees import files_on
 from accel_dask.model.ids import ShardId, TenantId
 from accel_dask.model.member import Gateway, Worker
 from accel_dask.model.moves import spread_of
@@ -47,7 +47,7 @@ def _needs_of(view: ClusterView, tenant: TenantId, /) -> _Needs:
             continue
         sizes: dict[ShardId, int] = {}
         for worker, shards in placement.by_host.items():
-            files = promises_of(view, worker).files
+            files = files_on(view, worker)
             sizes.update((shard_id, files[shard_id]) for shard_id in shards)
         spread = spread_of(view, placement)
         count = 1 if spread is Spread.EVERYWHERE else epoch.replicas

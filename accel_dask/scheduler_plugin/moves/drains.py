@@ -126,7 +126,7 @@ def plan_drain(
     def choose(key: UnitId, unit: Unit) -> WorkerId | None:
         def rank(w: WorkerId) -> tuple[bool, int, int, int]:
             in_group = 0 if key == TOGETHER else used[key.group][w]
-            return w in avoid, unit.zone_conflicts(view, w), in_group, -ledger.host_free_bytes(w)
+            return w in avoid, unit.zone_conflicts(view, w), in_group, -ledger.spare_bytes(w)
 
         candidates = sorted((w for w in receiving if not unit.is_on(w)), key=rank)
         target = next((w for w in candidates if not ledger.shortage(w, unit.shards)), None)

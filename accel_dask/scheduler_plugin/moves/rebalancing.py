@@ -23,7 +23,7 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Spread
-from accel_dask.model.guarantees import promises_of
+from accel_dask.model.guarantees import files_on
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, worker_path
 from accel_dask.model.moves import (
@@ -261,9 +261,10 @@ def _together_moves(view: ClusterView, targets: Sequence[WorkerId]) -> Iterator[
     """Yield moves that take a tenant's `spread=together` datasets to a much emptier host."""
     for source in sorted(view.workers, key=lambda worker: -_fullness(view, worker)):
         limit, usage = _GAIN * _fullness(view, source), _usage_on(view, source)
-        for tenant in sorted(usage, key=lambda tenant: -usage[tenant].group_bytes):
+        emptier = [w for w in targets[:_TARGETS] if _fullness(view, w) <= limit]
+        for tenant in sorted(usage, key=lambda t: -usage[t].group_bytes) if emptier else ():
             size = usage[tenant].group_bytes
-            better = [w for w in targets[:_TARGETS] if _fullness(view, w, size) <= limit]
+            better = [w for w in emptier if _fullness(view, w, size) <= limit]
             if not size or not better or not _may_move(view, tenant):
                 continue
             unit = holdings(view, source, tenant).units[TOGETHER]
@@ -275,7 +276,7 @@ def _together_moves(view: ClusterView, targets: Sequence[WorkerId]) -> Iterator[
 
 
 def _bytes_on(view: ClusterView, worker: WorkerId, shards: Iterable[ShardId]) -> int:
-    files = promises_of(view, worker).files
+    files = files_on(view, worker)
     return sum(files[shard_id] for shard_id in shards)
 
 
@@ -284,6 +285,7 @@ def _usage_on(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId, _Usag
     """Return each tenant's memory on a host.
 
     Only serving epochs count. The temporary memory use of a refresh therefore causes no move.
+    Suspended executors count too, so that replicas do not move whenever a tenant becomes idle.
     """
     usage = {}
     for tenant in map(TenantId, view.names(PLACEMENTS_BY_HOST, worker)):
@@ -301,5 +303,11 @@ def _usage_on(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId, _Usag
 
 def _fullness(view: ClusterView, worker: WorkerId, more_bytes: int = 0) -> float:
     """Return the fraction of a host's memory that is used by serving epochs and their executors."""
-    used = sum(usage.total_bytes for usage in _usage_on(view, worker).values())
-    return (used + more_bytes) / max(1, view.workers[worker].record.memory_bytes)
+    return (_used_bytes(view, worker) + more_bytes) / max(
+        1, view.workers[worker].record.memory_bytes
+    )
+
+
+@derived(Worker)
+def _used_bytes(view: ClusterView, worker: WorkerId, /) -> int:
+    return sum(usage.total_bytes for usage in _usage_on(view, worker).values())

@@ -23,6 +23,7 @@ from accel_dask.model.guarantees import (
     HostPromises,
     add_placement,
     expected_bytes,
+    files_on,
     promises_of,
 )
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
@@ -81,7 +82,7 @@ def _tenant_usage(view: ClusterView, tenant: TenantId, /) -> _TenantUsage:
     sizes = {s.shard_id: s.source_bytes for e in view.records(Epoch, tenant) for s in e.shards}
     bytes_on = {}
     for worker, shards in used.items():
-        files = promises_of(view, worker).files
+        files = files_on(view, worker)
         here = {shard: files[shard] for shard in shards}
         sizes |= here
         bytes_on[worker] = sum(here.values())
@@ -110,7 +111,7 @@ class Ledger:
             shards: The shards that are about to be placed for a new epoch.
             wants_cold: Whether to reserve memory for the new epoch's cold executors.
             keeps_rollups: Whether rollup files count as used memory. If False, shards can displace
-                rollups.
+                rollups and the files of suspended tenants.
         """
         found = view.tenant(tenant)
         self.tenant = tenant
@@ -147,19 +148,6 @@ class Ledger:
             self._promises[host] = promises_of(self._view, host)
         return self._promises[host]
 
-    def _promise(
-        self, host: WorkerId, tenant: TenantId, kind: ExecutorKind, percent: int, more_bytes: int
-    ) -> None:
-        """Reserve resources for an executor on `host`, unless they are already reserved."""
-        previous = self._promised(host)
-        if (tenant, kind) not in previous.executors:
-            self._promises[host] = replace(
-                previous,
-                executors={**previous.executors, (tenant, kind): more_bytes},
-                cpu={tenant: percent, **previous.cpu},
-                memory_bytes=previous.memory_bytes + more_bytes,
-            )
-
     def _reserve_cold(self, view: ClusterView, tenant: TenantId) -> None:
         """Choose the hosts for a tenant's cold executors, and reserve memory on them.
 
@@ -169,8 +157,7 @@ class Ledger:
         """
         declared = view.tenant(tenant)
         quota = declared.quota if declared else Quota()
-        size = quota.cold_memory_bytes
-        plans = view.indexed(COLD_PLANS_BY_TENANT, tenant)
+        plans, cold = view.indexed(COLD_PLANS_BY_TENANT, tenant), ExecutorKind.COLD
         planned = ranked(tenant, {plan.worker for plan in plans if plan.worker in view.workers})
         draining = draining_hosts(view)
         staying = [worker for worker in planned if worker not in draining]
@@ -179,18 +166,30 @@ class Ledger:
             for worker in ranked(tenant, self.hosts if len(staying) < COLD_HOSTS else ())
             if worker not in planned
             and worker not in draining
-            and self.host_free_bytes(worker) >= size
-            and self._has_cpu(worker, tenant, quota)
+            and self._fits(worker, self._promised(worker).with_executor(tenant, quota, cold))
         )
         chosen = tuple(islice(chain(staying, others), COLD_HOSTS)) or tuple(planned[:COLD_HOSTS])
         for worker in chosen:
-            self._promise(worker, tenant, ExecutorKind.COLD, quota.cpu_guarantee_percent, size)
+            self._promises[worker] = self._promised(worker).with_executor(tenant, quota, cold)
         if tenant == self.tenant:
             self.cold_hosts = chosen
 
-    def _has_cpu(self, host: WorkerId, tenant: TenantId, quota: Quota) -> bool:
-        others = sum(p for t, p in self._promised(host).cpu.items() if t != tenant)
-        return others + quota.cpu_guarantee_percent <= self._host(host).cores * 100
+    def _with_executor(self, host: WorkerId) -> HostPromises:
+        return self._promised(host).with_executor(self.tenant, self.quota, ExecutorKind.HOT)
+
+    def _fits(self, host: WorkerId, promised: HostPromises) -> bool:
+        return self._available(host, promised) >= 0 and self._has_cpu(host, promised)
+
+    def _has_cpu(self, host: WorkerId, promised: HostPromises) -> bool:
+        return promised.cpu_percent <= self._host(host).cores * 100
+
+    def _capacity(self, host: WorkerId) -> int:
+        rollups = sum(rollup_bytes_on(self._view, host).values()) if self._keeps_rollups else 0
+        return self._host(host).memory_bytes - rollups
+
+    def _available(self, host: WorkerId, promised: HostPromises) -> int:
+        used = promised.resident_bytes if self._keeps_rollups else promised.memory_bytes
+        return self._capacity(host) - used
 
     def bytes_of(self, shards: Iterable[ShardId]) -> int:
         return sum(self.sizes.get(shard, 0) for shard in shards)
@@ -201,17 +200,24 @@ class Ledger:
 
     def host_free_bytes(self, host: WorkerId) -> int:
         """Return the memory on `host` that is not reserved for any tenant."""
-        rollups = sum(rollup_bytes_on(self._view, host).values()) if self._keeps_rollups else 0
-        return self._host(host).memory_bytes - self._promised(host).memory_bytes - rollups
+        return self._available(host, self._promised(host))
+
+    def spare_bytes(self, host: WorkerId) -> int:
+        """Return the memory on `host` that neither files nor running executors need.
+
+        The result can be negative. Use it only to compare hosts.
+        """
+        promised = self._promised(host)
+        running = promised.executor_bytes - suspended_bytes(self._view, host)
+        return self._capacity(host) - promised.file_bytes - running
 
     def room(self, host: WorkerId) -> int:
         """Return how many more bytes of shards the tenant can place on `host`.
 
         The result is negative if the tenant already exceeds its quota there.
         """
-        offered = self.host_free_bytes(host) if self._has_cpu(host, self.tenant, self.quota) else 0
-        if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
-            offered -= self.quota.executor_memory_bytes
+        promised = self._with_executor(host)
+        offered = self._available(host, promised) if self._has_cpu(host, promised) else 0
         return min(self.quota.shard_bytes_per_host - self.tenant_bytes(host), max(0, offered))
 
     @property
@@ -228,40 +234,64 @@ class Ledger:
         Shards that are already on the host always count as fitting, even if they exceed the quota.
         Lowering a quota therefore never causes shards to move to another host.
         """
-        wanted = set(shards)
-        added = wanted - self.of_tenant.get(host, set())
+        return self.shortage_and_remedies(host, shards)[0]
+
+    def shortage_and_remedies(
+        self, host: WorkerId, shards: Iterable[ShardId]
+    ) -> tuple[str, tuple[str, ...]]:
+        """Return the result of `shortage`, and the changes that would make room."""
+        added = set(shards) - self.of_tenant.get(host, set())
         if not added:
-            return ""
+            return "", ()
         used, more = self.tenant_bytes(host), self.bytes_of(added)
         if used + more > self.quota.shard_bytes_per_host:
             return (
                 f"on host {host}, tenant {self.tenant} would have {mib(used + more)} of shards "
                 f"({mib(used)} now), above its limit of {mib(self.quota.shard_bytes_per_host)} "
                 "(memory_bytes_per_host minus executor_memory_bytes)"
-            )
+            ), ("raise the tenant's memory_bytes_per_host", "add a host")
         limit, used = self.quota.memory_bytes_on_all_hosts, self._total_bytes
         if used + more > limit:
             return (
                 f"tenant {self.tenant} would have {mib(used + more)} of shards across all hosts "
                 f"({mib(used)} now), above its limit of {mib(limit)} (memory_bytes_on_all_hosts)"
-            )
-        needs = self.bytes_of(added.difference(self._promised(host).files))
-        if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
-            needs += self.quota.executor_memory_bytes
-        if needs > self.host_free_bytes(host):
+            ), ("raise the tenant's memory_bytes_on_all_hosts",)
+        was, now, record = self._promised(host), self._with_shards(host, added), self._host(host)
+        if self._fits(host, now):
+            return "", ()
+        remedies = ["add a host"]
+        if any(needs.is_pinned for needs in now.tenants.values()):
+            remedies.append("pin fewer tenants (suspend_after_ms=0 pins a tenant)")
+        if (left := self._available(host, now)) >= 0:
             return (
-                f"host {host} has {mib(max(0, self.host_free_bytes(host)))} of its "
-                f"{mib(self._host(host).memory_bytes)} left, but {mib(needs)} are needed"
+                f"host {host} has guaranteed {was.cpu_percent} % of its "
+                f"{counted(record.cores, 'core')}, and tenant {self.tenant} needs "
+                f"{self.quota.cpu_guarantee_percent} % (cpu_guarantee_percent)"
+            ), ("lower cpu_guarantee_percent", *remedies)
+        remedies += ["raise [host] memory_bytes", "lower executor_memory_bytes"]
+        others = (needs for tenant, needs in now.tenants.items() if tenant != self.tenant)
+        if not record.has_shard_store and not all(needs.is_pinned for needs in others):
+            remedies.append(
+                "set [shard_store] store_dir (without a shard store, idle tenants keep their "
+                "shards in memory)"
             )
-        if not self._has_cpu(host, self.tenant, self.quota):
-            others = sum(p for t, p in self._promised(host).cpu.items() if t != self.tenant)
-            return (
-                f"host {host} has guaranteed {others} % of its "
-                f"{counted(self._host(host).cores, 'core')} to other tenants, and tenant "
-                f"{self.tenant} needs {self.quota.cpu_guarantee_percent} % "
-                "(cpu_guarantee_percent)"
-            )
-        return ""
+        free = self.host_free_bytes(host)
+        return (
+            f"host {host} has {mib(max(0, free))} of its {mib(record.memory_bytes)} left, but "
+            f"{mib(free - left)} are needed"
+        ), tuple(remedies)
+
+    def _with_shards(self, host: WorkerId, added: set[ShardId]) -> HostPromises:
+        """Return the reservations of `host` after it has received shards of the tenant."""
+        promised = self._with_executor(host)
+        # A releasable file of another tenant must stay in memory whenever this tenant runs.
+        shared = self.bytes_of(added & promised.releasable)
+        return replace(
+            promised,
+            file_bytes=promised.file_bytes
+            + self.bytes_of(s for s in added if s not in promised.files),
+            releasable_bytes=promised.releasable_bytes - shared,
+        )
 
     def add(self, host: WorkerId, shards: Iterable[ShardId]) -> None:
         """Record that the tenant's `shards` are placed on `host`."""
@@ -271,11 +301,13 @@ class Ledger:
         self.of_tenant.setdefault(host, set()).update(added)
         self._tenant_bytes[host] += self.bytes_of(added)
         self._total_bytes += self.bytes_of(added)
-        previous = self._promised(host)
-        new_bytes = self.bytes_of(added.difference(previous.files))
-        self._promises[host] = replace(previous, memory_bytes=previous.memory_bytes + new_bytes)
-        percent, size = self.quota.cpu_guarantee_percent, self.quota.executor_memory_bytes
-        self._promise(host, self.tenant, ExecutorKind.HOT, percent, size)
+        self._promises[host] = self._with_shards(host, added)
+
+
+@derived(Worker)
+def suspended_bytes(view: ClusterView, worker: WorkerId, /) -> int:
+    """Return the memory that the suspended executors on a host would need if they ran."""
+    return 0
 
 
 @derived()

@@ -195,25 +195,27 @@ class _Placer:
         def rank(w: WorkerId) -> tuple[int, int, bool, int, int, WorkerId]:
             size = ledger.bytes_of(_shards_in(members, w))
             is_short = bool(ledger.shortage(w, unit.whole))
-            return -len(members[w]), -size, is_short, self._used[w], -ledger.host_free_bytes(w), w
+            return -len(members[w]), -size, is_short, self._used[w], -ledger.spare_bytes(w), w
 
         may_diverge = self._current is not None and unit.key != TOGETHER
         others = self._open.intersection(members) - {unit.surplus, *unit.hosts}
-        obstacle, at_least = "", 0
+        obstacle, remedies, at_least = "", tuple[str, ...](), 0
         for worker in sorted(others, key=rank) if len(unit.hosts) < self._wanted else ():
             here = members[worker]
             if len(unit.hosts) == self._wanted or (len(here) < at_least and name not in here):
                 continue
-            if not (shortage := ledger.shortage(worker, unit.shards)):
+            shortage, advice = ledger.shortage_and_remedies(worker, unit.shards)
+            if not shortage:
                 self._assign(unit, worker, set(unit.shards) - _shards_in(members, worker))
             elif not obstacle and not may_diverge and here.keys() - {name}:
-                obstacle, at_least = shortage, len(here)
+                obstacle, remedies, at_least = shortage, advice, len(here)
         if obstacle and len(unit.hosts) < self._wanted:
             sharers = "" if unit.key == TOGETHER else f" that have bucket {unit.key.part}"
             raise _no_room(
                 self._dataset,
                 f"{obstacle}; this dataset must share that host with the tenant's other "
                 f"datasets{sharers}",
+                remedies,
             )
 
     def _add_hosts(self, unit: _Unit) -> None:
@@ -234,7 +236,7 @@ class _Placer:
                 if self._ledger.shortage(worker, unit.shards):
                     continue
             else:
-                raise _no_room(self._dataset, _shortages(self._ledger, unit.shards, unit.hosts))
+                raise _no_room(self._dataset, *_shortages(self._ledger, unit.shards, unit.hosts))
             self._assign(unit, worker, unit.whole)  # The unit's other datasets will follow.
         for worker in popped:
             heapq.heappush(heap, self._rank(worker))
@@ -256,7 +258,7 @@ class _Placer:
         )
 
     def _rank(self, w: WorkerId) -> tuple[int, int, float, WorkerId]:
-        return self._used[w], self._sample_of[w], -self._ledger.host_free_bytes(w), w
+        return self._used[w], self._sample_of[w], -self._ledger.spare_bytes(w), w
 
     def _drawbacks(self, unit: _Unit, worker: WorkerId) -> tuple[bool, bool, bool, int]:
         """Return the reasons to prefer another host, with the most important one first.
@@ -304,20 +306,25 @@ def _with_absent(
     return (*chosen, *absent[: max(0, replicas - len(chosen))])
 
 
-def _shortages(ledger: Ledger, shards: Iterable[ShardId], taken: Sequence[WorkerId]) -> str:
+def _shortages(
+    ledger: Ledger, shards: Iterable[ShardId], taken: Sequence[WorkerId]
+) -> tuple[str, Iterable[str]]:
+    """Return why `shards` fit on none of the other hosts, and the changes that would make room."""
     shard_ids = tuple(shards)
-    shortages = (ledger.shortage(w, shard_ids) for w in ledger.open_hosts if w not in taken)
-    first = list(islice(filter(None, shortages), _MAX_LISTED_HOSTS + 1))
+    hosts = (w for w in ledger.open_hosts if w not in taken)
+    found = (ledger.shortage_and_remedies(w, shard_ids) for w in hosts)
+    first = list(islice((one for one in found if one[0]), _MAX_LISTED_HOSTS + 1))
+    reasons = [reason for reason, _ in first]
     if len(first) > _MAX_LISTED_HOSTS:
-        first[-1] = "the other hosts have no room either"
-    return "; ".join(first)
+        reasons[-1] = "the other hosts have no room either"
+    return "; ".join(reasons), dict.fromkeys(chain(*(remedies for _, remedies in first)))
 
 
-def _no_room(dataset: Dataset, shortages: str) -> QuotaExceeded:
+def _no_room(dataset: Dataset, shortages: str, remedies: Iterable[str]) -> QuotaExceeded:
+    advice = ", ".join(remedies) or "add a host"
     return QuotaExceeded(
         f"There is no room for {_count(dataset)} of every shard of {dataset.dataset_id}: "
-        f"{shortages}. Raise the tenant's memory_bytes_per_host, add a host, "
-        f"{memory_remedies(dataset)}"
+        f"{shortages}. {advice[0].upper()}{advice[1:]}, {memory_remedies(dataset)}"
     )
 
 

@@ -12,7 +12,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.freshness import stale_seconds
-from accel_dask.model.guarantees import promises_of
+from accel_dask.model.guarantees import files_on
 from accel_dask.model.ids import ShardId
 from accel_dask.model.member import Gateway, Worker
 from accel_dask.model.memory_limits import cold_limit_bytes, executor_limit_bytes
@@ -245,7 +245,7 @@ def _request(view: ClusterView, request: PublishRequest, now_ns: int) -> Request
 def _executor(view: ClusterView, plan: ExecutorPlan) -> ExecutorRow:
     executor: Executor | None = executor_of(view, plan)
     shards = {attachment.shard_id for attachment in plan.attachments}
-    sizes = promises_of(view, plan.worker).files
+    sizes = files_on(view, plan.worker)
     is_cold = plan.kind is ExecutorKind.COLD
     shard_bytes = 0 if is_cold else sum(sizes.get(shard, 0) for shard in shards)
     tenant = view.tenant(plan.tenant)
