@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from types import MappingProxyType
 from typing import Any, Final, get_args
@@ -53,7 +53,7 @@ from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPl
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.move import Drain, Move
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
-from accel_dask.model.serving.replica import Replica, ReplicaState
+from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.serving.rollups import EpochRollups, rollups_path
 from accel_dask.model.tenant import Tenant, User, tenant_path
 from accel_dask.model.views.indexes import (
@@ -105,6 +105,8 @@ Record = (
 RECORD_TYPES: Final[Mapping[str, type[Record]]] = MappingProxyType(
     {cls.KIND: cls for cls in get_args(Record)}
 )
+
+_FEW_SHARDS: Final = 8
 
 
 class ClusterView(View):
@@ -245,6 +247,17 @@ class ClusterView(View):
             for shard_id, entry in replicas.children.items()
             if entry.record.state is ready and entry.record.worker_incarnation == incarnation
         )
+
+    def are_ready(self, worker: WorkerId, shards: Collection[ShardId]) -> bool:
+        """Return whether `worker` has a ready replica of each of `shards`.
+
+        For a few shards, only their own records are read. The decisions about a host's small
+        tenants are then not repeated whenever another tenant loads a shard there.
+        """
+        if len(shards) > _FEW_SHARDS:
+            return self.ready_shards(worker).issuperset(shards)
+        replicas = (self.find(Replica, replica_path(worker, shard_id)) for shard_id in shards)
+        return all(replica is not None and self.is_ready(replica) for replica in replicas)
 
     @property
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:

@@ -1,7 +1,7 @@
 """Computes what each host has reserved for tenants, and prevents reservations beyond capacity.
 
 A host reserves executor memory, space for shard files and a share of its CPU for each pinned tenant
-that has data on it, and for each cold executor. All other tenants share a pool, which is as large
+that has data on it. All other tenants share a pool, which is as large
 as the needs of the largest of them. The host can therefore resume any tenant by suspending others.
 If the host has a shard store, it can also release the shard files of suspended tenants, so these
 files belong to the pool too. Reservations grow when the master places shards or an operator raises
@@ -84,12 +84,12 @@ class HostPromises:
     executor_bytes: int = 0
     """The memory that the executors would need if all of them ran at once."""
     reserved_bytes: int = 0
-    """The memory of the executors that are reserved individually."""
+    """The memory of the pinned tenants' executors."""
     reserved_cpu_percent: int = 0
     pool_bytes: int = 0
     """The largest memory of any unpinned tenant, including its releasable files."""
     pool_executor_bytes: int = 0
-    """The largest executor of any unpinned tenant."""
+    """The same as `pool_bytes`, but without files."""
     pool_cpu_percent: int = 0
 
     @property
@@ -131,12 +131,10 @@ class HostPromises:
         pool, executor, pool_cpu = self.pool_bytes, self.pool_executor_bytes, self.pool_cpu_percent
         for is_pinned, percent, hot, cold, releasable in tenants:
             total += hot + cold
-            reserved += cold + (hot if is_pinned else 0)
-            if not is_pinned:
-                pool, executor = max(pool, hot + releasable), max(executor, hot)
-            if is_pinned or cold:
-                cpu += percent
+            if is_pinned:
+                reserved, cpu = reserved + hot + cold, cpu + percent
             else:
+                pool, executor = max(pool, hot + cold + releasable), max(executor, hot + cold)
                 pool_cpu = max(pool_cpu, percent)
         return replace(
             self,

@@ -198,11 +198,15 @@ def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[Worker
                 yield worker, shard_id
 
 
+def _is_complete(view: ClusterView, placement: Placement) -> bool:
+    return all(view.are_ready(worker, shards) for worker, shards in placement.by_host.items())
+
+
 def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[WorkerId, ShardId], ...]:
     """Return a (host, shard) pair for each shard that a live host still has to load."""
-    ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
-    if all(ready[worker].issuperset(shards) for worker, shards in placement.by_host.items()):
+    if _is_complete(view, placement):
         return ()
+    ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     return tuple((w, s) for w, s in live_pairs(view, placement) if s not in ready[w])
 
 
@@ -211,6 +215,8 @@ def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 
     A shard is unavailable if none of its assigned hosts is alive and has a READY replica.
     """
+    if _is_complete(view, placement):
+        return ()
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     return tuple(
         s for s, hosts in placement.hosts if hosts and all(s not in ready[w] for w in hosts)

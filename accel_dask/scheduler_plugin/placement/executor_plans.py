@@ -122,7 +122,7 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
         if placement is None:
             continue
         here = shards_on(placement, worker)
-        if here and not here <= view.ready_shards(worker):
+        if here and not view.are_ready(worker, here):
             here = frozenset(a.shard_id for a in _attached_before(view, worker, epoch, here))
         if here:
             desired[epoch.dataset, epoch.number] = here

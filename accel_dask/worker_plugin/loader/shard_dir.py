@@ -109,11 +109,13 @@ class ShardDir:
 
     def list_ids(self) -> tuple[ShardId, ...]:
         """Return the sorted IDs of the shards that have both a data file and a manifest."""
-        return tuple(
-            ShardId(file.stem)
-            for file in sorted(self.path.glob("*.json"))
-            if _SHARD_ID.fullmatch(file.stem) and self.shard_file(file.stem).exists()
-        )
+        try:
+            names = set(os.listdir(self.path))  # noqa: PTH208 - ten times faster than `Path.glob`
+        except OSError:
+            return ()
+        stems = (name[:-5] for name in names if name.endswith(".json"))
+        ids = (stem for stem in stems if f"{stem}.duckdb" in names and _SHARD_ID.fullmatch(stem))
+        return tuple(sorted(map(ShardId, ids)))
 
     def publish(self, temporary: Path, manifest: ShardManifest) -> ShardManifest:
         """Move a finished shard file into place and return its manifest.
