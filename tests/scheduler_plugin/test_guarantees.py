@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from invariants import broken_promises
 from memory_store import MemoryStore
+from simulated_world import World, make_dataset, shard_task
 from store_support import etcd_members, fresh_settings
 
 from accel_dask import admin
@@ -33,6 +35,7 @@ from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.reconcile import Reconciler
 
 pytestmark = pytest.mark.property
 
@@ -54,12 +57,12 @@ def a_host(worker: WorkerId) -> Worker:
     )
 
 
-def a_quota(executor_mib: int, cpu_percent: int) -> Quota:
+def a_quota(executor_mib: int, cpu_percent: int, *, is_pinned: bool = True) -> Quota:
     return Quota(
         memory_bytes_per_host=executor_mib * MIB + 10 * SHARD_BYTES,
         executor_memory_bytes=executor_mib * MIB,
         cpu_guarantee_percent=cpu_percent,
-        suspend_after_ms=0,
+        suspend_after_ms=0 if is_pinned else 1000,
     )
 
 
@@ -98,8 +101,11 @@ def place_on(store: StateStore, tenant: TenantId, host: WorkerId) -> bool:
 
 
 QUOTAS = st.tuples(
-    st.sampled_from(TENANTS), st.sampled_from((50, 300, 450, 900)), st.sampled_from((0, 60, 150))
-).map(lambda t: ("quota", t[0], a_quota(t[1], t[2])))
+    st.sampled_from(TENANTS),
+    st.sampled_from((50, 300, 450, 900)),
+    st.sampled_from((0, 60, 150)),
+    st.booleans(),
+).map(lambda t: ("quota", t[0], a_quota(t[1], t[2], is_pinned=t[3])))
 PLACES = st.tuples(st.just("place"), st.sampled_from(TENANTS), st.sampled_from(HOSTS))
 
 
@@ -131,6 +137,18 @@ def test_stale_decisions_never_overcommit_host(
             continue
         history.append(after)
         assert broken_promises(after) == ()
+        assert_each_tenant_can_run(after)
+
+
+def assert_each_tenant_can_run(view: ClusterView) -> None:
+    """Check from the records alone that each tenant fits on its hosts beside the pinned ones."""
+    for host in view.records(Worker):
+        here = {p.tenant for p in view.records(Placement) if host.worker in p.by_host}
+        quotas = {t.tenant: t.quota for t in view.records(Tenant) if t.tenant in here}
+        for tenant in here:
+            running = [q for name, q in quotas.items() if q.is_pinned or name == tenant]
+            assert sum(quota.executor_memory_bytes for quota in running) <= host.memory_bytes
+            assert sum(quota.cpu_guarantee_percent for quota in running) <= 100 * host.cores
 
 
 def test_draining_generation_counts_until_gone() -> None:
@@ -192,6 +210,93 @@ def test_overcommitted_host_accepts_only_lower_quotas() -> None:
     quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(50, 20)))
     with pytest.raises(QuotaExceeded):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(101, 20)))
+
+
+def crowded(*, has_shard_store: bool = False, hosts: int = 1) -> World:
+    """Return a world whose hosts have 1,024 MiB, in which a default executor takes 384 MiB."""
+    world = World(check_from_scratch=False).begin(hosts=hosts)
+    for host in tuple(world.view.records(Worker)):
+        world.write(replace(host, has_shard_store=has_shard_store))
+    return world
+
+
+def serve(world: World, tenant: str, mib: int = 1, shard: str = "", **quota: int) -> str:
+    """Publish one shard for a new tenant. Return the reason for a failure, or an empty string."""
+    dataset, shard_id = make_dataset(tenant), ShardId(shard or f"shard-of-{tenant}")
+    world.write(Tenant(tenant=TenantId(tenant), quota=Quota(**quota)), dataset)
+    world.publish(dataset, [shard_task(shard_id, mib * MIB)])
+    for placement in world.view.records(Placement, tenant):
+        world.load(placement.workers_of(shard_id)[0], shard_id, mib * MIB)
+    world.settle()
+    failure = world.view.last_failure(dataset.dataset_id)
+    return failure.reason if failure else ""
+
+
+def pin(world: World, tenant: str) -> None:
+    pinned = Tenant(tenant=TenantId(tenant), quota=Quota(suspend_after_ms=0))
+    world.apply(quota_commit(world.view, pinned))
+
+
+def test_unpinned_tenants_share_the_room_of_the_largest() -> None:
+    world = crowded()
+    assert [serve(world, f"t{n}", cpu_guarantee_percent=90) for n in range(5)] == [""] * 5
+    assert serve(world, "large", executor_memory_bytes=600 * MIB) == ""
+    (promised,) = promises(world.view).values()
+    assert (promised.memory_bytes, promised.cpu_percent) == (606 * MIB, 90)
+    pin(world, "t0")
+    with pytest.raises(QuotaExceeded, match=r"t1.*host-1.*990.0 MiB.*1374.0 MiB.*suspend_after_ms"):
+        pin(world, "t1")
+
+
+@pytest.mark.parametrize(
+    ("quota", "advised"),
+    [
+        ({"memory_bytes_per_host": 400 * MIB}, {"memory_bytes_per_host"}),
+        ({"memory_bytes_on_all_hosts": MIB}, {"memory_bytes_on_all_hosts"}),
+        ({"cpu_guarantee_percent": 60}, {"cpu_guarantee_percent", "suspend_after_ms"}),
+        ({"executor_memory_bytes": 600 * MIB}, {"executor_memory_bytes", "suspend_after_ms"}),
+    ],
+)
+def test_refusal_advises_only_the_settings_that_help(
+    quota: dict[str, int], advised: set[str]
+) -> None:
+    world = crowded()
+    assert serve(world, "pinned", suspend_after_ms=0, cpu_guarantee_percent=150) == ""
+    advice = serve(world, "new", 100, **quota).rpartition(". ")[2]
+    assert {name for name in asdict(Quota()) if re.search(rf"\b{name}\b", advice)} == advised
+
+
+def test_files_exceed_memory_only_with_a_shard_store() -> None:
+    world = crowded()
+    assert serve(world, "a", 300) == serve(world, "b", 300) == ""
+    assert "store_dir" in serve(world, "c", 300)
+    world = crowded(has_shard_store=True)
+    assert [serve(world, name, 300) for name in "abcde"] == [""] * 5
+    # While a file is loaded, the largest tenant must still be able to resume.
+    assert "340.0 MiB" in serve(world, "f", 341)
+    with pytest.raises(QuotaExceeded, match=r"684.0 MiB.*1368.0 MiB"):
+        pin(world, "a")
+
+
+def test_file_that_a_pinned_tenant_shares_is_not_releasable() -> None:
+    world = crowded(has_shard_store=True)
+    assert serve(world, "a", 100, "shared") == serve(world, "b", 50) == ""
+    assert serve(world, "pinned", 100, "shared", suspend_after_ms=0) == ""
+    assert promises(world.view)[WorkerId("host-1")].releasable == {"shard-of-b"}
+
+
+def test_load_repeats_no_decision_about_other_tenants() -> None:
+    def decisions_for_one_more(tenants: int) -> int:
+        world, reconciler = crowded(), Reconciler()
+        for number in range(tenants):
+            serve(world, f"t{number}")
+        reconciler.commits(world.round())
+        before = reconciler.decided
+        serve(world, "last")
+        reconciler.commits(world.round())
+        return reconciler.decided - before
+
+    assert decisions_for_one_more(6) == decisions_for_one_more(1)
 
 
 @pytest.fixture(scope="module")

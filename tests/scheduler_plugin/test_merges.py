@@ -179,7 +179,7 @@ def test_a_refresh_may_fill_the_quota_although_a_merged_shard_waits(site: Site) 
 def test_another_tenant_may_fill_the_host_although_a_merged_shard_waits(site: Site) -> None:
     site.build(site.begin())
     other = make_dataset("other")
-    site.world.write(Tenant(tenant=TenantId("other")), other)
+    site.world.write(Tenant(tenant=TenantId("other"), quota=Quota(suspend_after_ms=0)), other)
     site.world.publish(other, [shard_task("s", (1024 - 11) * MIB - 2 * EXECUTOR_BYTES)])
     site.world.reconcile()
     assert (site.world.states(other), site.merge) == ([(1, "LOADING")], None)

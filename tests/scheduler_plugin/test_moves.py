@@ -38,7 +38,7 @@ def serving(*datasets: Dataset, hosts: int = 1, shards: int = 2, **quota: int) -
 def publish(world: World, *datasets: Dataset, shards: int = 2, sequence: int = 1) -> None:
     for dataset in datasets:
         if world.view.tenant(dataset.tenant) is None:
-            world.write(Tenant(tenant=dataset.tenant, quota=Quota()))
+            world.write(Tenant(tenant=dataset.tenant, quota=Quota(suspend_after_ms=0)))
         world.declare(dataset)
         names = [f"{dataset.dataset_id}-{sequence}-{n}" for n in range(shards)]
         world.publish(dataset, names, sequence)

@@ -208,7 +208,7 @@ class Ledger:
         The result can be negative. Use it only to compare hosts.
         """
         promised = self._promised(host)
-        running = promised.executor_bytes - suspended_bytes(self._view, host)
+        running = promised.executor_bytes
         return self._capacity(host) - promised.file_bytes - running
 
     def room(self, host: WorkerId) -> int:
@@ -302,12 +302,6 @@ class Ledger:
         self._tenant_bytes[host] += self.bytes_of(added)
         self._total_bytes += self.bytes_of(added)
         self._promises[host] = self._with_shards(host, added)
-
-
-@derived(Worker)
-def suspended_bytes(view: ClusterView, worker: WorkerId, /) -> int:
-    """Return the memory that the suspended executors on a host would need if they ran."""
-    return 0
 
 
 @derived()

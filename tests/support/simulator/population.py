@@ -31,7 +31,8 @@ class Shape:
     """The size of a cluster.
 
     Of every ten tenants, one has an epoch set, one has two replicas and retains epochs, and one has
-    memory for only half of its shards. Of every hundred, one has a spread dataset.
+    memory for only half of its shards. Of every hundred, one has a spread dataset. Every second
+    tenant is pinned.
     """
 
     hosts: int = 1000
@@ -113,6 +114,7 @@ def _tenant(shape: Shape, number: int, incarnation: int) -> Iterator[Record]:
     tenant = f"tenant_{number:04d}"
     is_short = number % 10 == 2
     quota = shape.quota(is_short=is_short)
+    quota = quota if number % 2 else replace(quota, suspend_after_ms=0)
     yield Tenant(tenant=tenant, quota=quota)
     attached: dict[tuple[str, ExecutorKind], list[Attachment]] = {}
     pair = (shape.host(number), shape.host(number + shape.hosts // 2))
