@@ -461,7 +461,9 @@ def test_a_quota_can_move_between_tenants_only_if_the_result_fits() -> None:
 
     def errors(acme: int, shop: int) -> int:
         tenants = tuple(
-            replace(one, quota=replace(one.quota, cpu_guarantee_percent=percent))
+            replace(
+                one, quota=replace(one.quota, cpu_guarantee_percent=percent, suspend_after_ms=0)
+            )
             for one, percent in zip(world.view.records(Tenant), (acme, shop), strict=True)
         )
         wanted = configuration.Configuration(tenants=tenants)
