@@ -179,6 +179,12 @@ class ConcurrentChange(ConfigError):
     advice = "Review the differences with `accel-dask diff`, and apply the files again."
 
 
+class BackupInvalid(ConfigError):
+    """A backup file is truncated, altered or of an unsupported version."""
+
+    advice = "Restore another copy of the file, or an earlier backup."
+
+
 class StoreError(AccelError):
     """A metastore operation failed."""
 
@@ -196,6 +202,12 @@ class StoreUnavailable(StoreError):
         "to work during the outage."
     )
     retryable = True
+
+
+class RestoreUnfinished(StoreUnavailable):
+    """A backup is being restored, or its restore was interrupted."""
+
+    advice = "Wait for `accel-dask restore` to finish. If it was interrupted, run it again."
 
 
 class OutcomeUnknown(StoreError):

@@ -97,6 +97,11 @@ def forget_tokens(users: Sequence[str]) -> None:
     _write(replace(current, tokens=tokens, tenants=tenants))
 
 
+def replace_tokens(tokens: dict[str, str], tenants: dict[str, str]) -> None:
+    """Replace all saved logins. Both arguments are keyed by user."""
+    _write(replace(require_current(), tokens=tokens, tenants=tenants))
+
+
 def _write(current: Current) -> None:
     """Save the users' tokens in two files.
 

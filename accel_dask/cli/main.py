@@ -25,6 +25,7 @@ from accel_dask.cli.apply.commands import (
     diff,
     export,
 )
+from accel_dask.cli.backups import BACKUP_EXAMPLES, RESTORE_EXAMPLES, backup, restore
 from accel_dask.cli.dataset.commands import datasets
 from accel_dask.cli.dataset.holds import rollback
 from accel_dask.cli.dataset.publishing import PUBLISH_EXAMPLES, publish
@@ -44,7 +45,6 @@ from accel_dask.cli.providers import providers
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
 from accel_dask.cli.query_log import USAGE_EXAMPLES, audits, usage
 from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
-from accel_dask.cli.restored import restored
 from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
 from accel_dask.cli.settings import configs
 from accel_dask.cli.sql.command import SQL_EXAMPLES, sql
@@ -109,7 +109,8 @@ for command, epilog in (
     (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
     (usage, USAGE_EXAMPLES),
-    (restored, examples("accel-dask restored --config /etc/accel-dask/accel.toml")),
+    (backup, BACKUP_EXAMPLES),
+    (restore, RESTORE_EXAMPLES),
     (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
     app.command(epilog=epilog)(command)

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from accel_dask import admin
-from accel_dask.admin.restore import mark_restored
 from accel_dask.admin.tenants import ClaimValues
 from accel_dask.config import (
     GatewaySettings,
@@ -44,7 +43,7 @@ from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.propagation import propagated
-from accel_dask.metastore.records import ensure_meta
+from accel_dask.metastore.records import ensure_meta, put_record
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
@@ -215,10 +214,12 @@ class LocalAccelCluster:
             dask=tls,
         )
         self._store = open_store(self.settings.store)
-        ensure_meta(self._store)
+        meta = ensure_meta(self._store)
         forget_members(self._store)
         if is_copy(self.directory):
-            mark_restored(self._store)
+            # The original might have used further epoch numbers since it was copied.
+            first_epoch = max(int(time.time()), meta.first_epoch + 1)
+            put_record(self._store, replace(meta, first_epoch=first_epoch))
         mark_original(self.directory)
         self._mirror = Mirror(self._store)
         self._mirror.start()

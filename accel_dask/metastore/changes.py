@@ -17,7 +17,7 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.audit import Actor
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
-from accel_dask.model.compatibility import check_compatible
+from accel_dask.model.compatibility import check_compatible, check_restored
 from accel_dask.model.ids import Path, Revision
 
 T = TypeVar("T")
@@ -71,11 +71,13 @@ def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) ->
 
     Raises:
         VersionMismatch: If this version of accel-dask is not allowed to modify the cluster.
+        RestoreUnfinished: If a backup is being restored.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
     while True:
         view = read_view(store)
         check_compatible(view)
+        check_restored(view)
         try:
             return attempt(view)
         except CommitConflict:

@@ -131,6 +131,11 @@ class ClusterView(View):
         return self.find(ClusterMeta, META_PATH)
 
     @property
+    def is_restoring(self) -> bool:
+        """Whether a restore is unfinished. Nothing may then be served, changed or deleted."""
+        return (meta := self.meta) is not None and meta.is_restoring
+
+    @property
     def leader(self) -> Leader | None:
         return self.find(Leader, LEADER_PATH)
 

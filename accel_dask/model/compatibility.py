@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
-from accel_dask.errors import VersionMismatch
+from accel_dask.errors import RestoreUnfinished, VersionMismatch
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.member import Gateway, Master, Worker
 from accel_dask.model.versions import PROTOCOL, are_compatible
+
+RESTORE_UNFINISHED: Final = (
+    "The cluster is being restored from a backup. Retry later. If `accel-dask restore` was "
+    "interrupted, an operator must run it again."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,3 +54,9 @@ def check_compatible(view: ClusterView) -> None:
                 f"{other.process} runs {other.release}. Protocol versions in one cluster can "
                 "differ by at most 1. Upgrade the whole cluster one protocol version at a time."
             )
+
+
+def check_restored(view: ClusterView) -> None:
+    """Raise `RestoreUnfinished` if `view` contains only a part of a backup."""
+    if view.is_restoring:
+        raise RestoreUnfinished(RESTORE_UNFINISHED)

@@ -53,10 +53,10 @@ class ClusterMeta:
     cluster_id: str
     format_version: int
     incarnation: int
-    """A counter that increases each time a backup is restored.
+    """A number that increases each time a backup is restored. It is 1 before the first restore.
 
-    Revision numbers can repeat after a restore. Fencing tokens include this counter, so tokens from
-    before the restore stay invalid.
+    Revision numbers can repeat after a restore, so whatever is identified by a revision, such as a
+    fencing token, also includes this number.
     """
     ticket_key: str
     """The cluster's secret key, in hexadecimal. The keys that sign tickets and bearer tokens are
@@ -72,6 +72,8 @@ class ClusterMeta:
     """The key that signs the copies in the shard store, in hexadecimal. Neither a key rotation nor
     a restore changes it, because all copies would become invalid.
     """
+    is_restoring: bool = False
+    """Whether the other records are incomplete, because a restore has begun and not finished."""
 
     @property
     def path(self) -> Path:

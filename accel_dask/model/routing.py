@@ -243,6 +243,8 @@ class RoutingTable:
         """
         self.accepted_keys: tuple[AcceptedKey, ...] = ()
         """The other keys that are accepted during and after a rotation of `ticket_key`."""
+        self.is_restoring = False
+        """Whether the table must not be used, because a restore is unfinished."""
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All declared datasets, including those without a READY epoch."""
         self.failures = ByDataset[str]().changed(failures or {})
@@ -443,6 +445,7 @@ class Router:
         )
         table.revision, table.ticket_key = view.revision, ticket_key
         table.accepted_keys = view.meta.accepted_keys if view.meta else ()
+        table.is_restoring = view.is_restoring
         if any(view.changes_since(self._view, Tenant)):
             table.quotas = {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
         if any(view.changes_since(self._view, IdentityProvider)):

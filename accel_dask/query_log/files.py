@@ -56,6 +56,8 @@ def partition_of(view: ClusterView, tenant: str, revision: int | None = None) ->
     if entry is None or view.meta is None or entry.create_revision > (revision or view.revision):
         return Partition(tenant)
     cluster = re.sub(r"\W", "", view.meta.cluster_id)[:12]
+    if view.meta.incarnation > 1:  # A deleted tenant might have had this revision before a restore.
+        cluster += f"-{view.meta.incarnation}"
     return Partition(tenant, f"{cluster}-{entry.create_revision}")
 
 

@@ -263,12 +263,13 @@ class Controller:
         `token` is the current fencing token:
 
         - If `token` is None, this master may no longer be the leader, and its work is suspended.
+          It is also suspended while a backup is being restored.
         - If `token` has not changed since this master last led, the work resumes.
         - Any other token starts a new term as leader.
 
         Even the leader must wait until `view` includes its latest writes.
         """
-        if token is None:
+        if token is None or view.is_restoring:
             self._suspend()
             return False
         if token != self._term:  # This includes a term that ended and restarted between two rounds.

@@ -158,6 +158,7 @@ def _can_write(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> bool:
     registered = view.workers.get(worker)
     return (
         facts.is_view_fresh
+        and not view.is_restoring
         and registered is not None
         and registered.create_revision == facts.incarnation
     )

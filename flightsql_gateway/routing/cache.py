@@ -8,7 +8,8 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
-from accel_dask.errors import StoreUnavailable, Unauthenticated
+from accel_dask.model.compatibility import RESTORE_UNFINISHED
+from accel_dask.errors import RestoreUnfinished, StoreUnavailable, Unauthenticated
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
@@ -287,6 +288,7 @@ class RoutingCache:
         Raises:
             StoreUnavailable: If the metastore has been unreachable for over
                 `frozen_serving_seconds`, or is unreachable and the table may be out of date.
+            RestoreUnfinished: If a backup is being restored.
         """
         now = time.monotonic()
         silence = now - self._mirror.last_contact
@@ -303,7 +305,9 @@ class RoutingCache:
                 f"This gateway has not reached the metastore for {silence:.0f} s, and no executor "
                 f"responds either. {_RETRY}"
             )
-        return self._table
+        if (table := self._table).is_restoring:
+            raise RestoreUnfinished(RESTORE_UNFINISHED)
+        return table
 
     def _check_changes(self, now: float, silence: float) -> None:
         """Raise `StoreUnavailable` if the routing table has missed a change because of an outage.

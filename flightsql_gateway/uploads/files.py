@@ -124,7 +124,7 @@ class UploadFiles:
         if unused:
             view = read_view()
             for upload, names in unused.items():
-                if not is_needed(view, self.root, upload):
+                if not (view.is_restoring or is_needed(view, self.root, upload)):
                     self._sink.remove(names)
 
     def discard(self, upload: UploadId) -> None:
