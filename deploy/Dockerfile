@@ -41,7 +41,8 @@ RUN --mount=source=deploy/wheels,target=/wheels \
         --constraint /opt/accel-dask/requirements.lock
 # A new named volume inherits the owner of the directory on which it is mounted.
 RUN useradd --uid 10001 --user-group --no-log-init --home-dir /tmp --no-create-home accel-dask && \
-    install -d -o accel-dask -g accel-dask -m 0700 /etc/accel-dask /var/lib/accel-dask
+    install -d -o accel-dask -g accel-dask -m 0700 \
+        /etc/accel-dask /srv/accel-dask /var/lib/accel-dask
 COPY --from=etcd /usr/local/bin/etcd /usr/local/bin/etcd
 COPY deploy/is-ready /usr/local/bin/is-ready
 RUN --mount=from=package,source=/dist,target=/dist \

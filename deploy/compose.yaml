@@ -14,6 +14,8 @@ x-container: &container
 
 x-settings: &settings settings:/etc/accel-dask:ro
 x-sources: &sources ${ACCEL_SOURCES:-./sources}:/sources:ro
+# The shard store, extracted files and uploads. ACCEL_STORAGE can name a directory of the host.
+x-storage: &storage ${ACCEL_STORAGE:-storage}:/srv/accel-dask
 x-check: &check {interval: 3s, timeout: 10s, retries: 3, start_period: 5m}
 
 x-server: &server
@@ -22,7 +24,7 @@ x-server: &server
   depends_on:
     init: {condition: service_completed_successfully}
   # Loaders spill large sorts to /tmp, so it is a volume on disk.
-  volumes: [*settings, *sources, /tmp]
+  volumes: [*settings, *sources, *storage, /tmp]
 
 x-master: &master
   <<: *server
@@ -57,6 +59,7 @@ services:
       - |
         cd /var/lib/accel-dask
         test -e cluster || accel-dask cluster init cluster --shared --postgres \
+            --storage /srv/accel-dask \
             --master master-1,master-2,master-3 --address ${ACCEL_ADDRESS:-localhost},gateway-1
         cp --update cluster/shared/* /etc/accel-dask
     network_mode: none
@@ -65,15 +68,15 @@ services:
   master-1:
     <<: *master
     hostname: master-1
-    volumes: [*settings, *sources, /tmp, "master-1:/var/lib/accel-dask"]
+    volumes: [*settings, *sources, *storage, /tmp, "master-1:/var/lib/accel-dask"]
   master-2:
     <<: *master
     hostname: master-2
-    volumes: [*settings, *sources, /tmp, "master-2:/var/lib/accel-dask"]
+    volumes: [*settings, *sources, *storage, /tmp, "master-2:/var/lib/accel-dask"]
   master-3:
     <<: *master
     hostname: master-3
-    volumes: [*settings, *sources, /tmp, "master-3:/var/lib/accel-dask"]
+    volumes: [*settings, *sources, *storage, /tmp, "master-3:/var/lib/accel-dask"]
 
   worker-1:
     <<: *worker
@@ -103,11 +106,12 @@ services:
     profiles: [admin]
     environment:
       ACCEL_URL: grpc+tls://gateway-1:31337
-    volumes: [*settings, *sources, /tmp]
+    volumes: [*settings, *sources, *storage, /tmp]
 
 volumes:
   authority:
   settings:
+  storage:
   master-1:
   master-2:
   master-3:

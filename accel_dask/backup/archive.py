@@ -19,10 +19,10 @@ from accel_dask.errors import BackupInvalid, MalformedData
 from accel_dask.metastore.base import MAX_REQUEST_BYTES, KeyValue, Listing
 from accel_dask.metastore.keys import AUDIT_EVENTS, BLOBS, path_of
 from accel_dask.metastore.records import FORMAT_VERSION, view_of
-from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.codec import decode, encode
-from accel_dask.model.history import LongHistory
+from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.gateway_reports import KnownGateway
+from accel_dask.model.history import LongHistory
 from accel_dask.model.serving.direct_loads import DirectLoads
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.replica import Replica

@@ -20,7 +20,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.uploads import UploadId, parquet_path, upload_of
 from accel_dask.model.tenant import Tenant
 from accel_dask.object_stores.options import is_remote
-from accel_dask.query_log.files import open_sink
+from accel_dask.object_stores.sinks import open_sink
 from flightsql_gateway.uploads.files import UploadFiles
 from flightsql_gateway.uploads.rules import is_needed
 

@@ -49,7 +49,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import LEADER_PATH, META_PATH, ClusterMeta
 from accel_dask.model.tenant import Tenant, User
 from accel_dask.object_stores.options import is_remote
-from accel_dask.query_log.files import open_sink
+from accel_dask.object_stores.sinks import open_sink
 from flightsql_gateway.uploads.files import UploadFiles
 
 _META_KEY: Final = key_of(META_PATH)

@@ -130,6 +130,14 @@ def cluster_init(
     data_dir: Annotated[
         str, typer.Option(help="Directory on each master in which etcd stores its data.")
     ] = MasterSettings().data_dir,
+    storage: Annotated[
+        str,
+        typer.Option(
+            metavar="LOCATION",
+            help="Directory or object store URL that all machines can write to. It receives the "
+            "shard store, extracted files and uploads. Without it, every load needs the source.",
+        ),
+    ] = "",
     name: Annotated[
         str, typer.Option(help="Name that distinguishes clusters in the same etcd.")
     ] = "default",
@@ -156,6 +164,7 @@ def cluster_init(
         http=http,
         http_origins=tuple(http_origins or ()),
         data_dir=data_dir,
+        storage=storage,
     )
     create_cluster(directory, layout)
     _print_folders(directory, layout, [folder for folder in layout.folders if folder != ADMIN])

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from accel_dask.config import GatewaySettings, MasterSettings, Role, TlsFiles
 from accel_dask.errors import ConfigError
+from accel_dask.object_stores.options import is_remote
 from accel_dask.service.etcd_member import member_flags
 from accel_dask.system.addresses import is_wildcard, join_address, parse_ip, split_address
 
@@ -58,6 +59,8 @@ class Layout:
     http: bool = True
     http_origins: tuple[str, ...] = ()
     data_dir: str = MasterSettings().data_dir
+    storage: str = ""
+    """A directory or an object store URL that all machines share, or empty if there is none."""
 
     def check(self) -> None:
         """Raise a ConfigError if this layout cannot work."""
@@ -66,6 +69,11 @@ class Layout:
             raise ConfigError(
                 f"{self.name!r} is not a valid cluster name. Use lowercase letters, digits and "
                 "hyphens."
+            )
+        if self.storage and not (self.storage.startswith("/") or is_remote(self.storage)):
+            raise ConfigError(
+                f"{self.storage!r} is not a valid location for --storage. Use an absolute path, or "
+                "a URL such as s3://bucket/accel."
             )
         for host in (*self.hosts, *self.addresses):
             if is_wildcard(host) or not (parse_ip(host) or _HOST_NAME.fullmatch(host)):
@@ -171,6 +179,12 @@ class Layout:
             sections.setdefault("gateway", {})["tls_ca_file"] = GATEWAY_TLS.ca_file
         if self.addresses:
             sections.setdefault("gateway", {})["public_url"] = self.url
+        if self.storage:
+            root = self.storage.rstrip("/")
+            sections["shard_store"] = {"store_dir": f"{root}/shard-store"}
+            sections.setdefault("gateway", {})["upload_dir"] = f"{root}/uploads"
+            if Role.MASTER in roles:
+                sections["master"]["extract_dir"] = f"{root}/extracts"
         return sections
 
     def _gateway_settings(self, host: str) -> dict[str, Any]:

@@ -8,11 +8,11 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
-from accel_dask.model.compatibility import RESTORE_UNFINISHED
 from accel_dask.errors import RestoreUnfinished, StoreUnavailable, Unauthenticated
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.compatibility import RESTORE_UNFINISHED
 from accel_dask.model.ids import DatasetId, ExecutorId, Revision, TenantId
 from accel_dask.model.member import Gateway, unexpired
 from accel_dask.model.names import folded

@@ -32,6 +32,13 @@ def run(*command: str | Path, stdin: str = "", check: bool = True) -> str:
     return done.stdout
 
 
+def pipe(*command: str | Path, stdin: bytes = b"") -> bytes:
+    """Run a command that reads or writes binary data, and return its standard output."""
+    done = subprocess.run(command, input=stdin, capture_output=True, timeout=SECONDS, check=False)
+    assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stderr.decode()}"
+    return done.stdout
+
+
 def succeeds(*command: str | Path) -> bool:
     done = subprocess.run(command, capture_output=True, timeout=SECONDS, check=False)
     return done.returncode == 0

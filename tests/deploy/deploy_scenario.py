@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import io
 import json
 import random
 import re
+import shutil
 import threading
-from collections.abc import Iterator
+import zipfile
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +17,12 @@ from typing import Any, Final
 
 import duckdb
 import psycopg
-from deploy_runtime import poll, run, succeeds
+from deploy_runtime import pipe, poll, run, succeeds
+
+from accel_dask.backup.archive import Contents
+from accel_dask.metastore.records import view_of
+from accel_dask.model.codec import decode
+from accel_dask.model.ids import DatasetId, TenantId
 
 _FILE_ROWS: Final = 100_000
 _QUERIES_AFTERWARD: Final = 20
@@ -63,6 +71,27 @@ class Site:
         self._add_file()
         self.admin("publish", "acme.numbers")
         poll(lambda: self.count() == self.rows, "the new rows")
+
+    def recover_from(self, loss: Callable[[], None], storage: Path) -> None:
+        """Make a backup, delete the source, call `loss`, and restore the backup.
+
+        `loss` must restart the cluster with empty memory and an empty etcd. `storage` is the
+        directory that the cluster sees as /srv/accel-dask.
+        """
+        backup = pipe(*self.command, "backup", "-")
+        with zipfile.ZipFile(io.BytesIO(backup)) as archive:
+            view = view_of(decode(archive.read("metastore.json"), Contents).metastore)
+        epoch = view.serving_epoch(DatasetId(TenantId("acme"), "numbers"))
+        assert epoch is not None
+        copies = storage / "shard-store/acme/numbers"
+        poll(lambda: all(any(copies.glob(f"{s.shard_id}.shard")) for s in epoch.shards), "copies")
+        shutil.rmtree(self.sources / "numbers")
+        loss()
+        self.wait_until_healthy()
+        assert self.status()["datasets"] == []
+        assert b"user acme" in pipe(*self.command, "restore", "-", stdin=backup)
+        self.wait_until_healthy()
+        assert self.count() == self.rows
 
     def count(self) -> int:
         with self.connect() as connection:

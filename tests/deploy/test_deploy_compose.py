@@ -26,7 +26,7 @@ def site() -> Iterator[Site]:
         try:
             run(*COMPOSE, "up", "--wait")
             site = Site(
-                (*COMPOSE, "run", "--rm", "admin"),
+                (*COMPOSE, "run", "--rm", "-T", "admin"),
                 sources,
                 "host=127.0.0.1,127.0.0.1 port=15432,15433",
             )
@@ -85,3 +85,14 @@ def test_upgrade_fails_no_query(site: Site, monkeypatch: pytest.MonkeyPatch) -> 
         site.publish_more_rows()
     site.wait_until_healthy()
     assert site.versions() == [NEXT_VERSION] * len(SERVICES)
+
+
+def test_backup_is_restored_without_the_source(site: Site) -> None:
+    def lose_memory_and_etcd() -> None:
+        save_log("compose", *COMPOSE, "logs", "--timestamps")
+        run(*COMPOSE, "down", "--timeout=0")
+        run("docker", "volume", "rm", *(f"accel-dask_{name}" for name in SERVICES[:3]))
+        run(*COMPOSE, "up", "--wait")
+
+    storage = run("docker", "volume", "inspect", "--format={{.Mountpoint}}", "accel-dask_storage")
+    site.recover_from(lose_memory_and_etcd, Path(storage.strip()))

@@ -18,6 +18,8 @@ CHART = DEPLOY / "helm/accel-dask"
 VARIANTS = {
     "default": [],
     "external etcd": ["--set=etcd.endpoints={etcd-1:2379,etcd-2:2379},master.replicas=2"],
+    "object store": ["--set=storage.url=s3://bucket/accel/,settings.gateway.upload_dir=/uploads"],
+    "shared volume": ["--set=storage.existingClaim=shared"],
     "options": [
         "--set=gateway.mysql=true,gateway.service.type=LoadBalancer,master.storage.className=fast",
         '--set-json=settings={"gateway": {"cache_bytes_per_tenant": 1073741824}}',
@@ -59,7 +61,14 @@ def test_chart_renders_valid_manifests(options: list[str], tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
-    "value", ["worker.replica=3", "worker.memoryMiB=4Gi", "etcd.endpoints={a}"]
+    "value",
+    [
+        "worker.replica=3",
+        "worker.memoryMiB=4Gi",
+        "etcd.endpoints={a}",
+        "storage.url=/srv",
+        "storage.url=s3://a,storage.existingClaim=b",
+    ],
 )
 def test_schema_rejects_invalid_values(value: str) -> None:
     assert not succeeds("helm", "template", "accel", CHART, f"--set={value}")
@@ -69,6 +78,23 @@ def test_values_become_settings() -> None:
     (gateway,) = rendered("Deployment", *VARIANTS["options"])
     settings = load_settings(environ=environment(gateway)).gateway
     assert (settings.cache_bytes_per_tenant, settings.mysql) == (2**30, True)
+
+
+@pytest.mark.parametrize(
+    ("variant", "root", "uploads"),
+    [
+        ("object store", "s3://bucket/accel", "/uploads"),
+        ("shared volume", "/srv/accel-dask", "/srv/accel-dask/uploads"),
+    ],
+)
+def test_all_roles_share_the_storage(variant: str, root: str, uploads: str) -> None:
+    options = VARIANTS[variant]
+    for workload in (*rendered("StatefulSet", *options), *rendered("Deployment", *options)):
+        variables = {name: value for name, value in environment(workload).items() if "_DIR" in name}
+        settings = load_settings(environ=variables)
+        assert settings.shard_store.store_dir == f"{root}/shard-store"
+        assert settings.master.extract_dir == f"{root}/extracts"
+        assert settings.gateway.upload_dir == uploads
 
 
 def test_masters_run_no_member_with_external_etcd() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,6 +25,7 @@ VALUES = {
     "master": SMALL,
     "gateway": SMALL,
     "worker": {"cpu": "200m", "memoryMiB": 2048, "overheadMiB": 1536},
+    "storage": {"existingClaim": "storage"},
     "volumes": [{"name": "sources", "persistentVolumeClaim": {"claimName": "sources"}}],
     "volumeMounts": [{"name": "sources", "mountPath": "/sources", "readOnly": True}],
 }
@@ -49,7 +51,7 @@ def site() -> Iterator[Site]:
         try:
             helm("install", "--values=-", stdin=json.dumps(VALUES))
             address = run("kubectl", "get", "service/accel", "-o=jsonpath={.spec.clusterIP}")
-            command = ("kubectl", "exec", "service/accel", "--", "accel-dask")
+            command = ("kubectl", "exec", "-i", "service/accel", "--", "accel-dask")
             site = Site(command, SOURCES, f"host={address} port=15432")
             site.create_dataset(replicas=2)
             yield site
@@ -58,8 +60,8 @@ def site() -> Iterator[Site]:
 
 
 def create_volumes() -> None:
-    """Create the volumes that a storage class would provide, and a volume for the source files."""
-    for claim in ("sources", *(f"data-{master}" for master in MASTERS)):
+    """Create the volumes that a storage class would provide, and the volumes that pods share."""
+    for claim in ("sources", "storage", *(f"data-{master}" for master in MASTERS)):
         directory = Path("/run", claim)
         directory.mkdir()
         os.chown(directory, 10001, 10001)
@@ -70,7 +72,8 @@ def create_volumes() -> None:
             "claimRef": {"namespace": "default", "name": claim},
         }
         create("PersistentVolume", claim, access | volume)
-    create("PersistentVolumeClaim", "sources", access | {"resources": {"requests": {"storage": 1}}})
+    for claim in ("sources", "storage"):
+        create("PersistentVolumeClaim", claim, access | {"resources": {"requests": {"storage": 1}}})
 
 
 def create(kind: str, name: str, spec: dict[str, object]) -> None:
@@ -141,3 +144,18 @@ def test_number_of_etcd_members_cannot_change(site: Site) -> None:
     upgrade = ("helm", "upgrade", "accel", CHART, "--reuse-values", "--dry-run=server")
     assert succeeds(*upgrade, "--set=master.replicas=3")
     assert not succeeds(*upgrade, "--set=master.replicas=5")
+
+
+def test_backup_is_restored_without_the_source(site: Site) -> None:
+    def lose_memory_and_etcd() -> None:
+        save_logs()
+        run("helm", "uninstall", "accel")
+        pods = ("pods", "--selector=app.kubernetes.io/instance=accel")
+        run("kubectl", "delete", *pods, "--grace-period=1")
+        for master in MASTERS:  # A storage class would instead provide new volumes.
+            shutil.rmtree(f"/run/data-{master}/data")
+        helm("install", "--values=-", stdin=json.dumps(VALUES))
+        address = run("kubectl", "get", "service/accel", "-o=jsonpath={.spec.clusterIP}")
+        site.addresses = f"host={address} port=15432"
+
+    site.recover_from(lose_memory_and_etcd, Path("/run/storage"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -29,9 +30,9 @@ NSPAWN = (
 # The image has the software that docs/how-to/run-under-systemd.md installs. The remaining steps of
 # that page follow the first line.
 INSTALL = f"""
-    userdel accel-dask && rmdir /etc/accel-dask /var/lib/accel-dask
+    userdel accel-dask && rmdir /etc/accel-dask /srv/accel-dask /var/lib/accel-dask
     host=10.200.0.1
-    /opt/accel-dask/bin/accel-dask cluster init /srv/prod --postgres \\
+    /opt/accel-dask/bin/accel-dask cluster init /srv/prod --postgres --storage /srv/accel-dask \\
         --master $host --worker $host --gateway $host
     install -D -m 0644 /deploy/systemd/accel-dask.sysusers.conf /etc/sysusers.d/accel-dask.conf
     systemd-sysusers
@@ -39,6 +40,7 @@ INSTALL = f"""
     cp -r /srv/prod/$host /etc/accel-dask
     chown -R root:accel-dask /etc/accel-dask
     chmod -R u=rwX,g=rX,o= /etc/accel-dask
+    install -d -o accel-dask -g accel-dask -m 0700 /srv/accel-dask
     systemctl enable {" ".join(UNITS)}
 """
 
@@ -120,3 +122,21 @@ def test_data_is_served_after_stop_and_start(machine: Machine, site: Site) -> No
     run(*machine, "systemctl", "start", *UNITS)
     site.wait_until_healthy()
     assert site.count() == site.rows
+
+
+def test_backup_is_restored_without_the_source(machine: Machine, site: Site) -> None:
+    def lose_memory_and_etcd() -> None:
+        run(*machine, "systemctl", "stop", *UNITS)
+        run(*machine, "find", "/var/lib/accel-dask", "/dev/shm", "-mindepth", "1", "-delete")
+        run(*machine, "systemctl", "start", *UNITS)
+
+    as_service = (
+        "runuser",
+        "-u",
+        "accel-dask",
+        "--",
+        "env",
+        "ACCEL_CONFIG=/etc/accel-dask/accel.toml",
+    )
+    site = replace(site, command=(*machine, *as_service, "/opt/accel-dask/bin/accel-dask"))
+    site.recover_from(lose_memory_and_etcd, MACHINE / "srv/accel-dask")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import EpochNumber, Revision, ShardId, TenantId, WorkerId
-from accel_dask.model.member import Worker
+from accel_dask.model.member import ClusterMeta, Worker
 from accel_dask.model.serving.executor import Attachment, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
@@ -172,6 +172,13 @@ def test_only_unneeded_files_are_removed() -> None:
     assert decide(view_of(said), US, facts(file, loads=SHARDS[:1])) == ()
     planned = decide(view_of(said, plan(TENANTS[0], 1, SHARDS[:2])), US, facts(file))
     assert RemoveShard(SHARDS[0]) not in planned
+
+
+def test_nothing_is_removed_during_a_restore() -> None:
+    meta = ClusterMeta(cluster_id="c", format_version=1, incarnation=2, ticket_key="")
+    host = facts({SHARDS[0]: VERIFIED})
+    assert decide(view_of(meta), US, host) == (RemoveShard(SHARDS[0]),)
+    assert decide(view_of(replace(meta, is_restoring=True)), US, host) == ()
 
 
 def test_unknown_file_is_removed_only_with_a_fresh_view() -> None:

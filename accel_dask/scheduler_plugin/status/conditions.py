@@ -41,6 +41,7 @@ class Condition(Enum):
     ETCD_NO_QUORUM = _WARNING, "etcd has no quorum, so nothing can be published or repaired."
     ETCD_MEMBER_DOWN = _WARNING, "An etcd member has failed, but the others still form a quorum."
     ETCD_UNREACHABLE = _WARNING, "The master that reports the status cannot reach any etcd member."
+    RESTORE_UNFINISHED = _ERROR, "A backup is being restored, or its restore was interrupted."
     ETCD_NOT_COMPACTED = _WARNING, "etcd does not compact its history."
 
     # Serving

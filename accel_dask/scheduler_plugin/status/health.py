@@ -84,6 +84,13 @@ _REMEDIES: Final = {
 
 def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tuple[Problem, ...]:
     """Return all problems of the cluster, each root cause followed by its consequences."""
+    if view.is_restoring:  # The records are incomplete, so other findings would mislead.
+        unfinished = Condition.RESTORE_UNFINISHED.problem(
+            "the cluster",
+            "is being restored from a backup, so it rejects all queries",
+            "wait for accel-dask restore to finish, or run it again if it was interrupted",
+        )
+        return (*check_metastore(probes), unfinished)
     routes = build_routing(view).datasets
     gateways = serving_gateways(view, probes)
     in_grace = {key for key, route in routes.items() if is_in_grace_period(view, route, gateways)}

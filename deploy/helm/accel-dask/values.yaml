@@ -15,6 +15,14 @@ secretName: ""
 # To enable the query log and the audit log, add {query_log: {log_dir: s3://bucket/log}}.
 settings: {}
 
+# The storage that all pods share: the shard store, extracted files and uploads. Set one of the two
+# values. Without either, every load needs the source, and uploads and extracts are unavailable.
+storage:
+  # An object store URL, such as s3://bucket/accel. See serviceAccount and envFrom for credentials.
+  url: ""
+  # A PersistentVolumeClaim that user 10001 can write to, with the access mode ReadWriteMany.
+  existingClaim: ""
+
 # Additions to all pods, for example credentials of an object store or a volume with source files.
 env: []
 envFrom: []

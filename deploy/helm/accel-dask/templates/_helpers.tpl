@@ -100,7 +100,16 @@ readinessProbe:
 {{- define "accel.env" -}}
 - name: ACCEL_STORE_ENDPOINTS
   value: {{ join "," .Values.etcd.endpoints | default (include "accel.masters" (list . ":2379")) | quote }}
-{{- range $section, $fields := .Values.settings }}
+{{- if and .Values.storage.url .Values.storage.existingClaim }}
+{{- fail "Set either storage.url or storage.existingClaim, but not both." }}
+{{- end }}
+{{- $settings := dict }}
+{{- with ternary "/srv/accel-dask" (trimSuffix "/" .Values.storage.url) (ne .Values.storage.existingClaim "") }}
+{{- $_ := set $settings "shard_store" (dict "store_dir" (print . "/shard-store")) }}
+{{- $_ := set $settings "master" (dict "extract_dir" (print . "/extracts")) }}
+{{- $_ := set $settings "gateway" (dict "upload_dir" (print . "/uploads")) }}
+{{- end }}
+{{- range $section, $fields := mergeOverwrite $settings .Values.settings }}
 {{- range $field, $value := $fields }}
 - name: {{ printf "ACCEL_%s_%s" $section $field | upper }}
   {{- /* Without toJson, large numbers would be written with an exponent. */}}
@@ -115,6 +124,9 @@ readinessProbe:
 {{- define "accel.volumeMounts" -}}
 - {name: settings, mountPath: /etc/accel-dask, readOnly: true}
 - {name: tmp, mountPath: /tmp}
+{{- if .Values.storage.existingClaim }}
+- {name: storage, mountPath: /srv/accel-dask}
+{{- end }}
 {{- with .Values.volumeMounts }}
 {{ toYaml . }}
 {{- end }}
@@ -125,6 +137,10 @@ readinessProbe:
   secret: {secretName: {{ include "accel.secret" . }}, defaultMode: 288} # 0440
 - name: tmp
   emptyDir: {}
+{{- with .Values.storage.existingClaim }}
+- name: storage
+  persistentVolumeClaim: {claimName: {{ . }}}
+{{- end }}
 {{- with .Values.volumes }}
 {{ toYaml . }}
 {{- end }}
