@@ -12,8 +12,11 @@ from accel_dask import __version__
 from accel_dask.backup.archive import ArchiveWriter, Contents, UploadedFile, is_backed_up
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ConcurrentChange, ConfigError
-from accel_dask.metastore.base import Listing, StateStore
+from accel_dask.metastore.base import DeleteOp, Listing, StateStore, Transaction
+from accel_dask.metastore.kept_copies import kept_copies_ops
+from accel_dask.metastore.keys import KEPT_COPIES
 from accel_dask.metastore.records import read_view, view_of
+from accel_dask.metastore.transactions import batches
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.compatibility import check_restored
 from accel_dask.model.datasets.dataset import Dataset
@@ -75,6 +78,17 @@ def write_backup(
         )
         writer.finish(contents)
     return contents
+
+
+def keep_copies(store: StateStore, backup: ClusterView) -> None:
+    """Keep the shard store's copies that `backup` needs, instead of those of the previous backup.
+
+    Call this only after the backup has been stored.
+    """
+    puts = {put.key: put for put in kept_copies_ops(backup, time.time_ns() // 1_000_000)}
+    existing = (item.key for item in store.read(KEPT_COPIES, keys_only=True).items)
+    for batch in batches((*puts.values(), *(DeleteOp(key) for key in existing if key not in puts))):
+        store.commit(Transaction(ops=batch, idempotent=True))
 
 
 def upload_root(dataset: Dataset) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -24,8 +24,6 @@ from accel_dask.backup.create import upload_root
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, CommitConflict, ConcurrentChange, ConfigError
 from accel_dask.metastore.base import (
-    MAX_REQUEST_BYTES,
-    MAX_TRANSACTION_OPS,
     DeleteOp,
     ModRevisionIs,
     Op,
@@ -34,8 +32,17 @@ from accel_dask.metastore.base import (
     Transaction,
 )
 from accel_dask.metastore.changes import commit_records
-from accel_dask.metastore.keys import AUDIT_EVENTS, LEDGERS, ROLLUP_LEDGERS, key_of, path_of
+from accel_dask.metastore.kept_copies import kept_copies_ops
+from accel_dask.metastore.keys import (
+    AUDIT_EVENTS,
+    KEPT_COPIES,
+    LEDGERS,
+    ROLLUP_LEDGERS,
+    key_of,
+    path_of,
+)
 from accel_dask.metastore.records import new_cluster_key, read_view
+from accel_dask.metastore.transactions import batches
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.codec import encode
@@ -53,6 +60,8 @@ from accel_dask.object_stores.sinks import open_sink
 from flightsql_gateway.uploads.files import UploadFiles
 
 _META_KEY: Final = key_of(META_PATH)
+_DERIVED: Final = (KEPT_COPIES, LEDGERS, ROLLUP_LEDGERS)
+"""The prefixes of keys that are not in a backup, but describe the replaced datasets."""
 _PROBE: Final = ".restore"
 
 
@@ -106,7 +115,7 @@ def plan_restore(store: StateStore, archive: Archive, options: RestoreOptions) -
     }
     users = backup.records(User) if options.revokes_credentials else ()
     tokens = {user.name: new_token() for user in users}
-    puts = []
+    puts = list(kept_copies_ops(backup, now_ms))
     for item in archive.contents.metastore.items:
         entry = backup.get(path) if (path := path_of(item.key)) else None
         record = entry.record if entry else None
@@ -201,7 +210,7 @@ def restore(
         # Existing records are deleted first, so that processes discard what they have cached.
         for ops in (_deletions(store), plan.puts):
             report("Writing the metastore")
-            for batch in _batches(ops):
+            for batch in batches(ops):
                 fence = ModRevisionIs(_META_KEY, revision)
                 store.commit(Transaction(compares=(fence,), ops=batch, idempotent=True))
         _write_uploads(archive, plan.upload_roots, report)
@@ -231,23 +240,9 @@ def publish_moved_uploads(store: StateStore, archive: Archive, plan: RestorePlan
 
 def _deletions(store: StateStore) -> Iterator[Op]:
     for item in store.read(keys_only=True).items:
-        is_replaced = is_backed_up(item) or item.key.startswith((LEDGERS, ROLLUP_LEDGERS))
+        is_replaced = is_backed_up(item) or item.key.startswith(_DERIVED)
         if is_replaced and item.key != _META_KEY and not item.key.startswith(AUDIT_EVENTS):
             yield DeleteOp(item.key)
-
-
-def _batches(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
-    batch: list[Op] = []
-    total = 0
-    for op in ops:
-        size = len(op.key) + (len(op.value) if isinstance(op, PutOp) else 0)
-        if batch and (len(batch) == MAX_TRANSACTION_OPS or total + size > MAX_REQUEST_BYTES // 2):
-            yield tuple(batch)
-            batch, total = [], 0
-        batch.append(op)
-        total += size
-    if batch:
-        yield tuple(batch)
 
 
 def _write_uploads(

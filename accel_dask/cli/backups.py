@@ -61,8 +61,11 @@ def backup(
     the rows of uploaded datasets. For a local cluster, it also contains the saved tokens. The file
     is not encrypted, and only its owner can read it. An existing file is replaced only if the
     backup succeeds.
+
+    The loaded data is not in the file. The shard store keeps it until the next backup, for at most
+    30 days.
     """
-    from accel_dask.backup.create import write_backup
+    from accel_dask.backup.create import keep_copies, write_backup
 
     with connection.cluster_store(config) as store:
         saved = require_current().tokens if connection.is_local(config) else {}
@@ -70,9 +73,11 @@ def backup(
             contents = write_backup(
                 store, output, has_uploads=not has_no_uploads, saved_tokens=saved, report=report
             )
+        view = view_of(contents.metastore)
+        keep_copies(store, view)
     is_stream = file == _STREAM
     (errors if is_stream else console).print(
-        f"Saved {_summary(view_of(contents.metastore), contents)} to "
+        f"Saved {_summary(view, contents)} to "
         f"{'standard output' if is_stream else file}. The backup contains secrets, so keep it "
         "private."
     )

@@ -17,6 +17,7 @@ HEAT: Final = "heat/"
 LEDGERS: Final = "ledger/"
 WORKLOAD: Final = "workload/"
 ROLLUP_LEDGERS: Final = "rollup_ledger/"
+KEPT_COPIES: Final = "kept_copies/"
 
 _EMPTY_SEGMENT: Final = "%"
 """The placeholder for an empty path segment in a key. It is unambiguous, because percent-escaping
@@ -74,6 +75,10 @@ def workload_key(gateway: GatewayId) -> str:
 
 def rollup_ledger_key(dataset: DatasetId) -> str:
     return ROLLUP_LEDGERS + "/".join(map(_escape, dataset))
+
+
+def kept_copies_key(dataset: DatasetId) -> str:
+    return KEPT_COPIES + "/".join(map(_escape, dataset))
 
 
 def _escape(segment: str) -> str:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import (
     MAX_REQUEST_BYTES,
     MAX_TRANSACTION_OPS,
     DeleteOp,
+    Op,
     PutOp,
     Transaction,
 )
@@ -49,3 +52,18 @@ def _check_limits(transaction: Transaction) -> None:
             f"The transaction has {size} bytes, but the limit is {MAX_REQUEST_BYTES}. Split it, "
             "or store large content in a blob."
         )
+
+
+def batches(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
+    """Divide `ops` into groups that each fit into one transaction."""
+    batch: list[Op] = []
+    total = 0
+    for op in ops:
+        size = len(op.key) + (len(op.value) if isinstance(op, PutOp) else 0)
+        if batch and (len(batch) == MAX_TRANSACTION_OPS or total + size > MAX_REQUEST_BYTES // 2):
+            yield tuple(batch)
+            batch, total = [], 0
+        batch.append(op)
+        total += size
+    if batch:
+        yield tuple(batch)
