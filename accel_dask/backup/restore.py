@@ -85,6 +85,7 @@ class RestorePlan:
     puts: tuple[PutOp, ...] = field(repr=False)
     upload_roots: Mapping[DatasetId, str]
     """The location of the files of each uploaded dataset that the backup has files for."""
+    revokes_credentials: bool
     new_tokens: Mapping[str, str] = field(repr=False)
     """The new token of each user, if the credentials are revoked."""
 
@@ -129,6 +130,7 @@ def plan_restore(store: StateStore, archive: Archive, options: RestoreOptions) -
         # An audit event is attributed to a tenant only if it is newer than the tenant's record.
         puts=tuple(sorted(puts, key=lambda put: put.key.startswith(AUDIT_EVENTS))),
         upload_roots=roots,
+        revokes_credentials=options.revokes_credentials,
         new_tokens=tokens,
     )
 
@@ -194,7 +196,7 @@ def restore(
             open_sink(root).write(_PROBE, b"restore")
             open_sink(root).remove([_PROBE])
     taken = datetime.fromtimestamp(archive.contents.created_ms // 1000, UTC).isoformat(" ")
-    outcome = "revoked" if plan.new_tokens else "revived"
+    outcome = "revoked" if plan.revokes_credentials else "revived"
     subject = f"the restore of the backup of {taken}, with its credentials {outcome}"
     # Deleting the leader's record rejects the writes of its current term, and starts a new term.
     begin = Commit(

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Final
+from types import SimpleNamespace
+from typing import IO, TYPE_CHECKING, Annotated, Final, cast
 
 import typer
 
@@ -125,7 +126,7 @@ def restore(
         plan = restoring.plan_restore(store, archive, options)
         taken = _utc(archive.contents.created_ms)
         out.print(f"The backup of {taken} has {_summary(archive.view, archive.contents)}.")
-        for line in _warnings(archive, plan, revokes_credentials=revokes_credentials):
+        for line in _warnings(archive, plan):
             out.print(line, style="yellow")
         if is_dry_run:
             out.print("The file is valid. Nothing was changed.")
@@ -151,7 +152,7 @@ def _summary(view: ClusterView, contents: Contents) -> str:
     return f"{tenants}, {users}, {datasets} and {counted(len(contents.files), 'uploaded file')}"
 
 
-def _warnings(archive: Archive, plan: RestorePlan, *, revokes_credentials: bool) -> Iterator[str]:
+def _warnings(archive: Archive, plan: RestorePlan) -> Iterator[str]:
     """Yield the lines that say what the restore deletes, omits, revives or revokes."""
     view, current = archive.view, plan.current
     if tenants := len(current.of(Tenant)):
@@ -160,12 +161,12 @@ def _warnings(archive: Archive, plan: RestorePlan, *, revokes_credentials: bool)
         if upload_of(dataset) and dataset.dataset_id not in plan.upload_roots:
             yield f"It has no files for the uploaded dataset {dataset.dataset_id}."
     credentials = list(_credentials(view, current, time.time_ns() // 1_000_000))
-    if credentials and revokes_credentials:
+    if credentials and plan.revokes_credentials:
         yield "These credentials are revoked. Users get new tokens, and providers are omitted:"
     elif credentials:
         yield "These credentials become valid, even if they were revoked after the backup:"
     yield from (f"  {credential}" for credential in credentials)
-    if credentials and not revokes_credentials:
+    if credentials and not plan.revokes_credentials:
         yield "To revoke all of them, restore with --revoke-credentials."
     yield (
         "Users, roles, grants and views are as they were at the time of the backup. Repeat any "
@@ -225,8 +226,10 @@ def _output(file: str) -> Iterator[IO[bytes]]:
                     "Cannot write a backup to a terminal. Redirect the output to a file. In a "
                     "container, pass -T to `docker compose`, and do not pass -t to `kubectl exec`."
                 )
-            yield sys.stdout.buffer
-            sys.stdout.buffer.flush()
+            # Without `seek`, the archive is written sequentially, which also works with `>>`.
+            stream = sys.stdout.buffer
+            yield cast("IO[bytes]", SimpleNamespace(write=stream.write, flush=stream.flush))
+            stream.flush()
             return
         if Path(file).exists() and not Path(file).is_file():
             raise ConfigError(f"{file} is not a regular file. Give the name of a file, or -.")
