@@ -559,7 +559,7 @@ class ShardStoreSettings:
     """
     max_bytes: int = 20 * 1024 * 1024 * 1024
     """Size limit of the store. The copies of older epochs are deleted to meet it. The copies of
-    files that are in memory are always kept.
+    files that are in memory, and those that the latest backup needs, are always kept.
     """
     keep_epochs: int = 2
     """Number of replaced epochs of each dataset that the store keeps for `rollback`."""

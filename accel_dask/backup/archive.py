@@ -23,8 +23,9 @@ from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.history import LongHistory
+from accel_dask.model.member import Worker
 from accel_dask.model.serving.direct_loads import DirectLoads
-from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.serving.replica import Replica
 
 ARCHIVE_VERSION: Final = 1
@@ -33,9 +34,10 @@ _METASTORE: Final = "metastore.json"
 _UPLOADS: Final = "uploads/"
 _PART: Final = re.compile(r"\d+\.parquet", re.ASCII)
 _PROCESS_KINDS: Final = frozenset(
-    one.KIND for one in (DirectLoads, ExecutorPlan, KnownGateway, LongHistory, Replica)
+    one.KIND
+    for one in (DirectLoads, Executor, ExecutorPlan, KnownGateway, LongHistory, Replica, Worker)
 )
-"""The records that have no lease, but describe running processes or etcd itself."""
+"""The records that describe running processes or etcd itself, even if they have no lease."""
 _READ_ERRORS: Final = (
     zipfile.BadZipFile,
     zlib.error,

@@ -50,7 +50,7 @@ from accel_dask.model.commit import Commit, Delete, Put, Unchanged, UnchangedUnd
 from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.model.datasets.epoch import Epoch, LastEpoch
+from accel_dask.model.datasets.epoch import Epoch, LastEpoch, StoredEpoch
 from accel_dask.model.datasets.uploads import upload_of
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import LEADER_PATH, META_PATH, ClusterMeta
@@ -140,10 +140,10 @@ def _restored(
 ) -> Record:
     """Return a record of a backup that was taken at `revision`, as the restore writes it."""
     match record:
-        case Epoch(served_from=since, served_until=until):
+        case Epoch() | StoredEpoch():
             # The new metastore counts revisions from 1. Negative numbers keep the order of the
             # backup's switches, and precede all future ones. 0 means that there was no switch.
-            shift = revision + 1
+            since, until, shift = record.served_from, record.served_until, revision + 1
             return replace(
                 record, served_from=since and since - shift, served_until=until and until - shift
             )

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
+import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from accel_dask.config import ShardStoreSettings
 from accel_dask.errors import ShardDamaged, StoreError, StoreUnavailable
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.blobs import get_blob
+from accel_dask.metastore.kept_copies import kept_copies
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
 from accel_dask.model.commit import Commit
@@ -55,7 +57,9 @@ class Usage:
     """The size of the copies that one dataset needs."""
 
     loaded_bytes: int = 0
-    """The copies of the files that are in memory. They are kept regardless of the size limit."""
+    """The copies of the files that are in memory, or that the latest backup needs. They are kept
+    regardless of the size limit.
+    """
     stored_bytes: int = 0
     """The copies that only stored epochs need."""
 
@@ -194,6 +198,8 @@ class StoreCleanup:
         # The view is newer than the listing, so it shows the epoch of every listed copy.
         view = self._latest_view()
         loaded, before_ns = loaded_files(view, dataset), obsolete_before_ns(view, dataset)
+        if is_declared(view, dataset) and any(c.shard_id not in loaded for c in copies):
+            loaded |= kept_copies(self._store, dataset, time.time_ns() // 1_000_000)
         others = [c for c in copies if c.shard_id not in loaded]
         stored = self._stored_files(view, dataset) if others else set()
         # A writer keeps modifying its temporary file, so only an abandoned one can be old.

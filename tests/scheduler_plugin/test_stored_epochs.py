@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import threading
 import time
@@ -16,8 +17,12 @@ from test_controller import FLIGHTS, Bench, FakeSource, bench  # noqa: F401 - a 
 from waiting import wait_until
 
 from accel_dask import admin
+from accel_dask.backup.archive import Archive
+from accel_dask.backup.create import keep_copies, write_backup
+from accel_dask.backup.restore import RestoreOptions, plan_restore, restore
 from accel_dask.config import ShardStoreSettings
 from accel_dask.errors import LoadError, SourceUnavailable
+from accel_dask.metastore import kept_copies
 from accel_dask.metastore.blobs import list_blobs
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.cluster import ClusterView
@@ -231,6 +236,35 @@ def test_copies_that_the_metastore_cannot_account_for_are_kept(site: Site) -> No
     wait_until(lambda: not obsolete.exists())
     site.stop()
     site.wait_for_copies(others)
+
+
+def test_copies_of_the_latest_backup_are_kept(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.start(keep_epochs=0)
+    for snapshots in ((1, 2, 3), (4, 5, 6)):
+        backed_up = site.serve(snapshots[0])
+        site.bench.wait(lambda view: len(view.of(Epoch)) == 1)
+        keep_copies(site.bench.store, site.view)
+        site.wait_for_copies([*backed_up, site.serve(*snapshots[1:])[-1]])
+    monkeypatch.setattr(kept_copies, "KEEP_MS", 0)
+    keep_copies(site.bench.store, site.view)
+    site.wait_for_copies(site.serve(7))
+    monkeypatch.undo()
+    keep_copies(site.bench.store, site.view)
+    admin.delete_dataset(site.bench.store, FLIGHTS.dataset_id)
+    site.wait_for_copies([])
+
+
+def test_rollback_continues_through_a_restored_history(site: Site) -> None:
+    site.serve(1, 2)
+    write_backup(site.bench.store, backup := io.BytesIO())
+    archive = Archive(backup, "backup")
+    plan = plan_restore(site.bench.store, archive, RestoreOptions(may_replace=True))
+    restore(site.bench.store, archive, plan)
+    site.serve(3)
+    site.break_sources()
+    for snapshot in (2, 1):
+        assert site.roll_back()
+        assert site.served() == [snapshot]
 
 
 def test_size_limit_discards_the_oldest_epoch_but_no_loaded_file(site: Site) -> None:
