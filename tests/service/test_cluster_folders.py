@@ -202,3 +202,16 @@ def test_an_invalid_layout_writes_nothing(tmp_path: Path, changes: dict[str, Any
     with pytest.raises(ConfigError):
         create_cluster(tmp_path / "prod", replace(LAYOUT, **changes))
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("storage", ["/srv/accel-dask", "s3://bucket/accel"])
+def test_all_machines_use_the_shared_storage(tmp_path: Path, storage: str) -> None:
+    create_cluster(tmp_path / "prod", replace(LAYOUT, storage=f"{storage}/"))
+    add_hosts(tmp_path / "prod", masters=(), workers=("later",), gateways=())
+    for folder in (*LAYOUT.folders, "later"):
+        settings = settings_in(tmp_path / "prod" / folder)
+        assert settings.shard_store.store_dir == f"{storage}/shard-store"
+        assert settings.gateway.upload_dir == f"{storage}/uploads"
+    assert settings_in(tmp_path / "prod/a.example").master.extract_dir == f"{storage}/extracts"
+    with pytest.raises(ConfigError, match="relative"):
+        replace(LAYOUT, storage="relative").check()
