@@ -90,7 +90,7 @@ def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tupl
             "is being restored from a backup, so it rejects all queries",
             "wait for accel-dask restore to finish, or run it again if it was interrupted",
         )
-        return (*check_metastore(probes), unfinished)
+        return (*check_metastore(view, probes), unfinished)
     routes = build_routing(view).datasets
     gateways = serving_gateways(view, probes)
     in_grace = {key for key, route in routes.items() if is_in_grace_period(view, route, gateways)}
