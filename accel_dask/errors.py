@@ -359,6 +359,13 @@ class ShardStoreUnavailable(LoadError):
     retryable = True
 
 
+class NoUsableCopy(LoadError):
+    """Neither the shard store nor another host has an intact copy of a shard."""
+
+    advice = "Make the shard store or the dataset's source available. The load is retried."
+    retryable = True
+
+
 class LoaderCrashed(LoadError):
     """The loader process exited without a result."""
 

@@ -56,6 +56,7 @@ def _row(view: ClusterView, worker: WorkerId) -> _WorkerRow:
         state = "drained"
     elif causes:
         state, note = "blocked" if progress.is_stuck else "draining", progress.why_stuck
+        note = note or progress.delay
     return _WorkerRow(
         name=worker,
         zone=host.record.zone if host else "",
@@ -149,8 +150,9 @@ def _follow(mirror: Mirror, hosts: list[WorkerId], timeout_seconds: float) -> No
                 for host, one in left.items()
             )
             raise QuotaExceeded(
-                f"{' '.join(reasons)} The drain will continue when you add a host or more memory. "
-                f"To cancel it, run: {_resume_command(list(left))}"
+                f"{' '.join(reasons)} The drain will continue when the cause is fixed, for example "
+                f"when you add a host or more memory. To cancel it, run: "
+                f"{_resume_command(list(left))}"
             )
         if time.monotonic() >= deadline:
             raise WaitTimedOut(

@@ -146,6 +146,10 @@ class Worker:
     version: str
     protocol: int = FIRST_PROTOCOL
     dask_version: str = ""
+    nanny_address: str = ""
+    """The address of the host's Dask nanny, from which other hosts copy shard files."""
+    shard_store_problem: str = ""
+    """Why the host cannot use the shard store, or empty if it can or if there is no store."""
 
     @property
     def path(self) -> Path:

@@ -38,7 +38,7 @@ def _reason(view: ClusterView, placement: Placement, missing: Iterable[ShardId])
             replica = view.find(Replica, replica_path(worker, shard_id))
             is_ready = replica is not None and replica.state is ReplicaState.READY
             is_loading |= worker in view.workers and not is_ready
-            if replica is not None and not is_ready and replica.attempt and replica.reason:
+            if replica is not None and replica.failure:
                 return f"loading them on {worker} failed ({replica.error_code}): {replica.reason}"
     lost = sorted(hosts - view.workers.keys())
     if lost:

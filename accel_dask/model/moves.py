@@ -14,7 +14,7 @@ from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.move import ACTIVE_STATES, Drain, Move, MoveState, move_path
 from accel_dask.model.serving.placement import Placement
-from accel_dask.model.serving.replica import Replica
+from accel_dask.model.serving.replica import Replica, replica_path
 from accel_dask.model.serving.units import UnitId, shared_group, units_of
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
 from accel_dask.model.views.view import derived
@@ -170,6 +170,8 @@ class DrainProgress:
     """The active moves that take replicas off the host."""
     obstacles: tuple[Move, ...]
     """The moves that are blocked or have failed since the drain was last requested."""
+    delay: str = ""
+    """Why a load on a target host is waiting or has failed, if one is."""
 
     @property
     def is_done(self) -> bool:
@@ -189,7 +191,8 @@ class DrainProgress:
             return "no replicas are left" if self.is_done else "the last queries are finishing"
         left = f"{counted(self.files, 'file')} of {counted(len(self.tenants), 'tenant')} left"
         targets = sorted({target for move in self.moves for target in move.targets})
-        return f"{left}, moving to {', '.join(targets)}" if targets else left
+        moving = f"{left}, moving to {', '.join(targets)}" if targets else left
+        return f"{moving}; {self.delay}" if self.delay else moving
 
 
 def drain_progress(view: ClusterView, worker: WorkerId) -> DrainProgress:
@@ -197,9 +200,19 @@ def drain_progress(view: ClusterView, worker: WorkerId) -> DrainProgress:
     tenants, since = tenants_on(view, worker), drain_revision(view, worker)
     found = (view.get(move_path(tenant, worker)) for tenant in tenants)
     moves = [(e.record, e.mod_revision) for e in found if e and isinstance(e.record, Move)]
+    active = tuple(move for move, _ in moves if move.state in ACTIVE_STATES)
+    delays = (
+        f"{target} cannot load shard {replica.shard_id} yet: {replica.waits_for or replica.failure}"
+        for move in active
+        for placement in view.indexed(PLACEMENTS_BY_HOST, worker, move.tenant)
+        for shard_id, target in targets_in(view, move, placement).items()
+        if (replica := view.find(Replica, replica_path(target, shard_id)))
+        and (replica.waits_for or replica.failure)
+    )
     return DrainProgress(
         tenants=tenants,
         files=len(view.names(Replica, worker)) if worker in view.workers else 0,
-        moves=tuple(move for move, _ in moves if move.state in ACTIVE_STATES),
+        moves=active,
+        delay=next(delays, ""),
         obstacles=tuple(m for m, at in moves if m.state not in ACTIVE_STATES and at > since),
     )

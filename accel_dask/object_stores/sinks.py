@@ -83,9 +83,11 @@ class _Directory(Sink):
             return None
 
     def read_chunks(self, name: str, first_bytes: int) -> Iterator[Chunk]:
+        if not (self._root / name).is_file():  # Opening a named pipe would block.
+            return
         with suppress(FileNotFoundError), (self._root / name).open("rb") as file:
             yield file.read(first_bytes)
-            while chunk := file.read(MIB):
+            while chunk := file.read(_REQUEST_BYTES):
                 yield chunk
 
     def write(self, name: str, content: bytes) -> None:

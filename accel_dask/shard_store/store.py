@@ -1,8 +1,8 @@
 """Writes, reads, lists and deletes the copies in a shard store.
 
-A copy is called `TENANT/DATASET/SHARD_ID.shard`, and consists of a signed header and the shard
-file. It is a single file because the replicas of a shard have equal rows but different bytes: with
-a separate manifest, two hosts could leave one's file beside the other's manifest.
+A copy is called `TENANT/DATASET/SHARD_ID.shard`, and `signing.py` describes its format. It
+includes its manifest because the replicas of a shard have equal rows but different bytes: with a
+separate manifest, two hosts could leave one's file beside the other's manifest.
 """
 
 from __future__ import annotations
@@ -11,18 +11,17 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import chain
 from typing import Final
 
 from accel_dask.errors import AccelError, ShardStoreUnavailable
 from accel_dask.model.datasets.load_plan import ShardManifest
 from accel_dask.model.ids import DatasetId, ShardId, TenantId
 from accel_dask.object_stores.sinks import Chunk, open_sink
-from accel_dask.shard_store.header import read_header, signed_header
+from accel_dask.shard_store.signing import OpenCopy, copy_bytes, open_copy, signed_copy
 
 _NAME: Final = re.compile(r"([^/]+)/([^/]+)/([0-9a-f]{32})\.shard(\.\w+\.new)?")
 _FIRST_BYTES: Final = 64 * 1024
-"""The size of the first read of a copy, which usually includes the whole header."""
+"""The size of the first read of a copy, which usually includes the whole manifest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,25 +51,20 @@ class ShardStore:
         self, dataset: DatasetId, manifest: ShardManifest, content: Iterable[bytes], key: bytes
     ) -> None:
         """Create or replace a copy atomically. `content` yields the chunks of the shard file."""
-        header = signed_header(dataset, manifest, key)
         with self._translated_errors():
             self._sink.write_chunks(
                 _name(dataset, manifest.shard_id),
-                chain([header], content),
-                len(header) + manifest.file_bytes,
+                signed_copy(dataset, manifest, content, key),
+                copy_bytes(manifest),
             )
 
-    def get(
-        self, dataset: DatasetId, shard_id: ShardId, key: bytes
-    ) -> tuple[ShardManifest, Iterator[Chunk]] | None:
-        """Return a copy's manifest and the chunks of its file, or None if there is no copy.
-
-        The caller must compare the file's size and digest with the manifest.
+    def get(self, dataset: DatasetId, shard_id: ShardId, key: bytes) -> OpenCopy | None:
+        """Start to read a copy. Return None if there is none.
 
         Raises:
             ShardDamaged: If the manifest is not authentic.
         """
-        return read_header(self._chunks(_name(dataset, shard_id)), dataset, shard_id, key)
+        return open_copy(self._chunks(_name(dataset, shard_id)), dataset, shard_id, key)
 
     def list(self, dataset: DatasetId | None = None) -> list[StoredCopy]:
         """Return the copies of one dataset, or all copies. Unrelated files are ignored."""

@@ -11,6 +11,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.merge import Merge
+from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.views.indexes import MERGES_BY_HOST
 from accel_dask.worker_plugin.rollup_builds import BuildRollups, next_builds
@@ -52,6 +53,8 @@ class LocalFacts:
     loads: frozenset[ShardId]
     """The shards that are being loaded."""
     executors: tuple[LocalExecutor, ...]
+    uploads: frozenset[ShardId] = frozenset()
+    """The files that must stay until they have been copied to the shard store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,13 +140,13 @@ Instruction = (
 
 def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Instruction, ...]:
     """Return the instructions that `worker` should carry out now, most urgent first."""
-    can_write = _can_write(view, worker, facts)
+    can_write, wanted = _can_write(view, worker, facts), _wanted(view, worker, facts)
     instructions: list[Instruction] = [*_start(view, worker, facts)]
-    instructions += _verify(view, worker, facts, may_remove=can_write)
+    instructions += _verify(facts, wanted, may_remove=can_write)
     if can_write:
         instructions += _drain(view, worker, facts)
-        instructions += _replicas(view, worker, facts)
-        instructions += _removals(view, worker, facts)
+        instructions += _replicas(view, worker, facts, wanted)
+        instructions += _removals(facts, wanted)
         instructions += _rollups(view, worker, facts)
         instructions += _merges(view, worker, facts)
     return tuple(instructions)
@@ -192,22 +195,22 @@ def _drain(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[I
 
 
 def _verify(
-    view: ClusterView, worker: WorkerId, facts: LocalFacts, *, may_remove: bool
+    facts: LocalFacts, wanted: frozenset[ShardId], *, may_remove: bool
 ) -> Iterator[Instruction]:
-    wanted = _wanted(view, worker, facts)
     for shard_id, state in facts.files:
         is_settled = state is not ShardFileState.UNCHECKED or shard_id in facts.loads
         if not is_settled and (shard_id in wanted or not may_remove):
             yield VerifyShard(shard_id)
 
 
-def _replicas(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
+def _replicas(
+    view: ClusterView, worker: WorkerId, facts: LocalFacts, wanted: frozenset[ShardId]
+) -> Iterator[Instruction]:
     """Yield instructions that update the replica records to match the local files.
 
     Shards that are being loaded are skipped.
     """
     files = dict(facts.files)
-    wanted = _wanted(view, worker, facts)
     records = {r.shard_id: r for r in view.records(Replica, worker)}
     for shard_id, state in facts.files:
         if state is not ShardFileState.VERIFIED or shard_id in facts.loads:
@@ -237,8 +240,7 @@ def _is_recorded_ready(replica: Replica | None, facts: LocalFacts) -> bool:
     )
 
 
-def _removals(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    wanted = _wanted(view, worker, facts)
+def _removals(facts: LocalFacts, wanted: frozenset[ShardId]) -> Iterator[Instruction]:
     for shard_id, state in facts.files:
         if state is not ShardFileState.CHECKING and shard_id not in wanted:
             yield RemoveShard(shard_id)
@@ -266,10 +268,25 @@ def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset
     """Return the shards whose files this host must keep.
 
     A shard is kept if it is assigned to the host or is being loaded. It is also kept if a planned
-    or running executor uses it.
+    or running executor uses it, if it is being uploaded, or if it might be the only good copy.
     """
-    wanted = set(view.wanted_shards.get(worker, frozenset())) | facts.loads
+    wanted = set(view.wanted_shards.get(worker, frozenset())) | facts.loads | facts.uploads
     hot = [p.attachments for p in _plans(view, worker) if p.kind is ExecutorKind.HOT]
     hot += [tuple(e.attachments) for e in facts.executors if e.kind is ExecutorKind.HOT]
     wanted.update(attachment.shard_id for attachments in hot for attachment in attachments)
+    if others := {shard_id for shard_id, _ in facts.files} - wanted:
+        wanted.update(_unreplaced(view, others))
     return frozenset(wanted)
+
+
+def _unreplaced(view: ClusterView, shards: set[ShardId]) -> Iterator[ShardId]:
+    """Yield those of `shards` that a serving epoch needs, but that none of their hosts has ready.
+
+    A host keeps and reports such a file, so that the assigned hosts can copy it.
+    """
+    for serving in view.records(Serving):
+        placement = view.placement(serving.dataset_id, serving.epoch)
+        for hosts, placed in placement.groups.items() if placement else ():
+            for shard_id in shards.intersection(placed) if hosts else ():
+                if not any(shard_id in view.ready_shards(host) for host in hosts):
+                    yield shard_id

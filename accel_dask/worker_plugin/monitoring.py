@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from accel_dask.system.certificate_expiry import CertificateCollector
@@ -85,6 +85,19 @@ class _InventoryCollector(Collector):
         for state in ShardFileState:
             files.add_metric((state.value,), states[state.value])
         yield files
+        downloads = CounterMetricFamily(
+            "accel_agent_downloads",
+            "Number of files that were copied from the shard store or a peer, or found damaged",
+            labels=("outcome",),
+        )
+        for outcome, count in inventory["downloads"].items():
+            downloads.add_metric((outcome,), count)
+        yield downloads
+        yield GaugeMetricFamily(
+            "accel_agent_pending_uploads",
+            "Number of files that have not been copied to the shard store yet",
+            value=inventory["pending_uploads"],
+        )
         executors = GaugeMetricFamily(
             "accel_agent_executors",
             "Number of executors that are starting, running, draining or failed",

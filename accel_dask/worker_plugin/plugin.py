@@ -14,6 +14,7 @@ import weakref
 import zlib
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -31,9 +32,10 @@ from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder
-from accel_dask.model.ids import WorkerId
+from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.versions import PROTOCOL
+from accel_dask.shard_store.store import ShardStore
 from accel_dask.system.dask_certificates import reload_dask_certificates
 from accel_dask.system.dask_defaults import FORGET_MS, TICK_MS
 from accel_dask.system.health_server import HealthServer
@@ -44,6 +46,7 @@ from accel_dask.system.priority import run_at_low_priority
 from accel_dask.system.reloading import WatchedToken
 from accel_dask.worker_plugin.agent.agent import HostAgent
 from accel_dask.worker_plugin.agent.executor_tls import HostTls
+from accel_dask.worker_plugin.copies import peers
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcement, make_enforcer
 from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
@@ -62,6 +65,7 @@ class HostNanny(Protocol):
     name: object
     loop: Any
     status: Status
+    address: str
     listen_address: str
     handlers: dict[str, Callable[..., Any]]
     periodic_callbacks: dict[str, PeriodicCallback]
@@ -180,7 +184,18 @@ def _build_host(nanny: HostNanny) -> _Host:
         parent=settings.host.cgroup,
     )
     record = _worker_record(worker, settings.host, shard_dir, enforcer.describe())
-    agent = HostAgent(store, settings.host, record, shard_dir, executors, enforcer, tls)
+    location = settings.shard_store.store_dir
+    agent = HostAgent(
+        store,
+        settings.host,
+        replace(record, nanny_address=nanny.address),
+        shard_dir,
+        executors,
+        enforcer,
+        tls,
+        shard_store=ShardStore(location) if location else None,
+        read_peer=peers.dask_reader(nanny),
+    )
     lowers_priority = settings.host.enforcement != Enforcement.NONE
     return _Host(store, agent, executors, lowers_priority=lowers_priority)
 
@@ -206,7 +221,7 @@ def _worker_record(
 
 
 def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
-    """Register the RPC handlers that the Dask worker and tools call. Each returns a plain dict."""
+    """Register the RPC handlers that the Dask worker, other hosts and tools call."""
 
     async def load(order: bytes) -> Response:
         return await _respond(lambda: agent.loads.load(decode(zlib.decompress(order), LoadOrder)))
@@ -217,11 +232,15 @@ def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
     async def background() -> Response:
         return await _respond(agent.enforcer.background_files)
 
+    async def read_shard(shard_id: ShardId, offset: int) -> bytes:
+        return await asyncio.to_thread(agent.read_shard, shard_id, offset)
+
     nanny.handlers.update(
         {
             "accel_load": load,
             "accel_inventory": inventory,
             "accel_background": background,
+            peers.HANDLER: read_shard,
         }
     )
 

@@ -99,6 +99,7 @@ def conditions() -> str:
 def host_metrics() -> list[Any]:
     """Collect the metrics of an empty host."""
     empty = {"used_bytes": 0, "loads": [], "shards": {}, "executors": []}
+    empty |= {"downloads": {}, "pending_uploads": 0}
     return [*code.host_registry(_HEALTH, lambda: empty).collect()]
 
 

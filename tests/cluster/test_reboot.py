@@ -40,6 +40,7 @@ def test_after_reboot_datasets_are_served_or_report_why_not(
         assert results == {table: [rows] for table, rows in expected.items()}, "no reload is needed"
         _kill_all(cluster)
     shutil.rmtree(shards)
+    shutil.rmtree(tmp_path / "cluster" / "shard-store" / "acme" / "lost")
     with LocalAccelCluster(options) as cluster:
         for table in ("one", "two"):
             wait_until(lambda of=table: _query(cluster, token, of) == [expected[of]], 90)

@@ -13,7 +13,7 @@ from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import EpochNumber, Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import ClusterMeta, Worker
 from accel_dask.model.serving.executor import Attachment, ExecutorKind, ExecutorPlan
-from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import Quota
 from accel_dask.worker_plugin.desired import (
@@ -425,3 +425,16 @@ def test_a_cold_executor_needs_no_shard_files_and_keeps_none() -> None:
     assert found == (RemoveShard(SHARDS[0]),)
     found = decide(view_of(), US, facts(executors=[running]))
     assert found == (DrainExecutor(TENANTS[0], 1),)
+
+
+@pytest.mark.parametrize("is_alive", [False, True])
+def test_file_that_was_assigned_elsewhere_is_kept_until_its_new_host_has_it(is_alive: bool) -> None:
+    shard, local = SHARDS[0], facts({SHARDS[0]: VERIFIED})
+    serving = Serving(tenant=TENANTS[0], dataset="d", epoch=EpochNumber(1), since_ns=0)
+    moved = (serving, placement(1, (shard, (OTHER,))), *[host(OTHER)][:is_alive])
+    outdated = replica(shard, ReplicaState.READY, 49, OTHER)
+    assert decide(view_of(*moved, outdated), US, local) == (RegisterReplica(shard),)
+    ready = view_of(*moved, host(OTHER), replica(shard, ReplicaState.READY, 50, OTHER))
+    assert decide(ready, US, local) == (RemoveShard(shard),)
+    evicted = view_of(serving, placement(1, (shard, ())))
+    assert decide(evicted, US, local) == (RemoveShard(shard),)

@@ -208,6 +208,8 @@ class ShardManifest:
     """The columns in which the rows contradict the source's statistics."""
     load_ms: int
     peak_memory_bytes: int
+    origin: str = ""
+    """Where the host copied the file from, such as `host h1`. Empty if the host built the file."""
 
 
 def no_room_for_rollup(order: LoadOrder) -> str:

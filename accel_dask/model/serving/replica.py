@@ -81,11 +81,17 @@ class Replica:
     error_code: str = ""
     retryable: bool = False
     reason: str = ""
+    """Why the last load failed. For a READY replica, where its file was copied from, if it was."""
     load_ms: int = 0
     fetched_bytes: int = 0
     """The number of bytes that the load has fetched so far. It is updated periodically."""
     waits_for: str = ""
     """What the load is waiting for, such as a throttled object store. Set only while LOADING."""
+
+    @property
+    def failure(self) -> str:
+        """Why the last attempt to load the file failed, or "" if none has failed."""
+        return self.reason if self.attempt and self.state is not ReplicaState.READY else ""
 
     @property
     def path(self) -> Path:

@@ -39,6 +39,7 @@ from accel_dask.model.moves import (
     zones,
 )
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.replica import ReplicaState
 from accel_dask.model.serving.units import TOGETHER, UnitId, shared_group, units_of
 from accel_dask.model.views.view import derived
 from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies, ranked
@@ -155,6 +156,8 @@ class _Placer:
                 unit.hosts = unit.hosts or self._hosts_with_files(unit)[: self._wanted]
                 self._used.update(dict.fromkeys(unit.hosts, self._ledger.bytes_of(unit.shards)))
         for unit in units:
+            if self._current is not None and len(unit.hosts) < self._wanted:
+                self._add_returning_hosts(unit)
             if len(unit.hosts) < self._wanted:
                 self._add_hosts(unit)
         # Keep lost hosts in the placement, except for an EVERYWHERE dataset. The shards of an
@@ -217,6 +220,19 @@ class _Placer:
                 f"datasets{sharers}",
                 remedies,
             )
+
+    def _add_returning_hosts(self, unit: _Unit) -> None:
+        """Add the hosts that still have a file of the unit, although it was assigned elsewhere."""
+        replicas = self._view.replicas_of(unit.shards[0])
+        for worker in (r.worker for r in replicas if r.state is ReplicaState.READY):
+            if (
+                len(unit.hosts) < self._wanted
+                and worker in self._open
+                and worker not in unit.hosts
+                and not self._ledger.shortage(worker, unit.shards)
+                and not any(self._drawbacks(unit, worker))
+            ):
+                self._assign(unit, worker, unit.whole)
 
     def _add_hosts(self, unit: _Unit) -> None:
         """Add the hosts that have the least of the group, until the unit has enough replicas."""

@@ -35,6 +35,7 @@ class Condition(Enum):
     HOST_DETACHED = _WARNING, "A host's Dask worker is not connected to the leader's scheduler."
     CLOCK_SKEW = _WARNING, "The clocks of a host and a gateway differ by five seconds or more."
     QUERY_LOG_FAILING = _WARNING, "A gateway cannot write the query log, or has lost rows of it."
+    SHARD_STORE_FAILING = _WARNING, "A host cannot read or write the shard store."
     INCOMPATIBLE_VERSION = _ERROR, "Two processes run versions that do not work together."
 
     # The metastore
@@ -53,6 +54,7 @@ class Condition(Enum):
     COLD_SHARDS_UNREADABLE = _ERROR, "The source files of a dataset's cold shards cannot be read."
     SOURCE_UNREADABLE = _WARNING, "The source files of a dataset in memory cannot be read."
     REPLICAS_MISSING = _WARNING, "A dataset has fewer replicas than it was declared with."
+    REPAIR_FAILING = _WARNING, "A served shard can be neither copied nor loaded from its source."
     SOME_QUERIES_FAILED = _WARNING, "Some queries recently failed because of a cluster problem."
     ENGINE_BREAKER_OPEN = _WARNING, "A fallback engine receives no queries after repeated failures."
     WRONG_RESULT = _WARNING, "A cached result or a rollup was wrong and has been disabled."

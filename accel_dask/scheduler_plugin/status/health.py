@@ -41,6 +41,7 @@ from accel_dask.scheduler_plugin.status.buckets import check_buckets
 from accel_dask.scheduler_plugin.status.causes import by_cause
 from accel_dask.scheduler_plugin.status.certificates import check_certificates
 from accel_dask.scheduler_plugin.status.conditions import EVERYTHING, Condition
+from accel_dask.scheduler_plugin.status.copies import check_repairs, check_shard_store
 from accel_dask.scheduler_plugin.status.evidence import (
     NO_PROBES,
     Probes,
@@ -472,6 +473,8 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     _check_mismatches,
     _check_query_log,
     check_certificates,
+    check_shard_store,
+    check_repairs,
     check_drains,
     check_zones,
     check_buckets,

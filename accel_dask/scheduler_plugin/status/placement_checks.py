@@ -19,7 +19,8 @@ def check_drains(view: ClusterView) -> Iterator[Problem]:
             yield Condition.DRAIN_BLOCKED.problem(
                 f"host {worker}",
                 f"cannot be drained: {because}",
-                f"add a host or memory, or cancel the drain: accel-dask worker resume {worker}",
+                f"fix the cause, for example by adding a host or memory, or cancel the drain: "
+                f"accel-dask worker resume {worker}",
             )
 
 

@@ -125,8 +125,9 @@ def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
     left = sum(sizes.get(shard, 0) for _, shard in missing)
     left -= sum(min(r.fetched_bytes, sizes.get(r.shard_id, 0)) for r in loading)
     loaded = [r for pair, r in records.items() if pair not in missing and r is not None]
-    seconds = _seconds_left(left, loaded, sizes, len(loading))
     waits = sorted({f"{r.worker} is waiting: {r.waits_for}" for r in loading if r.waits_for})
+    is_stalled = waits or any(r.failure for pair in missing if (r := records.get(pair)))
+    seconds = 0.0 if is_stalled else _seconds_left(left, loaded, sizes, len(loading))
     return "; ".join(
         (
             f"{len(pairs) - len(missing)} of {len(pairs)} replicas are READY "

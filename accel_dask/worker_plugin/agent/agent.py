@@ -40,6 +40,7 @@ from accel_dask.model.reachability import LastChange
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.move import Drain, DrainCause
 from accel_dask.model.serving.ticket import tenant_key
+from accel_dask.shard_store.store import ShardStore
 from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.system.pem import Pem
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
@@ -50,6 +51,9 @@ from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.agent.rollups import HostRollups
+from accel_dask.worker_plugin.copies.downloads import Downloads
+from accel_dask.worker_plugin.copies.peers import ReadPeer, read_shard
+from accel_dask.worker_plugin.copies.uploads import Uploads
 from accel_dask.worker_plugin.desired import (
     BuildMerge,
     DrainExecutor,
@@ -59,6 +63,7 @@ from accel_dask.worker_plugin.desired import (
     RegisterReplica,
     RemoveReplica,
     RemoveShard,
+    ShardFileState,
     StartExecutor,
     VerifyShard,
     decide,
@@ -90,7 +95,7 @@ _STARTS_AT_ONCE: Final = 4
 class HostAgent:
     """The agent of one host. `start` and `stop` block, so do not call them on the event loop."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts that tests replace
         self,
         store: StateStore,
         settings: HostSettings,
@@ -99,6 +104,9 @@ class HostAgent:
         executors: ExecutorHost,
         enforcer: Enforcer,
         tls: Callable[[], Pem | None] = lambda: None,
+        *,
+        shard_store: ShardStore | None = None,
+        read_peer: ReadPeer | None = None,
     ) -> None:
         """Create the agent. `executors` must call `executor_ended` whenever an executor exits.
 
@@ -113,12 +121,24 @@ class HostAgent:
         self.enforcer = enforcer
         self._starts = threading.BoundedSemaphore(_STARTS_AT_ONCE)
         self._files = ShardFiles(shard_dir)
+        self._wake = threading.Event()
         self._last_change = LastChange()
         self._mirror = Mirror(store, self._view_changed)
         self._registration = HostRegistration(
             store, record, settings.lease_seconds, self._may_renew, self._lease_lost
         )
         self._replicas = ReplicaRecords(store, self.worker, self.incarnation)
+        self.uploads = Uploads(
+            shard_store,
+            self.worker,
+            self._files,
+            lambda: self._mirror.view,
+            self.is_metastore_reachable,
+            self._wake.set,
+        )
+        self.downloads = Downloads(
+            self.worker, shard_dir, lambda: self._mirror.view, self.uploads, read_peer
+        )
         self.loads = HostLoads(
             store,
             settings,
@@ -128,6 +148,7 @@ class HostAgent:
             lambda: self._mirror.view,
             self._file_changed,
             enforcer,
+            downloads=self.downloads,
         )
         self._direct_loads = HostDirectLoads(store, self.worker, self.loads.load)
         self._merges = HostMerges(store, self.loads)
@@ -139,7 +160,6 @@ class HostAgent:
         self._keepers: dict[tuple[TenantId, int], ExecutorKeeper] = {}
         self._keepers_lock = threading.Lock()
         self._checkers = ThreadPoolExecutor(_CHECKERS, thread_name_prefix="shard-check")
-        self._wake = threading.Event()
         self._stopping = threading.Event()
         self._last_round_at = time.monotonic()
         self._last_warning = ""
@@ -185,6 +205,7 @@ class HostAgent:
         check_compatible(self._mirror.view)
         self._register_first(self._mirror.view)
         self._registered_at = time.monotonic()
+        self.uploads.start()
         self._thread.start()
 
     def hand_over(self) -> None:
@@ -218,6 +239,7 @@ class HostAgent:
             if not keeper.join(deadline - time.monotonic()):
                 logger.error("The %s did not exit", keeper)
         self._executors.close()
+        self.uploads.close()
         self._checkers.shutdown(wait=True, cancel_futures=True)
         self.enforcer.close()
         self._mirror.close()
@@ -269,9 +291,16 @@ class HostAgent:
             "used_bytes": self._shard_dir.used_bytes(),
             "shards": {shard_id: str(state) for shard_id, state in scanned.files},
             "loads": sorted(scanned.loads),
+            "downloads": dict(self.downloads.counts),
+            "pending_uploads": self.uploads.pending,
+            "shard_store_problem": self.uploads.problem,
             "executors": [keeper.describe() for keeper in self._all_keepers()],
             "enforcement": self.enforcer.report(),
         }
+
+    def read_shard(self, shard_id: ShardId, offset: int) -> bytes:
+        """Respond to a peer that copies a file; see `peers.read_shard`."""
+        return read_shard(self._files, shard_id, offset)
 
     def _view_changed(self, view: ClusterView) -> None:
         self._wake.set()
@@ -386,13 +415,14 @@ class HostAgent:
     def _reconcile(self) -> None:
         view = self._mirror.view
         self._confined.follow(view)
-        instructions = decide(view, self.worker, self._facts())
+        instructions = decide(view, self.worker, self._facts(view))
         for instruction in instructions:
             # Run these instructions first, because they work without the metastore.
             if isinstance(instruction, StartExecutor | VerifyShard):
                 self._execute(instruction, view)
         if self.is_metastore_reachable():
             self._stay_registered(view)
+            self._registration.report(shard_store_problem=self.uploads.problem)
             self._direct_loads.follow(view)
         for instruction in instructions:
             if self._stopping.is_set():
@@ -403,15 +433,17 @@ class HostAgent:
                 except CommitConflict as error:  # The next round decides on a newer view.
                     logger.debug("worker %s: %s", self.worker, error)
 
-    def _facts(self) -> LocalFacts:
+    def _facts(self, view: ClusterView) -> LocalFacts:
         executors = tuple(keeper.facts() for keeper in self._all_keepers())
         scanned = self._files.scan()
+        verified = {shard for shard, state in scanned.files if state is ShardFileState.VERIFIED}
         return LocalFacts(
             incarnation=self.incarnation(),
             is_view_fresh=self.is_metastore_reachable(),
             files=scanned.files,
             loads=scanned.loads,
             executors=executors,
+            uploads=self.uploads.follow(view, verified),
         )
 
     def _execute(self, instruction: Instruction, view: ClusterView) -> None:  # noqa: C901

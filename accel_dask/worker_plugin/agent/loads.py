@@ -1,8 +1,8 @@
 """The part of the host agent that loads shards.
 
 The master requests a load with a Dask task. The task makes one blocking call to the agent, which
-runs a loader process. The agent records the outcome in memory, and writes it to the metastore in
-the next iteration of its loop.
+copies the file from the shard store or another host, or else runs a loader process. The agent
+records the outcome in memory, and writes it to the metastore in the next iteration of its loop.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -25,7 +26,9 @@ from accel_dask.errors import (
     ConfigError,
     LoaderCrashed,
     LoadError,
+    NoUsableCopy,
     QuotaExceeded,
+    ShardDamaged,
     StoreError,
     error_class,
 )
@@ -33,6 +36,7 @@ from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import get_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Unchanged
+from accel_dask.model.datasets.epoch import OPEN_STATES
 from accel_dask.model.datasets.load_plan import (
     LoadOrder,
     ShardManifest,
@@ -45,6 +49,8 @@ from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
+from accel_dask.worker_plugin.copies.choices import DatasetFile
+from accel_dask.worker_plugin.copies.downloads import Downloads
 from accel_dask.worker_plugin.enforcement.confinement import Role
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds, is_runnable
@@ -77,7 +83,7 @@ _Runner = Callable[
 class HostLoads:
     """Runs the shard loads of one host. Each call of `load` runs on its own thread."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the agent's parts
         self,
         store: StateStore,
         settings: HostSettings,
@@ -87,6 +93,8 @@ class HostLoads:
         view: Callable[[], ClusterView],
         on_change: Callable[[], None],
         enforcer: Enforcer,
+        *,
+        downloads: Downloads,
     ) -> None:
         self._store = store
         self._settings = settings
@@ -96,6 +104,7 @@ class HostLoads:
         self._view = view
         self._on_change = on_change
         self._enforcer = enforcer
+        self._downloads = downloads
         self._spill_dir = _spill_dir(settings, worker)
         self._numbers = itertools.count(1)
         self._is_closing = False
@@ -122,9 +131,9 @@ class HostLoads:
             logger.error("Some loads on worker %s did not stop in time", self._worker)
 
     def load(self, order: LoadOrder) -> ShardManifest:
-        """Run a loader to build the shard file for `order`. Return the file's manifest.
+        """Copy or build the shard file for `order`. Return the file's manifest.
 
-        The same loader builds the files of all `order.buckets`.
+        One loader builds the files of all `order.buckets` that cannot be copied.
 
         Raises:
             LoadError: If the shard is no longer needed on this host, or the load failed.
@@ -147,29 +156,84 @@ class HostLoads:
         for shard_id in ids:
             self._replicas.load_started(shard_id, placement, f"loading {order} on {self._worker}")
         try:
-            manifest = self._run(
-                run_loader,
-                order,
-                order.task.shard_id,
-                lambda: self._is_wanted(order, placement),
-                lambda seconds: (
-                    None
-                    if order.is_merge
-                    else urgency(self._view(), order, time.time_ns(), seconds)
-                ),
-            )
-            others = [self._files.shard_dir.manifest(s) for s in ids if s != order.task.shard_id]
+            self._copy_or_build(order, partial(self._is_wanted, order, placement))
+            return self._files.shard_dir.manifest(order.task.shard_id)
         except AccelError as error:
             logger.warning("Worker %s failed to load %s: %s", self._worker, order, error)
             for shard_id in ids:
-                self._files.load_failed(shard_id, error)
+                if not self._files.manifest(shard_id):
+                    self._files.load_failed(shard_id, error)
             raise
-        for built in (manifest, *others):
-            self._files.loaded(built)
-        return manifest
+
+    def _copy_or_build(self, order: LoadOrder, is_wanted: Callable[[], bool]) -> None:
+        ids = [task.shard_id for task in order.tasks]
+        file = DatasetFile(DatasetId(order.tenant, order.dataset), order.task.shard_id)
+        is_reload, tried = _is_reload(self._view(), order), set[str]()
+
+        def has_new_origin() -> bool:
+            # A loader can wait for its source for minutes, during which a peer can return.
+            return is_reload and not self._downloads.origins(file) <= tried
+
+        while True:
+            tried |= self._downloads.origins(file)
+            room, why_uncopied = self._copy(order, ids, is_wanted)
+            order = replace(order, max_file_bytes=room)
+            try:
+                if why_uncopied:
+                    self._build(order, lambda: is_wanted() and not has_new_origin())
+            except LoadError as error:
+                if not is_reload:
+                    raise
+                if not has_new_origin():
+                    raise error_class(error.code)(f"{error} {why_uncopied}") from error
+            else:
+                return
+
+    def _build(self, order: LoadOrder, is_wanted: Callable[[], bool]) -> None:
+        def urgency_after(seconds: float) -> float | None:
+            return None if order.is_merge else urgency(self._view(), order, time.time_ns(), seconds)
+
+        built = self._run(run_loader, order, order.task.shard_id, is_wanted, urgency_after)
+        self._files.loaded(built)
+        for task in order.tasks:
+            if task.shard_id != built.shard_id:
+                self._files.loaded(self._files.shard_dir.manifest(task.shard_id))
+
+    def _copy(
+        self, order: LoadOrder, ids: Sequence[ShardId], is_wanted: Callable[[], bool]
+    ) -> tuple[int, str]:
+        """Obtain those of the files `ids` that already exist on this host or elsewhere.
+
+        Return what remains of `order.max_file_bytes`, and why a file is missing ("" if none is).
+        """
+        room, why_uncopied = order.max_file_bytes, ""
+        for shard_id in ids:
+            if self._is_present(shard_id):
+                continue
+            file = DatasetFile(DatasetId(order.tenant, order.dataset), shard_id)
+            try:
+                copied = self._downloads.fetch(
+                    file, room, lambda: not self._is_closing and is_wanted()
+                )
+            except NoUsableCopy as error:
+                why_uncopied = why_uncopied or str(error)
+            else:
+                self._files.loaded(copied)
+                room -= copied.file_bytes
+        return room, why_uncopied
+
+    def _is_present(self, shard_id: ShardId) -> bool:
+        """Return whether the host has an intact file. A damaged file is removed."""
+        shard_dir = self._files.shard_dir
+        if not self._files.manifest(shard_id) and shard_dir.manifest_file(shard_id).exists():
+            try:
+                self._files.loaded(shard_dir.verify(shard_id))
+            except ShardDamaged:
+                shard_dir.remove(shard_id)
+        return self._files.manifest(shard_id) is not None
 
     def load_rollups(self, order: LoadOrder, *, is_awaited: bool) -> None:
-        """Run a loader to build the files in `order.rollups`, and record the outcome of each.
+        """Copy or build the files in `order.rollups`, and record the outcome of each.
 
         Args:
             is_awaited: Whether an epoch is waiting for the files. If False, the loader's urgency
@@ -188,9 +252,12 @@ class HostLoads:
             for wanted in missing:
                 because = f"building rollup {wanted.rollup.name} of {order} on {self._worker}"
                 self._replicas.load_started(wanted.shard_id, None, because)
+            room, _ = self._copy(order, ids, partial(self._wants_any, ids))
+            missing = tuple(one for one in missing if not self._files.manifest(one.shard_id))
             try:
                 if missing:
-                    self._run_rollups(replace(order, rollups=missing), is_awaited=is_awaited)
+                    left = replace(order, rollups=missing, max_file_bytes=room)
+                    self._run_rollups(left, is_awaited=is_awaited)
             except AccelError as error:
                 for wanted in missing:
                     self._files.load_failed(wanted.shard_id, error)
@@ -207,7 +274,7 @@ class HostLoads:
             loader_result,
             order,
             ids[0],
-            lambda: not self._view().wanted_shards.get(self._worker, frozenset()).isdisjoint(ids),
+            partial(self._wants_any, ids),
             lambda seconds: min(1.0, seconds / _URGENT_SECONDS) if is_awaited else unawaited,
         )
         for shard_id, outcome in zip(ids, result.rollups, strict=True):
@@ -263,6 +330,9 @@ class HostLoads:
             return run(order, confinement.join_files, abort_reason, reporter)
         finally:
             self._enforcer.release(confinement)
+
+    def _wants_any(self, ids: Sequence[ShardId]) -> bool:
+        return not self._view().wanted_shards.get(self._worker, frozenset()).isdisjoint(ids)
 
     def _is_wanted(self, order: LoadOrder, placement: Unchanged) -> bool:
         """Return whether this host still needs the shard that it is loading.
@@ -379,6 +449,14 @@ class StallDetector:
             f"the loader was aborted after making no progress for {self._stall_seconds:g} s. Its "
             "source might be unresponsive."
         )
+
+
+def _is_reload(view: ClusterView, order: LoadOrder) -> bool:
+    """Return whether the load is a repair, a move or a rollback, for which copies exist."""
+    key = DatasetId(order.tenant, order.dataset)
+    epoch, dataset = view.epoch(key, order.epoch), view.dataset(key)
+    is_old = epoch is not None and epoch.state not in OPEN_STATES
+    return not order.is_merge and (is_old or (dataset is not None and dataset.hold is not None))
 
 
 def _spill_dir(settings: HostSettings, worker: WorkerId) -> Path:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Any
 
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.metastore.base import KeyValue, Lease, StateStore
 from accel_dask.metastore.keys import key_of
 from accel_dask.metastore.records import commit_records
 from accel_dask.model.codec import decode
-from accel_dask.model.commit import Change, Commit, Delete, Put, Unchanged
+from accel_dask.model.commit import Change, Commit, Delete, Incarnation, Put, Unchanged
 from accel_dask.model.ids import Path, Revision
 from accel_dask.model.member import Worker
 
@@ -73,6 +75,22 @@ class HostRegistration:
             "Worker %s registered as incarnation %d", self._record.worker, self._incarnation
         )
         return True
+
+    def report(self, **fields: Any) -> None:
+        """Update fields of the host's record. Do nothing if the host is not registered.
+
+        Raises:
+            StoreError: If the metastore request failed.
+        """
+        record, lease, incarnation = replace(self._record, **fields), self._lease, self.incarnation
+        if record != self._record and lease is not None and incarnation:
+            commit = Commit(
+                requirements=(Incarnation(record.path, incarnation),),
+                changes=(Put(record, lease.lease_id),),
+                because=f"worker {record.worker} has updated its state",
+            )
+            commit_records(self._store, commit, idempotent=True)
+            self._record = record
 
     def forget(self) -> None:
         """Mark the host as unregistered, so that `ensure` registers it again.

@@ -95,7 +95,7 @@ def ready(new: Replica) -> Change:
             "load_ms": new.load_ms,
             "error_code": "",
             "retryable": False,
-            "reason": "",
+            "reason": new.reason,
         }
         # The state stays READY, but the record gets the host's current incarnation.
         if current.state is ReplicaState.READY:
@@ -148,6 +148,7 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
         distinct_values=manifest.distinct_values,
         dependencies=manifest.dependencies,
         load_ms=manifest.load_ms,
+        reason=f"copied from {manifest.origin}" if manifest.origin else "",
     )
 
 

@@ -15,7 +15,7 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from accel_dask.errors import ConfigError, MalformedData, ShardDamaged
@@ -211,6 +211,18 @@ def file_sha256(file: Path) -> str:
     """Return the SHA-256 of a file's contents in hexadecimal."""
     with file.open("rb") as opened:
         return hashlib.file_digest(opened, "sha256").hexdigest()
+
+
+def verified_chunks(chunks: Iterable[bytes], manifest: ShardManifest) -> Iterator[bytes]:
+    """Yield the chunks of a shard file, and then raise `ShardDamaged` if their SHA-256 is wrong."""
+    digest = hashlib.sha256()
+    for chunk in chunks:
+        digest.update(chunk)
+        yield chunk
+    if digest.hexdigest() != manifest.file_sha256:
+        raise ShardDamaged(
+            f"Shard file {manifest.shard_id} does not match the SHA-256 in its manifest."
+        )
 
 
 def is_memory_fs(path: Path) -> bool:
