@@ -35,6 +35,15 @@ class ServeSettings:
 
     roles: tuple[Role, ...] = ()
     """Roles to run if the command line names none: any of `master`, `worker` and `gateway`."""
+    frozen_seconds: float = 15.0
+    """A process that stays stopped for this long, as by SIGSTOP or a debugger, is killed and
+    restarted. A process that is only slow is never killed. 0 turns this off. The setting also
+    applies to `accel-dask up`.
+    """
+
+    def __post_init__(self) -> None:
+        if not self.frozen_seconds >= 0:
+            raise ConfigError(f"serve.frozen_seconds must be 0 or more, not {self.frozen_seconds}.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

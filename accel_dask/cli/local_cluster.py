@@ -28,7 +28,7 @@ from accel_dask.cli.terminal import (
     until_interrupted,
 )
 from accel_dask.client.connection_file import Current, find_current, home
-from accel_dask.config import GatewaySettings
+from accel_dask.config import GatewaySettings, load_settings
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.local.current import forget_current, remember, require_current
 from accel_dask.local.ports import (
@@ -287,6 +287,9 @@ def up(
         http=used.http,
         http_port=used.http_port,
         http_origins=used.http_origins,
+        frozen_seconds=load_settings(
+            environ={**os.environ, "ACCEL_CONFIG": ""}
+        ).serve.frozen_seconds,
     )
     cluster = LocalAccelCluster(options)
     is_up = False

@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -27,7 +28,7 @@ from accel_dask.config import (
     WebSettings,
     settings_to_toml,
 )
-from accel_dask.errors import AccelError, ConfigError, WaitTimedOut
+from accel_dask.errors import AccelError, ConfigError, StoreUnavailable, WaitTimedOut
 from accel_dask.local.dask_security import connect_dask
 from accel_dask.local.directories import (
     CLUSTER_NAME,
@@ -57,6 +58,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.service.commands import dask_environment, scheduler_command, worker_command
 from accel_dask.system.access import read_token
 from accel_dask.system.logs import inherited_log_settings, log_environment
+from accel_dask.system.progress import CHECK_SECONDS, StartTimeout, family_of
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
 
 if TYPE_CHECKING:
@@ -67,6 +69,8 @@ Progress = Callable[[str], None]
 _SCHEMES: Final = {"postgres": "postgresql", "mysql": "mysql", "http": "http"}
 """The URL scheme of each optional protocol."""
 _APPLY_SECONDS: Final = 30.0
+_START_SECONDS: Final = 60.0
+"""The timeout for the start of each role. See `StartTimeout`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,6 +104,8 @@ class LocalOptions:
     """Origins of the web applications that may call the HTTP API from a browser."""
     host_memory_bytes: int = 0
     """Memory per worker host. With 0, half of the machine's memory is divided among the hosts."""
+    frozen_seconds: float = 0.0
+    """A process that stays stopped for this long is killed and restarted. With 0, it never is."""
     directory: Path | None = None
     """Directory that stores the cluster's state between starts. If None, a temporary directory is
     used.
@@ -191,7 +197,12 @@ class LocalAccelCluster:
         make_cluster_directory(self.directory)
         tls = cluster_certificates(self.directory / "tls")
         progress(f"Starting etcd ({counted(self.options.masters, 'member')})")
-        self._etcd = EmbeddedEtcd(self.directory / "etcd", members=self.options.masters, tls=tls)
+        self._etcd = EmbeddedEtcd(
+            self.directory / "etcd",
+            members=self.options.masters,
+            tls=tls,
+            frozen_seconds=self.options.frozen_seconds,
+        )
         self._etcd.start()
         cluster_name = self._cluster_name()
         self.settings = Settings(
@@ -214,8 +225,9 @@ class LocalAccelCluster:
             dask=tls,
         )
         self._store = open_store(self.settings.store)
-        meta = ensure_meta(self._store)
-        forget_members(self._store)
+        timeout = StartTimeout("etcd", _START_SECONDS, self._starting_pids)
+        meta = timeout.retry(partial(ensure_meta, self._store), StoreUnavailable)
+        timeout.retry(partial(forget_members, self._store), StoreUnavailable)
         if is_copy(self.directory):
             # The original might have used further epoch numbers since it was copied.
             first_epoch = max(int(time.time()), meta.first_epoch + 1)
@@ -229,7 +241,9 @@ class LocalAccelCluster:
         self._shard_root = make_shard_root(
             cluster_name, self.directory, is_temporary=self._is_temporary
         )
-        self._supervisor = Supervisor(self.directory / "logs")
+        self._supervisor = Supervisor(
+            self.directory / "logs", frozen_seconds=self.options.frozen_seconds
+        )
         progress("Starting the Dask scheduler and the master")
         self._schedulers.clear()
         self._start_scheduler("scheduler", self._ports.scheduler, self._ports.dashboard)
@@ -505,19 +519,24 @@ class LocalAccelCluster:
         return self._supervisor
 
     def _wait(self, component: str, ready: Callable[[ClusterView], bool], log: str) -> None:
-        deadline = time.monotonic() + 60
+        timeout = StartTimeout(component, _START_SECONDS, self._starting_pids)
         while True:
             try:
-                self.mirror.wait_for(ready, 1.0)
+                self.mirror.wait_for(ready, CHECK_SECONDS)
             except AccelError:
                 restarts = self._running().restarts(log)
-                if restarts < 3 and time.monotonic() < deadline:
+                if restarts < 3 and not timeout.has_expired():
                     continue
                 raise AccelError(
                     f"{component} did not start. Its process, {log}, was restarted {restarts} "
                     f"times. Last log lines:\n{self.log_tail(log)}"
                 ) from None
             return
+
+    def _starting_pids(self) -> list[int]:
+        """Return all of the cluster's processes, because each one can delay the start."""
+        children = self._supervisor.pids().values() if self._supervisor else ()
+        return [os.getpid(), *family_of(*self.etcd.pids(), *children)]
 
     def _web_token_file(self) -> Path:
         """Return the file that contains the dashboard's access token. Create it if necessary.

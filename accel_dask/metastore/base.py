@@ -181,6 +181,9 @@ class Lease(Protocol):
 class Watch(Protocol):
     """A stream of event batches. Reconnects and failovers cause no gaps or duplicates."""
 
+    ping_seconds: float
+    """How often the watch contacts the metastore while there are no events. It can be changed."""
+
     def next(self, timeout: float) -> WatchBatch | None:
         """Return the next batch, or None if none arrives within `timeout` seconds.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections import deque
@@ -17,11 +18,12 @@ from accel_dask.metastore.records import versioned_of
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import Path
 from accel_dask.system.heap import trim_heap
+from accel_dask.system.progress import StartTimeout
 from accel_dask.system.retry import Backoff
 
 logger = logging.getLogger(__name__)
 
-_POLL_SECONDS: Final = 0.5
+_POLL_SECONDS: Final = 30.0
 _BURST_EVENTS: Final = 5000
 """One update of the view applies at most this many queued watch events."""
 _BACKOFF: Final = Backoff(0.1, 5.0)
@@ -37,8 +39,16 @@ class Mirror:
     """
 
     def __init__(
-        self, store: StateStore, on_change: Callable[[ClusterView], None] | None = None
+        self,
+        store: StateStore,
+        on_change: Callable[[ClusterView], None] | None = None,
+        *,
+        ping_seconds: float = math.inf,
     ) -> None:
+        """Create the mirror. `last_contact` advances at least every `ping_seconds`."""
+        self._ping_seconds = ping_seconds
+        self._awaited: Watch | None = None
+        """The watch, while the thread is waiting for its next batch."""
         self._store = store
         self._on_change = on_change
         self._view = ClusterView(0, {})
@@ -53,16 +63,22 @@ class Mirror:
     def start(self, timeout_seconds: float = 10.0) -> Self:
         """Start the thread, and wait for the first listing unless `timeout_seconds` is 0.
 
+        The timeout is a `StartTimeout`, so it is longer on an overloaded machine.
+
         Raises:
             StoreUnavailable: If no listing arrived in time. The mirror is then closed.
         """
         self._thread.start()
         if timeout_seconds <= 0:
             return self
-        with self._changed:
-            self._changed.wait_for(
-                lambda: self._view.revision > 0 or self._closing.is_set(), timeout_seconds
-            )
+
+        def is_listed(seconds: float) -> bool:
+            with self._changed:
+                return self._changed.wait_for(
+                    lambda: self._view.revision > 0 or self._closing.is_set(), seconds
+                )
+
+        StartTimeout("The local copy of the metastore", timeout_seconds).wait(is_listed)
         if self._view.revision == 0:
             self.close()
             raise StoreUnavailable(
@@ -78,8 +94,12 @@ class Mirror:
 
     @property
     def last_contact(self) -> float:
-        """The monotonic time of the last response from the metastore."""
-        return self._last_contact
+        """The monotonic time of the last response from the metastore.
+
+        The time does not advance while the mirror's thread is stuck in a listener.
+        """
+        watch = self._awaited
+        return max(self._last_contact, watch.last_contact()) if watch else self._last_contact
 
     def wait_for(
         self, predicate: Callable[[ClusterView], bool], timeout_seconds: float, what: str = ""
@@ -102,7 +122,7 @@ class Mirror:
                     break
                 self._changed.wait(left)
         what = what or getattr(predicate, "__qualname__", repr(predicate))
-        silence = time.monotonic() - self._last_contact
+        silence = time.monotonic() - self.last_contact
         raise WaitTimedOut(
             f"Timed out after {timeout_seconds:g} s waiting for: {what}. The metastore last "
             f"responded {silence:.1f} s ago, and the local copy of its records is at revision "
@@ -156,6 +176,7 @@ class Mirror:
         # Start the watch before decoding. Decoding a large listing takes so long that etcd could
         # compact the listing's revision in the meantime.
         self._watch = watch = self._store.watch(RECORDS, revision + 1)
+        watch.ping_seconds = min(watch.ping_seconds, self._ping_seconds)
         try:
             self._replace(revision, items)
             trim_heap()
@@ -165,8 +186,12 @@ class Mirror:
             watch.close()
 
     def _follow(self, watch: Watch) -> None:
-        batch = watch.next(_POLL_SECONDS)
-        self._last_contact = max(self._last_contact, watch.last_contact())
+        self._awaited = watch
+        try:
+            batch = watch.next(_POLL_SECONDS)
+        finally:
+            self._last_contact = max(self._last_contact, watch.last_contact())
+            self._awaited = None
         if batch is None:
             return
         self._attempts = 1

@@ -54,6 +54,8 @@ class GatewayReport:
     """A gateway's response to a direct probe."""
 
     why_not_ready: str = ""
+    is_frozen: bool = False
+    """Whether the gateway accepted the connection but did not respond. The prober sets this."""
     record: Gateway | None = None
     """The gateway's current `Gateway` record, or None if it is not available.
 

@@ -36,6 +36,8 @@ A host that starts or stops does not greet all masters at the same instant. The 
 from causing a failover.
 """
 _TICK_SECONDS: Final = 0.5
+_SOLE_TICK_SECONDS: Final = 2.0
+"""The tick of a registered master that has no standby, and so cannot be replaced."""
 
 
 class Candidacy:
@@ -110,4 +112,7 @@ class Candidacy:
                 self.update(view(), time.monotonic(), is_healthy)
             except AccelError as error:
                 logger.warning("Could not register this master; retrying: %s", error)
-            self._closing.wait(_TICK_SECONDS)
+            is_sole = [master.address for master in view().records(Master)] == [
+                self._record.address
+            ]
+            self._closing.wait(_SOLE_TICK_SECONDS if is_sole else _TICK_SECONDS)

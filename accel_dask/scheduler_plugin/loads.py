@@ -60,6 +60,8 @@ _MISSED_HEARTBEATS: Final = 6
 at least 30 s to notice a network partition.
 """
 _TICK_SECONDS: Final = 0.5
+_IDLE_TICKS: Final = 4
+"""The factor by which the tick is longer while there are no loads."""
 _MAX_SPAN_ENTRIES: Final = 100
 
 Slot = tuple[WorkerId, ShardId]
@@ -136,8 +138,9 @@ class LoadDispatcher:
 
     def want(self, loads: tuple[Load, ...]) -> None:
         """Run exactly these loads: start any new ones and cancel all others."""
-        if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._set_wanted, loads)
+        if loads != self._wanted:
+            self._wanted = loads
+            self._wake()
 
     def _wake(self) -> None:
         if self._loop is not None and not self._loop.is_closed():
@@ -161,15 +164,11 @@ class LoadDispatcher:
         oldest, self._connected_until = dask_time() - seconds, time.monotonic() + seconds
         self._connected_hosts = frozenset(w.name for w in workers if w.last_seen > oldest)
 
-    def _set_wanted(self, loads: tuple[Load, ...]) -> None:
-        if loads != self._wanted:
-            self._wanted = loads
-            self._changed.set()
-
     async def _run(self) -> None:
         while not self._is_closing:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_TICK_SECONDS):
+                ticks = 1 if self._wanted or self._runs else _IDLE_TICKS
+                async with asyncio.timeout(ticks * _TICK_SECONDS):
                     await self._changed.wait()
             self._changed.clear()
             try:

@@ -27,7 +27,7 @@ from tornado.ioloop import PeriodicCallback
 from accel_dask import __version__
 from accel_dask.config import load_settings
 from accel_dask.connectors.registry import open_source
-from accel_dask.errors import AccelError, ConfigError
+from accel_dask.errors import AccelError, ConfigError, StoreUnavailable
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
@@ -56,6 +56,7 @@ from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.dask_defaults import FORGET_MS, forget_task_keys
 from accel_dask.system.health import HealthCollector
 from accel_dask.system.heap import TRIM_MS, trim_heap
+from accel_dask.system.progress import StartTimeout
 from accel_dask.system.reloading import WatchedToken
 
 logger = logging.getLogger(__name__)
@@ -64,6 +65,8 @@ NAME: Final = "accel-dask"
 
 # Referenced by name, because the master must not import host code. Workers resolve it the same way.
 _RUN_LOAD: Final = ("accel_dask.worker_plugin.preload_worker", "run_load")
+_START_SECONDS: Final = 5.0
+"""The timeout for the first response of the metastore. See `StartTimeout`."""
 _SAMPLES: Final = 300
 _MAX_EVENTS: Final = 50
 
@@ -115,7 +118,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             hang_seconds=lambda: controller.hang_seconds(),  # noqa: PLW0108 - created below
         )
         self._on_opened()
-        await asyncio.to_thread(ensure_meta, store)
+        timeout = StartTimeout("The master", _START_SECONDS)
+        await asyncio.to_thread(timeout.retry, partial(ensure_meta, store), StoreUnavailable)
         master = f"{socket.gethostname()}-{os.getpid()}"
         record = Master(
             master=master,

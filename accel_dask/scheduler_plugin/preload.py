@@ -17,7 +17,11 @@ from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_schedul
 from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_certificates import reload_dask_certificates
-from accel_dask.system.dask_defaults import set_dask_defaults
+from accel_dask.system.dask_defaults import (
+    set_dask_defaults,
+    slow_down_idle_heartbeats,
+    slow_down_timers,
+)
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.logs import configure_logging_in_dask
 from accel_dask.system.priority import run_at_low_priority, skip_final_gc
@@ -50,6 +54,8 @@ def dask_setup(scheduler: Any) -> None:
         end_scheduler(error)
     warn_if_open(scheduler.listen_address, logger)
     dashboard.add_tab(scheduler)
+    slow_down_timers(scheduler)
+    slow_down_idle_heartbeats(scheduler)
     skip_final_gc()
     # The master runs at low priority, because no query waits for it.
     scheduler.add_plugin(AccelSchedulerPlugin(on_opened=run_at_low_priority))

@@ -1,7 +1,7 @@
 """Run the given roles, using the settings file in `ACCEL_CONFIG`.
 
-`accel-dask serve` replaces itself with this program. If the roles need several processes, the
-program supervises them, and starts each one by running itself again with `--process=NAME`.
+`accel-dask serve` replaces itself with this program. The program supervises the roles' processes,
+and starts each one by running itself again with `--process=NAME`.
 """
 
 from __future__ import annotations
@@ -37,11 +37,10 @@ def main() -> int:
 
         if options.process:
             launch.become(options.process, settings)
-        launch.serve(options.roles or settings.serve.roles, settings)
+        return launch.serve(options.roles or settings.serve.roles, settings)
     except AccelError as error:
         log.error("%s", error)
         return 1
-    return 0
 
 
 if __name__ == "__main__":

@@ -1,9 +1,7 @@
 """Starts the processes of a machine's roles.
 
-Each process waits for its dependencies, and then replaces itself with Dask, etcd or the gateway. If
-the roles need a single process, there is no supervisor, and that process receives signals directly
-from the service manager. If the roles need several processes, the first process keeps running and
-supervises them.
+The first process keeps running and supervises the others. Each of those waits for its dependencies,
+and then replaces itself with Dask, etcd or the gateway.
 """
 
 from __future__ import annotations
@@ -68,18 +66,14 @@ def process_groups(roles: Collection[Role], settings: Settings) -> list[tuple[st
     return groups
 
 
-def serve(roles: Collection[Role], settings: Settings) -> None:
-    """Run `roles` until SIGTERM or SIGINT arrives.
+def serve(roles: Collection[Role], settings: Settings) -> int:
+    """Run `roles` until SIGTERM or SIGINT arrives, and return the exit status.
 
     Raises:
         ConfigError: If there is no role, or the settings do not allow one of the roles to start.
     """
     check(roles, settings)
-    groups = process_groups(roles, settings)
-    names = [name for group in groups for name in group]
-    if len(names) == 1:
-        become(names[0], settings)
-    _supervise(groups, settings)
+    return _supervise(process_groups(roles, settings), settings)
 
 
 def check(roles: Collection[Role], settings: Settings) -> None:
@@ -252,14 +246,20 @@ def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
     os.execve(argv[0], list(argv), environ)  # noqa: S606 - the program is Python or etcd
 
 
-def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> None:
+def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> int:
     """Keep the processes running until a signal arrives, and then stop the groups in reverse order.
 
     A process that keeps exiting is restarted indefinitely. Giving up and exiting would also stop
-    the machine's other roles.
+    the machine's other roles. If there is only one process, return its exit status instead, so that
+    the service manager can report the failure.
     """
     names = [name for group in groups for name in group]
-    supervisor, stop = Supervisor(None), threading.Event()
+    is_sole, stop = len(names) == 1, threading.Event()
+    supervisor = Supervisor(
+        None,
+        frozen_seconds=settings.serve.frozen_seconds,
+        on_give_up=lambda: os.kill(os.getpid(), signal.SIGTERM),
+    )
 
     def reload(*_: object) -> None:
         for name in names:
@@ -272,14 +272,22 @@ def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> None:
     log.info("Starting %s.", ", ".join(names))
     for name in names:
         argv = (sys.executable, "-m", "accel_dask.service", f"--process={name}")
-        supervisor.start(ProcessSpec(name=name, argv=argv, stop_seconds=_limit(name, settings)))
+        spec = ProcessSpec(
+            name=name,
+            argv=argv,
+            stop_seconds=_limit(name, settings),
+            max_restarts=0 if is_sole else None,
+        )
+        supervisor.start(spec)
     wait_for_signal(stop)
+    code = (supervisor.exit_code(names[0]) or 0) if supervisor.has_given_up(names[0]) else 0
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # A second Ctrl-C kills all processes.
     for group in reversed(groups):
         log.info("Stopping %s.", ", ".join(group))
         with ThreadPoolExecutor(len(group)) as threads:
             list(threads.map(supervisor.stop, group))
     supervisor.close()
+    return code if code >= 0 else 128 - code  # A shell reports a fatal signal in the same way.
 
 
 def _limit(name: str, settings: Settings) -> float:

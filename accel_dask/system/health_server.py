@@ -58,7 +58,10 @@ class HealthServer:
         self._documents = documents or {}
         self._server: WSGIServer | None = None
         self.find_elsewhere: Callable[[str, str], bytes | None] = lambda _path, _authorization: None
-        """A function that looks for a document in the other processes that share this port."""
+        """A function that looks for a document in the other processes that share this port.
+
+        It raises TimeoutError if the document is not found and a process does not respond.
+        """
 
     def start(self, host: str, port: int, setting: str, *, reuse_port: bool = False) -> None:
         """Serve requests on background threads. `setting` names the port in error messages.
@@ -117,8 +120,11 @@ class HealthServer:
             return reply(HTTPStatus.NOT_FOUND, b"Use /healthz, /readyz or /metrics.\n")
         if reason := why_not_read(_sender(environ), document.token if document else self._token()):
             authorization = _sender(environ).authorization
-            if document and (found := self.find_elsewhere(path, authorization)):
-                return reply(HTTPStatus.OK, found, "application/json")
+            try:
+                if document and (found := self.find_elsewhere(path, authorization)):
+                    return reply(HTTPStatus.OK, found, "application/json")
+            except TimeoutError:
+                return reply(HTTPStatus.GATEWAY_TIMEOUT, b"Another process does not respond.\n")
             return reply(HTTPStatus.FORBIDDEN, f"{reason}\n".encode())
         if document is not None:
             return reply(HTTPStatus.OK, document.render(), "application/json")

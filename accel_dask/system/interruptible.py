@@ -7,8 +7,9 @@ share such locks. One leaked lock then blocks every call, and keeps the process 
 
 from __future__ import annotations
 
+import signal
+import socket
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
@@ -53,7 +54,15 @@ def wait_for_signal(signalled: threading.Event) -> None:
     """Wait on the main thread until a signal handler sets `signalled` or raises an exception.
 
     Linux can deliver a signal to any thread, but Python runs the handler only when the main thread
-    wakes up. An indefinite wait could therefore sleep through the signal.
+    wakes up. The wakeup descriptor wakes it. `Event.wait` is no alternative, because it would hold
+    a lock that the signal handler needs.
     """
-    while not signalled.is_set():
-        time.sleep(0.1)  # Event.wait would hold a lock that the signal handler needs.
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        writer.setblocking(False)
+        previous = signal.set_wakeup_fd(writer.fileno())
+        try:
+            while not signalled.is_set():
+                reader.recv(4096)
+        finally:
+            signal.set_wakeup_fd(previous)

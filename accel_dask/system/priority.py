@@ -35,6 +35,9 @@ PROC: Final = Path("/proc")
 _STEP: Final = 1.25
 """Each increase of the nice value by 1 divides a thread's CPU weight by this factor."""
 _POLL_SECONDS: Final = 0.1
+_IDLE_POLL_SECONDS: Final = 1.0
+"""The interval that replaces `_POLL_SECONDS` while this process has no work."""
+_IDLE_CORES: Final = 0.02
 _STARVED_SECONDS: Final = 0.03
 """The threshold for detecting that this process is starved of CPU time.
 
@@ -146,13 +149,16 @@ def run_at_low_priority(
 
 
 def _wait_until_starved() -> None:
+    pause = _POLL_SECONDS
     while True:
-        at, used = time.monotonic(), time.process_time()
-        time.sleep(_POLL_SECONDS)
-        late = time.monotonic() - at - _POLL_SECONDS
+        at, before = time.monotonic(), time.process_time()
+        time.sleep(pause)
+        late, used = time.monotonic() - at - pause, time.process_time() - before
         # Subtract this process's CPU time, because its other threads also delay the wakeup.
-        if late - (time.process_time() - used) > _STARVED_SECONDS:
+        if late - used * _POLL_SECONDS / pause > _STARVED_SECONDS:
             return
+        is_idle = used < _IDLE_CORES * pause and late < _STARVED_SECONDS / 10
+        pause = min(2 * pause, _IDLE_POLL_SECONDS) if is_idle else _POLL_SECONDS
 
 
 def _set_own_nice(session_nice: int, thread_nice: int, spared: Collection[int], proc: Path) -> None:

@@ -9,6 +9,7 @@ applies a change immediately. If the new contents are invalid, the old contents 
 from __future__ import annotations
 
 import logging
+import math
 import signal
 import threading
 from collections.abc import Callable, Mapping
@@ -22,7 +23,9 @@ from accel_dask.system.pem import Pem
 
 log = logging.getLogger(__name__)
 
-POLL_SECONDS: Final = 2.0
+POLL_SECONDS: Final = 5.0
+_CONFIRM_SECONDS: Final = 2.0
+"""The time between the read that finds a change and the read that confirms it."""
 
 Contents = Mapping[str, bytes]
 """File contents, keyed by the name of the setting that specifies the file."""
@@ -85,6 +88,11 @@ class WatchedFiles:
                 else:
                     self.failure = ""
                     log.info("Reloaded %s from %s.", self.name, ", ".join(self.files.values()))
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the last check read contents that are not in use."""
+        return self._seen != self.in_use
 
     def close(self) -> None:
         """Stop watching the files, and wait for a running check to finish."""
@@ -181,7 +189,8 @@ def _poll() -> None:
     while True:
         is_signaled = False
         with suppress(Empty):
-            _signals.get(timeout=POLL_SECONDS)
+            is_changing = any(files.is_changing for files in watched_files())
+            _signals.get(timeout=min(POLL_SECONDS, _CONFIRM_SECONDS if is_changing else math.inf))
             is_signaled = True
             log.info("Checking the certificates and tokens for changes, because of SIGHUP.")
         for files in watched_files():

@@ -1,4 +1,4 @@
-"""Runs child processes and restarts them when they exit.
+"""Runs child processes and restarts them when they exit or freeze.
 
 `accel-dask serve`, local clusters, the embedded etcd server and the demo use this module.
 """
@@ -7,23 +7,26 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import shutil
 import signal
 import subprocess
 import threading
 import time
-from collections.abc import Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
 from accel_dask.errors import ConfigError
 from accel_dask.system.launch import dying_with_parent
+from accel_dask.system.progress import FreezeDetector
 from accel_dask.system.retry import Backoff
 
 _LOG = logging.getLogger(__name__)
-_POLL_SECONDS: Final = 0.1
+_FREEZE_CHECKS: Final = 5
+"""How many times a process is checked during `frozen_seconds`."""
 _BACKOFF: Final = Backoff(0.1, 5.0)
 _WINDOW_SECONDS: Final = 60.0
 """The length of the time window in which a process's exits are counted.
@@ -53,6 +56,7 @@ class ProcessSpec:
 @dataclass(slots=True)
 class _Child:
     spec: ProcessSpec
+    freeze: FreezeDetector
     process: subprocess.Popen[bytes] | None = None
     start_at: float | None = 0.0
     """The monotonic time at which to start the process.
@@ -60,6 +64,8 @@ class _Child:
     The value is None while the process is running, and infinity if it will not be restarted.
     """
     exit_times: list[float] = field(default_factory=list)
+    is_killed: bool = False
+    """Whether the supervisor has killed the process because it was frozen."""
     restarts: int = 0
     exit_code: int | None = None
     error: Exception | None = None
@@ -76,7 +82,23 @@ class Supervisor:
     (PR_SET_PDEATHSIG), so none of them outlives this process.
     """
 
-    def __init__(self, log_dir: Path | None) -> None:
+    def __init__(
+        self,
+        log_dir: Path | None,
+        *,
+        frozen_seconds: float = 0.0,
+        on_give_up: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Start the supervisor's thread.
+
+        Args:
+            frozen_seconds: A process that stays stopped for this long is killed and restarted. With
+                0, it is left alone. See `FreezeDetector`.
+            on_give_up: Called on the supervisor's thread if a process exceeds its `max_restarts`.
+        """
+        self._frozen_seconds = frozen_seconds
+        self._check_seconds = frozen_seconds / _FREEZE_CHECKS or math.inf
+        self._on_give_up = on_give_up
         self._log_dir = log_dir
         if log_dir is not None:
             log_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -95,7 +117,7 @@ class Supervisor:
         Raises:
             ConfigError: If the program cannot be started.
         """
-        child = _Child(spec)
+        child = _Child(spec, FreezeDetector(self._frozen_seconds, self._check_seconds))
         with self._lock:
             if self._log_dir is not None:
                 log = self.log_file(spec.name)
@@ -142,6 +164,7 @@ class Supervisor:
             child.start_at = time.monotonic() + down_seconds
             child.process.kill()
             child.process.wait()
+            self._changed.notify_all()
 
     def pids(self) -> dict[str, int]:
         """Return the IDs of the running processes by name."""
@@ -193,7 +216,16 @@ class Supervisor:
                 for child in self._children.values():
                     self._supervise(child)
                 self._changed.notify_all()
-                self._changed.wait(_POLL_SECONDS)
+                starts = (c.start_at for c in self._children.values() if c.start_at is not None)
+                pause = min(min(starts, default=math.inf) - time.monotonic(), self._check_seconds)
+                self._changed.wait(None if pause == math.inf else pause)
+
+    def _report_exit(self, process: subprocess.Popen[bytes]) -> None:
+        """Wait until a process exits, without reaping it, and then wake the supervisor's thread."""
+        with suppress(ChildProcessError):  # The process has already been reaped.
+            os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        with self._lock:
+            self._changed.notify_all()
 
     def _supervise(self, child: _Child) -> None:
         now = time.monotonic()
@@ -202,6 +234,16 @@ class Supervisor:
             if code is not None:
                 child.exit_code = code
                 self._plan_restart(child, now)
+            elif self._frozen_seconds and child.freeze.is_frozen(child.process.pid):
+                _LOG.warning(
+                    "Process %s (%d) has been frozen for %g s (serve.frozen_seconds), and is "
+                    "killed and restarted.",
+                    child.spec.name,
+                    child.process.pid,
+                    self._frozen_seconds,
+                )
+                child.is_killed = True
+                child.process.kill()
         if child.start_at is not None and now >= child.start_at:
             try:
                 self._spawn(child)
@@ -213,6 +255,9 @@ class Supervisor:
 
     def _plan_restart(self, child: _Child, now: float) -> None:
         """Schedule a restart, with a delay that grows with the number of recent exits."""
+        if child.is_killed:
+            child.is_killed, child.start_at = False, now
+            return
         child.exit_times = [*(at for at in child.exit_times if now - at < _WINDOW_SECONDS), now]
         count, limit = len(child.exit_times), child.spec.max_restarts
         delay = _BACKOFF.delay(count)
@@ -227,6 +272,8 @@ class Supervisor:
             "not restarted" if delay == math.inf else f"restarted in {delay:g} s",
             self.log_file(child.spec.name) if self._log_dir else "its output above",
         )
+        if delay == math.inf:
+            self._on_give_up()
 
     def _open_log(self, name: str) -> IO[bytes]:
         log_file = self.log_file(name)
@@ -261,3 +308,5 @@ class Supervisor:
                 raise ConfigError(f"Cannot start {spec.name} ({spec.argv[0]}): {error}") from error
         child.restarts += child.process is not None
         child.process, child.start_at = process, None
+        name = f"supervise-{spec.name}"
+        threading.Thread(target=self._report_exit, args=(process,), name=name, daemon=True).start()

@@ -19,6 +19,7 @@ from distributed import Status, rpc
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.member import Master, Worker, master_path
+from accel_dask.system.progress import FreezeDetector
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +36,7 @@ then closes the nanny too, and the executors stop.
 """
 
 _POLL_SECONDS: Final = 0.25
+_SETTLED_SECONDS: Final = 2.0
 _RETRY_SECONDS: Final = 1.0
 _GREETING_SECONDS: Final = 2.0
 """How often a host contacts each master, so that the master knows that hosts can reach it. See
@@ -71,11 +73,16 @@ def greeting_delay(hosts: int) -> float:
 class LeaderFollower:
     """Controls when a Dask nanny starts its worker, and which scheduler the worker joins."""
 
-    def __init__(self, nanny: Any, view: Callable[[], ClusterView]) -> None:
+    def __init__(
+        self, nanny: Any, view: Callable[[], ClusterView], frozen_seconds: float = 0.0
+    ) -> None:
+        """Create the follower. `frozen_seconds` is the setting `serve.frozen_seconds`."""
+        self._freeze = FreezeDetector(frozen_seconds, _SETTLED_SECONDS) if frozen_seconds else None
         self._nanny = nanny
         self._view = view
         self._instantiate = nanny.instantiate
         self._starting = asyncio.Lock()
+        self._changed = asyncio.Event()
         self._greetings: dict[str, asyncio.Task[None]] = {}
 
     async def start(self) -> None:
@@ -91,6 +98,10 @@ class LeaderFollower:
         nanny.loop.add_callback(self._keep_worker)
         await self._wait_for_scheduler()
         tolerate_scheduler_restart(nanny)
+
+    def view_changed(self) -> None:
+        """Check the leader and the masters again. Any thread can call this method."""
+        self._nanny.loop.add_callback(self._changed.set)
 
     def _target(self) -> str | None:
         return scheduler_to_join(self._view(), self._nanny.scheduler_addr, distributed.__version__)
@@ -174,22 +185,32 @@ class LeaderFollower:
     async def _follow(self) -> None:
         try:
             while self._nanny.status in _OPEN:
+                self._changed.clear()
                 self._update_greetings()
                 await self._stop_misplaced_worker()
-                await asyncio.sleep(_POLL_SECONDS)
+                # A failed greeting and a worker that is still starting need another check.
+                is_settled = not self._greetings and self._target() == self._nanny.scheduler_addr
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_SETTLED_SECONDS if is_settled else _POLL_SECONDS):
+                        await self._changed.wait()
         finally:
             for greeting in self._greetings.values():
                 greeting.cancel()
 
     async def _stop_misplaced_worker(self) -> None:
-        """Kill the worker if it uses the wrong scheduler. The nanny then starts another one."""
+        """Kill the worker if it is frozen or uses the wrong scheduler. The nanny starts another."""
         worker, target = self._nanny.process, self._target()
-        if target == self._nanny.scheduler_addr or worker is None or not worker.is_alive():
+        if worker is None or not worker.is_alive():
             return
-        logger.warning(
-            "Stopping the Dask worker because the leader %s; the host keeps serving",
-            f"is now at {target}" if target else "runs another version of Dask",
-        )
+        if target is None:
+            reason = "the leader runs another version of Dask"
+        elif target != self._nanny.scheduler_addr:
+            reason = f"the leader is now at {target}"
+        elif self._freeze is not None and self._freeze.is_frozen(worker.pid):
+            reason = "it is frozen"
+        else:
+            return
+        logger.warning("Stopping the Dask worker because %s; the host keeps serving", reason)
         # A graceful close would wait for the old scheduler, which may never respond.
         with contextlib.suppress(ValueError, OSError):  # The process has just exited.
             await worker.process.kill()

@@ -37,7 +37,7 @@ from accel_dask.model.member import Worker
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.shard_store.store import ShardStore
 from accel_dask.system.dask_certificates import reload_dask_certificates
-from accel_dask.system.dask_defaults import FORGET_MS, TICK_MS
+from accel_dask.system.dask_defaults import FORGET_MS, memory_check_ms
 from accel_dask.system.health_server import HealthServer
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
@@ -143,7 +143,9 @@ async def set_up_nanny(nanny: HostNanny) -> None:
     _add_handlers(nanny, host.agent)
     _keep_no_samples(nanny)
     nanny.periodic_callbacks["accel-dask-trim"] = PeriodicCallback(trim_heap, TRIM_MS)
-    await LeaderFollower(nanny, lambda: host.agent.view).start()
+    follower = LeaderFollower(nanny, lambda: host.agent.view, load_settings().serve.frozen_seconds)
+    host.agent.on_change = follower.view_changed
+    await follower.start()
 
 
 async def tear_down_nanny(nanny: HostNanny) -> None:
@@ -266,7 +268,9 @@ def _keep_no_samples(nanny: HostNanny) -> None:
 
     Changing Dask's configuration here would have no effect, because the nanny has already read it.
     """
-    nanny.periodic_callbacks.pop("monitor").stop()
-    nanny.periodic_callbacks["tick"].callback_time = TICK_MS
+    for name in ("monitor", "tick", "ticks", "shift_counters"):
+        nanny.periodic_callbacks.pop(name).stop()
+    if (memory_check := nanny.periodic_callbacks.get("memory_monitor")) is not None:
+        memory_check.callback_time = memory_check_ms()
     forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)
     nanny.periodic_callbacks["accel-dask-stacks"] = forget

@@ -20,7 +20,7 @@ from tornado.ioloop import PeriodicCallback
 from accel_dask.errors import AccelError, LoadError, error_class
 from accel_dask.model.codec import decode
 from accel_dask.system.dask_certificates import reload_dask_certificates
-from accel_dask.system.dask_defaults import FORGET_MS, forget_task_keys
+from accel_dask.system.dask_defaults import FORGET_MS, forget_task_keys, slow_down_timers
 from accel_dask.system.logs import configure_logging_in_dask, inherited_log_settings
 from accel_dask.system.priority import skip_final_gc
 from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority
@@ -39,6 +39,7 @@ async def dask_setup(worker: Any) -> None:
     # Do not await this, because the nanny responds only after the worker has started.
     worker.loop.add_callback(_lower_priority, worker)
     worker.periodic_callbacks["accel-dask-keys"] = PeriodicCallback(forget_task_keys, FORGET_MS)
+    slow_down_timers(worker)
     skip_final_gc()
 
 

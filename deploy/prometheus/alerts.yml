@@ -61,7 +61,7 @@ groups:
           runbook: docs/how-to/respond-to-alerts.md#accelloadsblocked
 
       - alert: AccelGatewayMissing
-        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"GATEWAY_LOST|GATEWAY_UNREGISTERED"})
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"GATEWAY_LOST|GATEWAY_FROZEN|GATEWAY_UNREGISTERED"})
         for: 2m
         labels:
           severity: warning
@@ -123,7 +123,7 @@ groups:
             code!~"WRONG_RESULT",
             code!~"ETCD_MEMBER_DOWN",
             code!~"NO_LEADER|HOST_DETACHED",
-            code!~"GATEWAY_LOST|GATEWAY_UNREGISTERED",
+            code!~"GATEWAY_LOST|GATEWAY_FROZEN|GATEWAY_UNREGISTERED",
             code!~"HOST_UNREACHABLE",
             code!~"REPLICAS_MISSING",
             code!~"QUERY_LOG_FAILING",

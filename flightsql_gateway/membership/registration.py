@@ -2,8 +2,9 @@
 
 The record's `applied_revision` is a guarantee to the master: every new query uses a routing table
 of at least that revision. The gateway therefore records a revision only after it has switched to
-that routing table. The record is written every two seconds. It is also written immediately when an
-epoch is waiting to retire, when the configuration changes, or when a probe has a new result.
+that routing table. The record is written every two seconds, or every ten by an idle gateway.
+It is also written immediately when an epoch is waiting to retire, when the configuration changes,
+or when a probe has a new result.
 """
 
 from __future__ import annotations
@@ -46,6 +47,10 @@ from flightsql_gateway.routing.transactions import Transactions
 log = logging.getLogger(__name__)
 
 _REFRESH_SECONDS: Final = 2.0
+_IDLE_SECONDS: Final = 15.0
+"""A gateway is idle if there has been no query and no change in the cluster for this long."""
+_IDLE_REFRESHES: Final = 5
+"""An idle gateway writes one of this many refreshes, because each write wakes all processes."""
 _RETRY_SECONDS: Final = 1.0
 _SKEWED_MS: Final = 5000
 """The smallest offset of a host's clock that is reported to operators."""
@@ -112,6 +117,7 @@ class Registration:
         self._lease: Lease | None = None
         self._wake = threading.Condition()
         self._view = ClusterView(0, {})
+        self._changed_at = time.monotonic()
         self._applied = Revision(0)
         self._awaited = Revision(0)
         """The latest revision whose report the master or an administrator is waiting for."""
@@ -131,6 +137,8 @@ class Registration:
         with self._wake:
             self._applied = max(self._applied, view.revision)
             self._awaited = max(self._awaited, _awaited_revision(self._view, view))
+            if view.differs_from(self._view, ignoring=Gateway):
+                self._changed_at = time.monotonic()
             self._view = view
             if self._awaited > self._written:
                 self._wake.notify_all()
@@ -175,18 +183,20 @@ class Registration:
                 log.exception("%s could not renew its registration.", self.gateway)
                 self._pause(_RETRY_SECONDS, until=lambda: self._is_closing)
             else:
-                self._pause(
-                    _REFRESH_SECONDS,
-                    until=lambda: (
-                        self._is_closing
-                        or self._is_outdated
-                        or self._awaited > self._written
-                        or self._has_lost_lease()
-                    ),
-                )
+                for _ in range(_IDLE_REFRESHES):
+                    self._pause(_REFRESH_SECONDS, until=self._is_due)
+                    if self._is_due() or not self._is_idle():
+                        break
 
-    def _has_lost_lease(self) -> bool:
-        return self._lease is not None and self._lease.is_lost()
+    def _is_due(self) -> bool:
+        has_lost_lease = self._lease is not None and self._lease.is_lost()
+        return (
+            self._is_closing or self._is_outdated or self._awaited > self._written or has_lost_lease
+        )
+
+    def _is_idle(self) -> bool:
+        is_settled = time.monotonic() - self._changed_at >= _IDLE_SECONDS
+        return is_settled and not self._statistics.is_active(_IDLE_SECONDS)
 
     def _wake_up(self) -> None:
         with self._wake:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from bisect import bisect_right
@@ -72,6 +73,13 @@ class LoadStatistics:
             self._samples.append(
                 _Sample(receipt.total_ms, receipt.repeats, receipt.tenant, time.monotonic())
             )
+
+    def is_active(self, seconds: float) -> bool:
+        """Return whether a query is running, or has finished within the last `seconds`."""
+        self._flush()
+        with self._lock:
+            finished_at = self._samples[-1].recorded_at if self._samples else -math.inf
+        return time.monotonic() - finished_at < seconds or bool(self._running())
 
     def shown_in(self, record: Gateway) -> Gateway:
         """Return a copy of `record` with this gateway's statistics filled in.

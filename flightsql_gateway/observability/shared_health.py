@@ -59,10 +59,19 @@ def share_documents(server: HealthServer, siblings: Siblings) -> None:
     A document is a page that is served at a fixed path. A request must still have the token that
     protects the document.
     """
-    siblings.handle("document", server.find_document)
-    server.find_elsewhere = lambda path, authorization: next(
-        (found for _, found in siblings.ask("document", path, authorization) if found), None
-    )
+
+    def find_elsewhere(path: str, authorization: str) -> bytes | None:
+        has_timed_out = False
+        for _, found in siblings.ask("document", path, authorization):
+            if found:
+                return bytes(found)
+            has_timed_out |= found is None
+        if has_timed_out:
+            raise TimeoutError
+        return None
+
+    siblings.handle("document", lambda *request: server.find_document(*request) or b"")
+    server.find_elsewhere = find_elsewhere
 
 
 class _CombinedCollector(Collector):

@@ -113,7 +113,8 @@ class RoutingCache:
         self._view = ClusterView(0, {})
         self._router = Router()
         self._table = self._latest = self._router.table(self._view)
-        self._mirror = Mirror(store, on_change=self._apply)
+        # The metastore counts as silent after half of the lease's duration.
+        self._mirror = Mirror(store, on_change=self._apply, ping_seconds=0.3 * lease_seconds)
 
     def start(self, timeout_seconds: float = 30.0) -> None:
         """Start watching the metastore, and wait for the first routing table.

@@ -610,7 +610,7 @@ def test_a_killed_zygote_leaves_executors_alone_and_comes_back(site: Site) -> No
 
 def test_a_launch_succeeds_though_the_zygote_is_killed_during_it(site: Site) -> None:
     for delay in (0.0, 0.001, 0.003, 0.01, 0.02, 0.04):
-        zygote = site.host._warm_zygote(time.monotonic() + 10)
+        zygote = site.host._warm_zygote()
         killer = threading.Timer(delay, os.kill, (zygote.pid, signal.SIGKILL))
         killer.start()
         executor = site.launch()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import socket
+import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,13 @@ from accel_dask.model.member import Gateway, Leader, Worker
 pytestmark = pytest.mark.chaos
 
 
+def _close_connections(listener: socket.socket) -> None:
+    """Show the status's probes that the gateway is running."""
+    with suppress(OSError):
+        while True:
+            listener.accept()[0].close()
+
+
 def test_status_follows_the_etcd_members(tmp_path: Path) -> None:
     config = tmp_path / "accel.toml"
 
@@ -31,6 +40,7 @@ def test_status_follows_the_etcd_members(tmp_path: Path) -> None:
         return done.exit_code, {problem["code"] for problem in found}
 
     with etcd_members(3) as etcd, socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=_close_connections, args=(listener,), daemon=True).start()
         settings = fresh_settings(*etcd.endpoints)
         config.write_text(settings_to_toml(Settings(store=settings)))
         name, address = GatewayId("g"), f"grpc://127.0.0.1:{listener.getsockname()[1]}"
@@ -51,7 +61,7 @@ def test_status_follows_the_etcd_members(tmp_path: Path) -> None:
         wait_until(lambda: check() == (1, {"ETCD_MEMBER_DOWN"}), 60)
         etcd.kill(1, down_seconds=600)
         assert check() == (1, {"ETCD_NO_QUORUM"})
-        listener.close()
+        listener.shutdown(socket.SHUT_RDWR)
         assert check() == (2, {"ETCD_NO_QUORUM", "GATEWAY_LOST", "NO_GATEWAY"})
         etcd.kill(2, down_seconds=600)
         assert check() == (2, set())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -49,6 +50,29 @@ def frozen(*roots: int) -> Iterator[None]:
     finally:
         for pid in pids:
             thaw(pid)
+
+
+@contextmanager
+def throttled(pid: int, period_seconds: float) -> Iterator[None]:
+    """Let a process run for only a moment in each period, as on an overloaded machine."""
+    done = threading.Event()
+
+    def throttle() -> None:
+        with suppress(ProcessLookupError):
+            while not done.wait(period_seconds):
+                os.kill(pid, signal.SIGCONT)
+                time.sleep(0.01)
+                os.kill(pid, signal.SIGSTOP)
+
+    thread = threading.Thread(target=throttle, name="throttle")
+    freeze(pid)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+        thaw(pid)
 
 
 def _states(pid: int) -> list[str]:

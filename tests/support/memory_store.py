@@ -283,6 +283,7 @@ class MemoryWatch:
     prefix: str
     from_revision: int
     closed: bool = False
+    ping_seconds: float = 0.0
 
     def next(self, timeout: float) -> WatchBatch | None:
         return None if self.closed else self.store.events_from(self, timeout)

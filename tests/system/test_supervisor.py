@@ -6,8 +6,10 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -90,6 +92,21 @@ def test_suspended_process_can_be_stopped(supervisor: Supervisor) -> None:
     supervisor.stop("frozen")
     assert not _alive(pid)
     assert time.monotonic() - begun < 5
+
+
+def test_frozen_process_is_restarted_but_an_exited_one_is_given_up() -> None:
+    given_up = threading.Event()
+    with closing(Supervisor(None, frozen_seconds=0.2, on_give_up=given_up.set)) as supervisor:
+        for name in ("frozen", "idle"):
+            supervisor.start(ProcessSpec(name=name, argv=SLEEPER, max_restarts=0))
+        before = supervisor.pids()
+        supervisor.send("frozen", signal.SIGSTOP)
+        _until(lambda: supervisor.restarts("frozen") == 1)
+        assert not _alive(before["frozen"])
+        assert supervisor.pids()["idle"] == before["idle"]
+        assert not given_up.is_set()
+        supervisor.send("frozen", signal.SIGKILL)
+        assert given_up.wait(10)
 
 
 def test_killed_process_restarts_after_delay(supervisor: Supervisor) -> None:

@@ -198,6 +198,15 @@ def test_own_v2_processes_move_into_a_leaf(tmp_path: Path) -> None:
     assert tree is None, why  # The fake tree lacks the kernel's files.
 
 
+@pytest.mark.parametrize("parent", ["accel_dask.service", "bash"])
+def test_only_a_supervising_parent_moves_into_the_leaf(tmp_path: Path, parent: str) -> None:
+    proc = FakeProc(tmp_path, v2="cpu memory pids", processes=(os.getppid(), os.getpid()))
+    (proc.path / str(os.getppid())).mkdir()
+    (proc.path / str(os.getppid()) / "cmdline").write_text(f"python\0-m\0{parent}\0worker\0")
+    find_cgroups.find_tree("w-1", proc=proc.path)
+    assert (proc.group / "accel-agent").exists() == (parent == "accel_dask.service")
+
+
 def test_v2_hierarchy_without_controllers_is_rejected(tmp_path: Path) -> None:
     tree, why = find_cgroups.find_tree("w-1", proc=FakeProc(tmp_path, v2="").path)
     assert tree is None

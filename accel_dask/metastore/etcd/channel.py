@@ -37,13 +37,23 @@ _METHODS: Final = {
     "Authenticate": ("Auth", pb.AuthenticateRequest, pb.AuthenticateResponse),
     "Status": ("Maintenance", pb.StatusRequest, pb.StatusResponse),
 }
-_STREAMS: Final = ("LeaseKeepAlive", "Watch")
+_STREAMS: Final = ("Watch",)
+"""The methods that are called as streams. `LeaseKeepAlive` is a stream too, but one request and one
+response look the same on the wire in a unary call, for which grpcio starts no threads.
+"""
+
+# A thread that waits for a stream would otherwise wake ten times per second, to let the main thread
+# handle signals. These waits never run on the main thread.
+grpc._common.MAXIMUM_WAIT_TIMEOUT = 5.0  # noqa: SLF001 - grpcio has no option for this
 
 _CHANNEL_OPTIONS: Final = (
     ("grpc.enable_retries", 0),  # gRPC must never resend a write on its own.
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_receive_message_length", -1),
+    # Use a large fixed window. To size the window, gRPC would send a ping after every response.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 8 * 1024 * 1024),
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 500),
     ("grpc.max_reconnect_backoff_ms", 1000),

@@ -28,10 +28,12 @@ def member_process(
     The number of restarts is limited. A member that keeps exiting has unreadable data or a full
     disk, and restarting it does not help.
     """
+    # With several threads, most of an idle member's CPU time goes into handing work between them.
+    threads = {"GOMAXPROCS": "1"} if len(cluster.members) == 1 else {}
     return ProcessSpec(
         name=member.name,
         argv=(str(binary.path), *_flags(binary, data_dir, cluster, member, tls)),
-        environ=clean_environment(os.environ),
+        environ=threads | clean_environment(os.environ),
         max_restarts=_MAX_RESTARTS,
     )
 
@@ -76,6 +78,8 @@ def common_flags(version: Version, members: int, tls: TlsFiles | None) -> dict[s
         "auto-compaction-retention": os.environ.get(RETENTION_VARIABLE) or "10m",
         "quota-backend-bytes": str(512 * 1024 * 1024),
         "snapshot-count": "10000",
+        # Commits are durable in the write-ahead log. This timer only applies them to the data file.
+        "backend-batch-interval": "1s",
         "max-txn-ops": "512",
     }
     if tls is not None:
@@ -86,11 +90,14 @@ def common_flags(version: Version, members: int, tls: TlsFiles | None) -> dict[s
                 f"{side}cert-file": tls.cert_file,
                 f"{side}key-file": tls.key_file,
             }
-    if members > 1:
-        if version < (3, 6, 0):
-            flags["experimental-initial-corrupt-check"] = "true"
-        else:
-            flags["feature-gates"] = "InitialCorruptCheck=true"
+    if members == 1:
+        # A sole member sends no heartbeats, but its timer still wakes it. etcd requires five
+        # heartbeats per election timeout.
+        flags["heartbeat-interval"] = "200"
+    elif version < (3, 6, 0):
+        flags["experimental-initial-corrupt-check"] = "true"
+    else:
+        flags["feature-gates"] = "InitialCorruptCheck=true"
     return flags
 
 

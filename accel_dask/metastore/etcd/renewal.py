@@ -55,19 +55,16 @@ class Renewals:
     def _keep_alive(self, member: Member, lease_id: int) -> int:
         """Return the lease's new time to live in seconds, or 0 if it no longer exists."""
         token = self._channel.token
-        call = member.call(
-            "LeaseKeepAlive",
-            iter((pb.LeaseKeepAliveRequest(ID=lease_id),)),
-            self._channel.read_attempt_seconds(),
-            self._channel.metadata(),
-        )
         try:
-            response = next(call)
+            response = member.call(
+                "LeaseKeepAlive",
+                pb.LeaseKeepAliveRequest(ID=lease_id),
+                self._channel.read_attempt_seconds(),
+                self._channel.metadata(),
+            )
         except grpc.RpcError as error:
             if meaning_of(error) is Meaning.STALE_LOGIN:
                 self._channel.renew_token(token)
             raise
-        finally:
-            call.cancel()
         self._channel.guard.check_cluster(response.header, member.address)
         return int(response.TTL)

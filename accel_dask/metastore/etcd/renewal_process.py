@@ -17,7 +17,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from accel_dask.config import StoreSettings
@@ -27,8 +26,11 @@ from accel_dask.metastore.etcd.renewal import RENEWALS, Renewals
 from accel_dask.metastore.etcd.renewal_slots import MAX_SLOTS, LeaseSlots
 from accel_dask.model.codec import decode
 from accel_dask.system.logs import configure_logging, inherited_log_settings
+from accel_dask.system.progress import is_stopped
 
-_MAX_PAUSE_SECONDS: Final = 0.5
+_STOPPED_SECONDS: Final = 0.5
+"""How often the helper checks whether a suspended parent has been resumed."""
+_MAX_PAUSE_SECONDS: Final = 5.0
 _RETRY_DIVISOR: Final = 30
 """A failed renewal is retried after at most `ttl / _RETRY_DIVISOR` seconds."""
 _BYTES: Final = 65536
@@ -79,15 +81,6 @@ class _Renewer:
         return min(max(pause, 0.02), _MAX_PAUSE_SECONDS)
 
 
-def _is_stopped(pid: int) -> bool:
-    """Return whether the process has been suspended by a signal or a debugger."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return False
-    return stat.rpartition(")")[2].split()[0] in {"T", "t"}
-
-
 def main() -> int:
     configure_logging(inherited_log_settings(), "lease-renewal")
     with suppress(OSError):  # The parent may have lowered its priority.
@@ -106,7 +99,7 @@ def main() -> int:
         is_held=lambda: os.getppid() == holder_pid,
     )
     while True:
-        pause = _MAX_PAUSE_SECONDS if _is_stopped(holder_pid) else renewer.turn()
+        pause = _STOPPED_SECONDS if is_stopped(holder_pid) else renewer.turn()
         if select.select([holder], [], [], pause)[0] and not holder.recv(_BYTES):
             return 0  # The holder has exited, so let its leases expire.
 

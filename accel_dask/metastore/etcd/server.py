@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import time
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final, Self
 
@@ -27,6 +28,7 @@ from accel_dask.metastore.etcd.cluster_file import (
     with_tls,
 )
 from accel_dask.metastore.etcd.process import member_process
+from accel_dask.system.progress import StartTimeout
 from accel_dask.system.supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
@@ -52,7 +54,9 @@ class EmbeddedEtcd:
         tls: TlsFiles | None = None,
         allow_faulty: bool = False,
         start_seconds: float = 30.0,
+        frozen_seconds: float = 0.0,
     ) -> None:
+        self._frozen_seconds = frozen_seconds
         if members not in (1, 3):
             raise ConfigError(f"An embedded etcd must have 1 or 3 members, not {members}.")
         self._data_dir = data_dir
@@ -84,7 +88,7 @@ class EmbeddedEtcd:
             StoreUnavailable: If a member did not start. The message ends with the tail of its log.
         """
         self._lock_directory()
-        self._supervisor = Supervisor(self._data_dir)
+        self._supervisor = Supervisor(self._data_dir, frozen_seconds=self._frozen_seconds)
         try:
             self._start_members()
         except BaseException:
@@ -203,10 +207,10 @@ class EmbeddedEtcd:
                 key_file=tls.key_file,
             )
         )
-        deadline = time.monotonic() + self._start_seconds
+        timeout = StartTimeout("etcd", self._start_seconds, lambda: (os.getpid(), *self.pids()))
         for index in range(self._count):
-            while not self._is_responding(index):
-                self._check_start(deadline)
+            while not timeout.run(partial(self._is_responding, index)):
+                self._check_start(timeout)
         confirmed = confirm_identity(cluster, self._channel.guard.cluster_id, self._binary)
         save_cluster(self._data_dir, confirmed)
         self._cluster = confirmed
@@ -214,7 +218,7 @@ class EmbeddedEtcd:
             "etcd %s is running at %s.", self._binary.version_text, ", ".join(self.endpoints)
         )
 
-    def _check_start(self, deadline: float) -> None:
+    def _check_start(self, timeout: StartTimeout) -> None:
         for name in self._names():
             code, log_tail = self.supervisor.exit_code(name), self.supervisor.log_tail(name)
             if code is not None and "address already in use" in log_tail:
@@ -224,7 +228,7 @@ class EmbeddedEtcd:
                     f"etcd member {name} exited with code {code} (log: "
                     f"{self.supervisor.log_file(name)}): {log_tail[-600:]}"
                 )
-        if time.monotonic() >= deadline:
+        if timeout.has_expired():
             log_tail = "; ".join(self.supervisor.log_tail(name)[-200:] for name in self._names())
             raise StoreUnavailable(
                 f"etcd in {self._data_dir} did not start within {self._start_seconds:g} s: "

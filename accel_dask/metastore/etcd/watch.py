@@ -30,6 +30,8 @@ logger = logging.getLogger(__name__)
 
 _SILENCE_SECONDS: Final = 1.0
 """The watch pings its etcd member after this many seconds without a message."""
+_SOLE_SILENCE_SECONDS: Final = 3.0
+"""The interval that replaces `_SILENCE_SECONDS` if there is no other member to fail over to."""
 _PING_TIMEOUT_SECONDS: Final = 1.5
 """The initial timeout for the response to a ping. After each timeout, the stream is reopened and
 the timeout is doubled.
@@ -125,6 +127,7 @@ class EtcdWatch:
         self._keys = keys
         self._prefix = prefix
         self._next_revision = from_revision
+        self.ping_seconds = _SILENCE_SECONDS if len(channel.members) > 1 else _SOLE_SILENCE_SECONDS
         self._batches: queue.Queue[WatchBatch | AccelError | None] = queue.Queue(_QUEUED_BATCHES)
         self._closing = threading.Event()
         self._last_contact = time.monotonic()
@@ -203,7 +206,7 @@ class EtcdWatch:
         """Deliver the stream's events until it fails or goes silent."""
         has_pinged = False
         while not self._closing.is_set():
-            wait = self._ping_timeout if has_pinged else _SILENCE_SECONDS
+            wait = self._ping_timeout if has_pinged else self.ping_seconds
             response = stream.receive(wait)
             if self._closing.is_set():
                 return

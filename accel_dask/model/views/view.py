@@ -209,6 +209,11 @@ class View:
         node: Node = self.read((head_of(source), *under)) or EMPTY
         return node.names
 
+    def differs_from(self, old: View, *, ignoring: type[Any]) -> bool:
+        """Return whether any record differs from `old`, apart from those of the type `ignoring`."""
+        kind, before, after = kind_of(ignoring), old.read(()).children, self.read(()).children
+        return any(before.get(name) is not after.get(name) for name in {*before, *after} - {kind})
+
     def changes_since(
         self, old: View, record_type: type[R]
     ) -> Iterator[tuple[Path, Versioned[R] | None, Versioned[R] | None]]:

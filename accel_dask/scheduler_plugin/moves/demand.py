@@ -98,6 +98,8 @@ class Demand:
 
     def __init__(self, utilization: float) -> None:
         self._utilization = utilization
+        self._memory: tuple[ClusterView, int] | None = None
+        """The result of `hosts_for_memory`, which reads every tenant, and the view that it used."""
         self._loads: deque[tuple[float, float]] = deque()
         self._targets: deque[tuple[float, int]] = deque()
 
@@ -114,6 +116,8 @@ class Demand:
         while self._loads[0][0] <= now - _LOAD_SECONDS:
             self._loads.popleft()
         load = math.ceil(sum(hosts for _, hosts in self._loads) / len(self._loads))
-        self._targets.append((now, max(load, hosts_for_memory(view, self._utilization))))
+        if self._memory is None or view.differs_from(self._memory[0], ignoring=Gateway):
+            self._memory = view, hosts_for_memory(view, self._utilization)
+        self._targets.append((now, max(load, self._memory[1])))
         while self._targets[0][0] <= now - _HOLD_SECONDS:
             self._targets.popleft()

@@ -34,6 +34,7 @@ _LOST_CONTACT: Final = (
 _CONSEQUENCES: Final[Mapping[Condition, tuple[Condition, ...]]] = {
     Condition.ETCD_NO_QUORUM: _LOST_CONTACT,
     Condition.ETCD_UNREACHABLE: _LOST_CONTACT,
+    Condition.GATEWAY_FROZEN: (Condition.NO_GATEWAY,),
     Condition.NO_HOST: (*_QUERIES, *_REPAIRS, *_DELAYS),
     Condition.NO_LEADER: (*_REPAIRS, *_DELAYS),
     Condition.HOST_UNREACHABLE: (Condition.DATASET_UNREACHABLE, *_QUERIES, *_PUBLISHES),

@@ -30,6 +30,7 @@ class Condition(Enum):
     NO_HOST = _ERROR, "No host is serving."
     NO_LEADER = _WARNING, "No master is the leader, so nothing can be published or reloaded."
     GATEWAY_LOST = _WARNING, "A gateway has crashed or cannot be reached."
+    GATEWAY_FROZEN = _WARNING, "A gateway accepts connections but does not respond."
     GATEWAY_UNREGISTERED = _WARNING, "A gateway is running but has lost contact with the metastore."
     HOST_UNREACHABLE = _WARNING, "A gateway cannot reach the executors on a host."
     HOST_DETACHED = _WARNING, "A host's Dask worker is not connected to the leader's scheduler."

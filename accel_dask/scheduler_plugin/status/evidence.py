@@ -170,6 +170,14 @@ def check_gateways(view: ClusterView, probes: Probes) -> Iterator[Problem]:
                 "restart it; if it was removed on purpose, this warning ends after "
                 f"{FORGET_MINUTES} minutes",
             )
+        elif report.is_frozen:
+            yield Condition.GATEWAY_FROZEN.problem(
+                subject,
+                "is frozen: it accepts connections but does not respond, so its clients hang",
+                "`accel-dask serve` restarts a stopped process after serve.frozen_seconds; if this "
+                "warning lasts, check the machine's load and memory, and kill the process",
+                [EVERYTHING],
+            )
         elif report.why_not_ready or probes.has_quorum:
             limit = f" for at most {age(report.seconds_left)}" if report.seconds_left else ""
             yield Condition.GATEWAY_UNREGISTERED.problem(

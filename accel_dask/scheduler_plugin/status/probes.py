@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
@@ -45,6 +45,8 @@ _PROBE_SECONDS: Final = 8.0
 """The time limit for probing all gateways, including DNS lookups."""
 _MAX_REPORT_BYTES: Final = 4 * 1024 * 1024
 _INTERVAL_SECONDS: Final = 5.0
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_FROZEN: Final = GatewayReport(why_not_ready="It is frozen.", is_frozen=True)
 
 
 def observe(store: StateStore) -> tuple[ClusterView, Probes]:
@@ -79,7 +81,7 @@ def probe_gateways(view: ClusterView, members: tuple[MemberHealth, ...]) -> Prob
 def _probe(known: KnownGateway) -> GatewayReport | None:
     """Return the gateway's report, or None if the gateway does not respond.
 
-    If the metrics port is disabled or blocked, check only that the gateway accepts connections.
+    If the metrics port is disabled or blocked, check only that the Flight SQL port responds.
     """
     address = urlsplit(known.address)
     host = address.hostname or ""
@@ -87,11 +89,24 @@ def _probe(known: KnownGateway) -> GatewayReport | None:
         if known.http_port and (report := _connect(host, known.http_port)):
             with closing(report):
                 return _request_report(report, known.report_token)
-        with socket.create_connection((host, address.port or 0), _CONNECT_SECONDS):
-            return GatewayReport()
+        with socket.create_connection((host, address.port or 0), _CONNECT_SECONDS) as connection:
+            return _request_any_response(connection)
     except (OSError, HTTPException, MalformedData) as error:
         logger.debug("The gateway at %s did not respond to a probe: %s", known.address, error)
         return None
+
+
+def _request_any_response(connection: socket.socket) -> GatewayReport:
+    # The kernel accepts connections even for a frozen process. A running one responds to the
+    # preface, or closes the connection if it expects TLS.
+    connection.settimeout(_RESPONSE_SECONDS)
+    try:
+        with suppress(ConnectionError):
+            connection.sendall(_HTTP2_PREFACE)
+            connection.recv(1)
+    except TimeoutError:
+        return _FROZEN
+    return GatewayReport()
 
 
 def _connect(host: str, port: int) -> HTTPConnection | None:
@@ -106,7 +121,13 @@ def _connect(host: str, port: int) -> HTTPConnection | None:
 
 def _request_report(connection: HTTPConnection, token: str) -> GatewayReport | None:
     connection.request("GET", REPORT_PATH, headers={"Authorization": f"Bearer {token}"})
-    with connection.getresponse() as response:
+    try:
+        response = connection.getresponse()
+    except TimeoutError:
+        return _FROZEN
+    with response:
+        if response.status == HTTPStatus.GATEWAY_TIMEOUT:  # Another process shares the port.
+            return _FROZEN
         if response.status != HTTPStatus.OK:  # Another process has taken over the port.
             return None
         return decode(response.read(_MAX_REPORT_BYTES), GatewayReport)

@@ -35,7 +35,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.gateway_reports import KnownGateway, longest_serving_seconds
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
-from accel_dask.model.member import Worker, unexpired
+from accel_dask.model.member import Gateway, Worker, unexpired
 from accel_dask.model.reachability import LastChange
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.move import Drain, DrainCause
@@ -43,6 +43,7 @@ from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.shard_store.store import ShardStore
 from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.system.pem import Pem
+from accel_dask.system.progress import StartTimeout
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.direct_loads import HostDirectLoads
 from accel_dask.worker_plugin.agent.hand_over import hand_over
@@ -81,6 +82,11 @@ from accel_dask.worker_plugin.rollup_builds import BuildRollups
 logger = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.5
+"""The interval between rounds while the host has work to do or to retry."""
+_IDLE_TICK_SECONDS: Final = 2.0
+"""How often an idle agent checks whether the shard directory or the metastore's state changed."""
+_IDLE_ROUND_SECONDS: Final = 60.0
+"""The longest time between two rounds, which take time for each shard and executor."""
 _FRESH_SECONDS: Final = 5.0
 """The metastore is considered unreachable after this long without contact."""
 _STALLED_SECONDS: Final = 60.0
@@ -123,6 +129,9 @@ class HostAgent:
         self._files = ShardFiles(shard_dir)
         self._wake = threading.Event()
         self._last_change = LastChange()
+        self._followed = ClusterView(0, {})
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when a record other than a gateway's has changed. It must not block."""
         self._mirror = Mirror(store, self._view_changed)
         self._registration = HostRegistration(
             store, record, settings.lease_seconds, self._may_renew, self._lease_lost
@@ -258,7 +267,8 @@ class HostAgent:
         )
 
     def _why_not_alive(self) -> str:
-        if self._stopping.is_set():  # The loop has ended, and the executors are draining.
+        # The loop has not begun, or it has ended and the executors are draining.
+        if self._thread.ident is None or self._stopping.is_set():
             return ""
         return why_stuck("The host agent", self._last_round_at)
 
@@ -303,7 +313,10 @@ class HostAgent:
         return read_shard(self._files, shard_id, offset)
 
     def _view_changed(self, view: ClusterView) -> None:
-        self._wake.set()
+        old, self._followed = self._followed, view
+        if view.differs_from(old, ignoring=Gateway):
+            self._wake.set()
+            self.on_change()
         self._last_change.follow(view)
 
     def _file_changed(self) -> None:
@@ -392,12 +405,20 @@ class HostAgent:
     # Methods that run on the agent's thread
 
     def _run(self) -> None:
+        settled: object = None  # The conditions of the last round, if it left nothing to do.
+        due_at = 0.0
         while not self._stopping.is_set():
-            self._wake.wait(_TICK_SECONDS)
+            is_woken = self._wake.wait(_TICK_SECONDS if settled is None else _IDLE_TICK_SECONDS)
+            self._last_round_at = now = time.monotonic()
+            conditions = (self._shard_dir.changed_at(), self.is_metastore_reachable())
+            if not is_woken and conditions == settled and now < due_at:
+                continue
             self._wake.clear()
-            self._last_round_at = time.monotonic()
+            settled, due_at = None, now + _IDLE_ROUND_SECONDS
             try:
-                self._reconcile()
+                # Only a round that no event has caused confirms that the host is idle.
+                if not self._reconcile() and not is_woken:
+                    settled = conditions
             except (StoreError, ConfigError) as error:
                 self._warn_once(str(error))
             except Exception:
@@ -412,7 +433,8 @@ class HostAgent:
             logger.warning("worker %s: %s", self.worker, warning)
         self._last_warning = warning
 
-    def _reconcile(self) -> None:
+    def _reconcile(self) -> bool:
+        """Run one round, and return whether it found anything to do."""
         view = self._mirror.view
         self._confined.follow(view)
         instructions = decide(view, self.worker, self._facts(view))
@@ -426,12 +448,13 @@ class HostAgent:
             self._direct_loads.follow(view)
         for instruction in instructions:
             if self._stopping.is_set():
-                return
+                break
             if not isinstance(instruction, StartExecutor | VerifyShard):
                 try:
                     self._execute(instruction, view)
                 except CommitConflict as error:  # The next round decides on a newer view.
                     logger.debug("worker %s: %s", self.worker, error)
+        return bool(instructions) or self._direct_loads.is_pending
 
     def _facts(self, view: ClusterView) -> LocalFacts:
         executors = tuple(keeper.facts() for keeper in self._all_keepers())
@@ -523,12 +546,13 @@ class HostAgent:
         # drain marks must be deleted here.
         drains = view.records(Drain, self.worker)
         stale += [drain.path for drain in drains if drain.cause is not DrainCause.OPERATOR]
-        deadline = time.monotonic() + self._settings.lease_seconds + _FRESH_SECONDS
+        timeout = StartTimeout("The host agent", self._settings.lease_seconds + _FRESH_SECONDS)
         while True:
+            self._last_round_at = time.monotonic()  # A slow start is not a stalled loop.
             try:
-                self._registration.ensure(stale)
+                timeout.run(partial(self._registration.ensure, stale))
             except (ConfigError, StoreError) as error:
-                if time.monotonic() >= deadline:
+                if timeout.has_expired():
                     raise
                 self._warn_once(str(error))
                 self._stopping.wait(_TICK_SECONDS)

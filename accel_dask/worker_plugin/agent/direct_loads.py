@@ -46,6 +46,11 @@ class HostDirectLoads:
         self._running: set[ShardId] = set()
         self._attempts: dict[tuple[ShardId, EpochNumber], _Attempts] = {}
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether the master requests any direct load, as of the last call of `follow`."""
+        return bool(self._attempts)
+
     def follow(self, view: ClusterView) -> None:
         """Start the direct loads that are due. Call this method only from the agent's thread."""
         record = view.find(DirectLoads, direct_loads_path(self._worker))

@@ -1,13 +1,15 @@
 """Enforce the tenants' budgets on a host's processes, using the available kernel facilities.
 
-A thread samples CPU usage several times per second and adjusts the weights (see `cpu_shares.py`).
+While any tenant is busy, a thread samples CPU usage and adjusts the weights (see `cpu_shares.py`).
 Without control groups, it also kills processes that exceed their memory limit.
 """
 
 from __future__ import annotations
 
 import atexit
+import itertools
 import logging
+import operator
 import threading
 import time
 from collections.abc import Mapping
@@ -19,6 +21,7 @@ from accel_dask.errors import ConfigError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.system import priority
+from accel_dask.system.progress import cpu_clock
 from accel_dask.worker_plugin.enforcement.background_groups import (
     DASK_WORKER,
     LOADERS,
@@ -27,6 +30,7 @@ from accel_dask.worker_plugin.enforcement.background_groups import (
 from accel_dask.worker_plugin.enforcement.cgroups import Tree
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role, group_of
 from accel_dask.worker_plugin.enforcement.cpu_shares import (
+    ACTIVE_CORES,
     FULL_WEIGHT,
     CpuAccount,
     CpuShare,
@@ -43,6 +47,10 @@ log = logging.getLogger(__name__)
 _TICK_SECONDS: Final = 0.1
 _WATCH_SECONDS: Final = 0.02
 """The interval for polling memory use. Only processes without a control group are polled."""
+_IDLE_TICK_SECONDS: Final = 0.25
+"""How often the CPU clocks of idle executors are read, to notice that a query has started."""
+_IDLE_ROUND_SECONDS: Final = 10.0
+"""The longest time between two rounds while executors are running."""
 _CONTENDED: Final = 0.1
 """The threshold for CPU contention, as a fraction of the sampling interval.
 
@@ -265,6 +273,7 @@ class Enforcer:
                 return
             self._limits = limits
         self._apply_weights()
+        self._wake.set()
 
     def background_files(self) -> tuple[str, ...]:
         """Create the Dask worker's low-priority control group, and return its `cgroup.procs` files.
@@ -303,14 +312,10 @@ class Enforcer:
         at = time.monotonic()
         waited, idle = waited_us(), idle_seconds()
         while not self._stopping:
-            if not (self._confinements or self._exited or self._leftover_groups or self._groups):
-                if self._background is not None:
-                    with self._lock:
-                        self._background.compete()
-                self._wake.wait()
-                self._wake.clear()
+            if self._is_idle():
+                self._wait_for_activity()
                 at, waited, idle = time.monotonic(), waited_us(), idle_seconds()
-                continue
+            self._wake.clear()
             self._pause()
             now, waited_now, idle_now = time.monotonic(), waited_us(), idle_seconds()
             seconds = max(now - at, 1e-3)
@@ -325,6 +330,34 @@ class Enforcer:
                 self._update(seconds, idle_cores, is_contended=is_contended)
             except Exception:  # The thread must keep running.
                 log.exception("An enforcement round failed and will be retried")
+
+    def _is_idle(self) -> bool:
+        """Return whether another round would change nothing, as long as no executor gets busy."""
+        return not (
+            self._exited
+            or self._leftover_groups
+            or (self._groups and not self._confinements)
+            or any(c.role is Role.LOAD or not c.pid for c in tuple(self._confinements))
+            or any(a.debt or a.used_cores >= ACTIVE_CORES for a in self._accounts.values())
+        )
+
+    def _wait_for_activity(self) -> None:
+        """Wait until a process starts or exits, a quota changes or an executor uses the CPU."""
+        if self._background is not None:
+            with self._lock:
+                self._background.compete()
+        confinements = tuple(self._confinements)
+        used = [cpu_clock(c.pid) for c in confinements]
+        for tick in itertools.count(1):
+            if self._stopping or self._wake.wait(_IDLE_TICK_SECONDS if confinements else None):
+                break
+            before, used = used, [cpu_clock(c.pid) for c in confinements]
+            if max(map(operator.sub, used, before)) >= ACTIVE_CORES * _IDLE_TICK_SECONDS:
+                break
+            if tick * _IDLE_TICK_SECONDS >= _IDLE_ROUND_SECONDS:
+                break
+        for confinement in confinements:
+            confinement.used_cpu_seconds()  # The next round must not count the idle period.
 
     def _pause(self) -> None:
         until = time.monotonic() + _TICK_SECONDS

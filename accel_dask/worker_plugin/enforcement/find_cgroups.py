@@ -201,7 +201,10 @@ def _move_to_leaf(directory: Path, proc: Path) -> None:
 
 
 def _descendant_test(proc: Path) -> Callable[[int], bool]:
-    """Return a function that tests whether a PID belongs to this process or to a descendant."""
+    """Return a function that tests whether a PID belongs to this host.
+
+    The host consists of this process, its descendants, and `accel-dask serve` if it is the parent.
+    """
 
     def parent_of(pid: int) -> int:
         try:
@@ -209,7 +212,15 @@ def _descendant_test(proc: Path) -> Callable[[int], bool]:
         except OSError:
             return 0
 
+    def is_supervisor(pid: int) -> bool:
+        with contextlib.suppress(OSError):
+            arguments = (proc / str(pid) / "cmdline").read_bytes().split(b"\0")
+            return pid == os.getppid() and b"accel_dask.service" in arguments
+        return False
+
     def is_ours(pid: int) -> bool:
+        if is_supervisor(pid):
+            return True
         while pid not in {0, os.getpid()}:
             pid = parent_of(pid)
         return pid != 0

@@ -25,6 +25,7 @@ from accel_dask.errors import AccelError, ExecutorUnavailable, error_class
 from accel_dask.executor.control import Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.codec import encode
+from accel_dask.system.progress import CHECK_SECONDS, FreezeDetector, StartTimeout
 from accel_dask.worker_plugin.executors.ports import ExecutorPorts
 from accel_dask.worker_plugin.executors.process_record import ProcessRecords
 from accel_dask.worker_plugin.executors.running_executor import OnExit, RunningExecutor
@@ -78,6 +79,7 @@ class ExecutorHost:
         self._zygote_changed = threading.Condition(self._lock)
         self._respawn_at = float("inf")
         self._next_ping = 0.0
+        self._zygote_freeze = FreezeDetector(hung_seconds, ping_seconds)
         self._is_closing = False
         self._thread = threading.Thread(target=self._run, name="executors", daemon=True)
 
@@ -95,7 +97,7 @@ class ExecutorHost:
         self._selector.register(self._wake_read, selectors.EVENT_READ, self._drain_wake)
         self._thread.start()
         self._call(self._start_zygote)
-        self._warm_zygote(time.monotonic() + _ZYGOTE_SECONDS)
+        self._warm_zygote()
 
     def launch(self, spec: ExecutorSpec, timeout_seconds: float = 30.0) -> RunningExecutor:
         """Start an executor and wait until it is READY.
@@ -106,16 +108,13 @@ class ExecutorHost:
             ResourceExhausted: If all ports of the range are in use.
         """
         requested_at = time.monotonic()
-        deadline = requested_at + timeout_seconds
         for left in reversed(range(_FORK_ATTEMPTS)):
-            zygote = self._warm_zygote(deadline)
+            zygote = self._warm_zygote()
             executor = self._fork(zygote, spec, requested_at)
-            if not executor.settled.wait(max(deadline - time.monotonic(), 0.0)):
-                executor.kill(f"it was not READY within {timeout_seconds:g} s")
-                executor.wait_ended(_KILL_SECONDS)
+            is_in_time = _wait_until_settled(executor, zygote, timeout_seconds)
             if executor.is_ready:
                 return executor
-            if executor.pid or not left or time.monotonic() >= deadline:
+            if executor.pid or not left or not is_in_time:
                 raise _launch_error(executor)
             log.warning("The zygote exited before forking the %s; retrying", executor.label)
         raise AssertionError("unreachable")
@@ -157,17 +156,27 @@ class ExecutorHost:
 
     # Methods that run on the caller's thread
 
-    def _warm_zygote(self, deadline: float) -> ZygoteProcess:
-        with self._lock:
-            while not self._is_closing:
+    def _warm_zygote(self) -> ZygoteProcess:
+        def pids() -> tuple[int]:
+            zygote = self._zygote
+            return (zygote.pid if zygote else os.getpid(),)
+
+        timeout = StartTimeout("The zygote process", _ZYGOTE_SECONDS, pids)
+        while True:
+            with self._lock:
+                if self._is_closing:
+                    raise ExecutorUnavailable("The host is shutting down.")
                 if self._zygote is not None and self._zygote.is_warm:
                     return self._zygote
-                if not self._zygote_changed.wait(deadline - time.monotonic()):
-                    raise ExecutorUnavailable(
-                        "The zygote process, which forks executors, did not start in time. See "
-                        "the host's log for details."
-                    )
-            raise ExecutorUnavailable("The host is shutting down.")
+                if self._zygote_changed.wait(CHECK_SECONDS):
+                    continue
+            if timeout.has_expired():
+                if (stuck := self._zygote) is not None:
+                    stuck.kill()  # The next attempt gets a new one.
+                raise ExecutorUnavailable(
+                    "The zygote process, which forks executors, did not start within "
+                    f"{_ZYGOTE_SECONDS:g} s. See the host's log for details."
+                )
 
     def _fork(
         self, zygote: ZygoteProcess, spec: ExecutorSpec, requested_at: float
@@ -270,6 +279,10 @@ class ExecutorHost:
             ).start()
 
     def _ping(self) -> None:
+        zygote = self._zygote
+        if zygote is not None and self._zygote_freeze.is_frozen(zygote.pid):
+            log.warning("Zygote %d is frozen, and is killed", zygote.pid)
+            zygote.kill()
         for executor in tuple(self._executors.values()):
             if not executor.is_ready:
                 continue
@@ -337,6 +350,16 @@ class ExecutorHost:
             )
             pause = 0.0 if zygote.is_warm else _RESPAWN_PAUSE_SECONDS
             self._respawn_at = time.monotonic() + pause
+
+
+def _wait_until_settled(executor: RunningExecutor, zygote: ZygoteProcess, seconds: float) -> bool:
+    """Wait until an executor is READY or has exited. On timeout, kill it and return False."""
+    timeout = StartTimeout(f"The {executor.label}", seconds, lambda: (executor.pid or zygote.pid,))
+    if timeout.wait(executor.settled.wait):
+        return True
+    executor.kill(f"it was not READY within {seconds:g} s")
+    executor.wait_ended(_KILL_SECONDS)
+    return False
 
 
 def _launch_error(executor: RunningExecutor) -> AccelError:

@@ -82,6 +82,9 @@ class ZygoteProcess:
             data = b""
         return LineBuffer().feed(data) if data else None
 
+    def kill(self) -> None:
+        self._process.kill()
+
     def end(self, wait_seconds: float) -> None:
         """Kill the zygote and reap it."""
         self._process.kill()

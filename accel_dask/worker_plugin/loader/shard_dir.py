@@ -107,6 +107,13 @@ class ShardDir:
             raise ShardDamaged(f"Shard file {shard_id} does not match the SHA-256 in its manifest.")
         return manifest
 
+    def changed_at(self) -> int:
+        """Return when a file was last added or removed, in nanoseconds, or 0 if that is unknown."""
+        try:
+            return self.path.stat().st_mtime_ns
+        except OSError:
+            return 0
+
     def list_ids(self) -> tuple[ShardId, ...]:
         """Return the sorted IDs of the shards that have both a data file and a manifest."""
         try:

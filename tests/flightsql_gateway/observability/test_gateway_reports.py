@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -10,6 +11,7 @@ from dataclasses import replace
 import pytest
 from gateway_world import World, flights
 from http_requests import fetch
+from memory_store import MemoryStore
 from waiting import wait_until
 
 from accel_dask.config import GatewaySettings
@@ -17,10 +19,17 @@ from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.ids import GatewayId
 from accel_dask.model.member import Gateway, Leader
-from accel_dask.scheduler_plugin.status.evidence import FORGET_MINUTES
+from accel_dask.scheduler_plugin.status import probes
+from accel_dask.scheduler_plugin.status.evidence import (
+    FORGET_MINUTES,
+    check_gateways,
+    serving_gateways,
+)
 from accel_dask.scheduler_plugin.status.probes import Prober, observe
 from accel_dask.system.reserved_port import ReservedPort
+from flightsql_gateway.membership import registration
 from flightsql_gateway.observability.dataset_failures import DatasetFailures
+from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 
 
@@ -81,6 +90,41 @@ def test_unregistered_gateways_are_probed_and_forgotten_if_they_stay_silent(runn
         assert known_gateways(running) == {real.gateway, *unregistered}
     prober.probe(start + limit + 1)
     assert known_gateways(running) == {real.gateway, "cut", "no-port", "blocked-port"}
+
+
+@pytest.mark.parametrize("has_metrics_port", [True, False])
+def test_gateway_that_only_accepts_connections_is_frozen(
+    monkeypatch: pytest.MonkeyPatch, has_metrics_port: bool
+) -> None:
+    monkeypatch.setattr(probes, "_RESPONSE_SECONDS", 0.05)
+    with MemoryStore() as store, socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        known = KnownGateway(
+            gateway=GatewayId("g"),
+            address=f"grpc://127.0.0.1:{port}",
+            http_port=port if has_metrics_port else 0,
+            report_token="t",
+        )
+        put_record(store, known)
+        view, found = observe(store)
+    assert [problem.code for problem in check_gateways(view, found)] == ["GATEWAY_FROZEN"]
+    assert serving_gateways(view, found) == ()
+
+
+def test_idle_gateway_skips_reports_until_a_record_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    checks: list[object] = []
+    monkeypatch.setattr(registration, "_REFRESH_SECONDS", 0.01)
+    monkeypatch.setattr(registration, "_IDLE_SECONDS", 0.5)
+    monkeypatch.setattr(registration, "_IDLE_REFRESHES", 10**6)
+    monkeypatch.setattr(LoadStatistics, "is_active", lambda _, seconds: checks.append(seconds))
+    with closing(World()) as world:
+        world.start()
+        wait_until(lambda: len(checks) > 5)  # Only a gateway without recent changes checks.
+        idle_at, count = read_view(world.store).revision, len(checks)
+        wait_until(lambda: len(checks) > count + 10)
+        assert read_view(world.store).revision == idle_at
+        revision = put_record(world.store, Leader(master="m", address="tcp://m", elected_at_ns=0))
+        wait_until(lambda: read_view(world.store).of(Gateway)[0].record.latest_revision >= revision)
 
 
 def test_only_a_success_on_an_executor_ends_a_series_of_failures() -> None:

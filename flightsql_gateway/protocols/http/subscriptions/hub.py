@@ -58,6 +58,7 @@ class Hub:
         self._parts = parts
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopping = False
+        self._has_feeds = asyncio.Event()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -97,6 +98,7 @@ class Hub:
             raise _shutting_down()
         if (feed := self.feeds.get(tenant)) is None:
             feed = self.feeds[tenant] = Feed(self._parts, tenant, self._tasks)
+        self._has_feeds.set()
         feed.members.add(member)
         feed.counts.open += 1
         try:
@@ -107,6 +109,8 @@ class Hub:
             if not feed.members:
                 feed.counts.bytes = 0
                 del self.feeds[tenant]
+            if not self.feeds:
+                self._has_feeds.clear()
 
     def _refresh(self) -> None:
         for feed in self.feeds.values():
@@ -114,6 +118,7 @@ class Hub:
 
     async def _keep_checking(self) -> None:
         while True:
+            await self._has_feeds.wait()
             await asyncio.sleep(_CHECK_SECONDS)
             try:
                 await self._check()
@@ -133,6 +138,8 @@ class Hub:
 
     async def _keep_recording(self) -> None:
         while True:
+            if self.deliveries.empty():
+                await self._has_feeds.wait()
             await asyncio.sleep(_RECORD_DELAY_SECONDS)
             if deliveries := self._take_deliveries():
                 # A shutdown must not cancel this work, or the query log would lack these rows.
