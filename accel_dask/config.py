@@ -125,6 +125,8 @@ class MasterSettings:
     """
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
+    check_seconds: float = 600.0
+    """An epoch fails if its dataset's declared checks have not finished within this time."""
     reach_seconds: float = 10.0
     """Time limit for gateways to connect to a new epoch's executors. The epoch fails if more than
     half of the gateways cannot connect in this time. The same limit applies to connecting to a

@@ -303,6 +303,15 @@ class SourceUnavailable(LoadError):
     retryable = True
 
 
+class SnapshotRejected(LoadError):
+    """The snapshot failed one of the dataset's checks, so it is not served."""
+
+    advice = (
+        "Correct the data at the source and publish again, or accept the snapshot with "
+        "`accel-dask publish --force`. The previous epoch keeps serving."
+    )
+
+
 class SnapshotGone(LoadError):
     """The snapshot, or one of its files, no longer exists at the source."""
 

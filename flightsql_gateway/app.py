@@ -69,6 +69,7 @@ from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
+from flightsql_gateway.pipeline.upkeep.snapshot_checks import SnapshotChecker
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.flight_sql.endpoint import FlightEndpoint
@@ -159,6 +160,9 @@ class GatewayApp:
         self._uploads = Uploads(settings, store, self.routing)
         self._execution = Execution(
             self.routing, self._clients, self._prober.suspect, settings.retry_seconds
+        )
+        self._checker = SnapshotChecker(
+            self.routing, self._admission, self._execution, self._watch, self._report_now
         )
         budget = CacheBudget(settings.cache_entries_per_tenant, settings.cache_bytes_per_tenant)
         self.pipeline: Final = Pipeline(
@@ -280,6 +284,7 @@ class GatewayApp:
             routing=self.routing,
             paths=self._prober.report,
             mismatches=self.pipeline.verifier.mismatches,
+            check_reports=self._checker.reports,
             query_log=self.query_log,
         )
         self.query_log.start(self._registration.gateway)
@@ -288,6 +293,7 @@ class GatewayApp:
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
         self.pipeline.verifier.start()
+        self._checker.serve(self._registration.gateway)
         self._uploads.start()
         self._has_started = True
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
@@ -379,6 +385,7 @@ class GatewayApp:
         self._shares.applied(view)
         self.query_log.follow(view)
         self._uploads.follow(view)
+        self._checker.follow(view)
         self._forget_deleted(view)
 
     def _report_now(self) -> None:
@@ -422,6 +429,7 @@ class GatewayApp:
         self._observations.flush()
         self.query_log.close()
         self.pipeline.verifier.close()
+        self._checker.serve(None)
         self._shares.close()
         self._prober.close()
         if self._registration is not None:

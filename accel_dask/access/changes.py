@@ -16,6 +16,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
+from accel_dask.model.sets import members_of
 
 if TYPE_CHECKING:
     from accel_dask.access.check import Problem
@@ -48,6 +49,24 @@ def column_names(view: ClusterView, tenant: TenantId, table: str) -> tuple[str, 
     schema = FullSchema(tenant, definitions_of(view, tenant), _served_columns(view, tenant))
     relation = schema.relations.get(folded(table))
     return tuple(column.name for column in relation.columns) if relation else None
+
+
+def delays_permissions(view: ClusterView, dataset: Dataset) -> bool:
+    """Return whether a rejected snapshot of `dataset` could keep outdated permissions in use.
+
+    It could if the rows of the dataset, or of another member of its epoch set, can decide what a
+    restricted user sees. See `Schema.controlling`.
+    """
+    tenant = dataset.tenant
+    if not view.names(Role, tenant):
+        return False
+    from accel_dask.access.schema import FullSchema
+
+    definitions = definitions_of(view, tenant)
+    full = FullSchema(tenant, definitions, _served_columns(view, tenant))
+    members = {dataset.dataset_id, *(m.dataset_id for m in members_of(view, dataset.dataset_id))}
+    schemas = (full.restricted_to([role]) for role in definitions.roles)
+    return any(members & schema.controlling(schema.relations.values()) for schema in schemas)
 
 
 def added_problems(before: ClusterView, after: ClusterView, tenant: TenantId) -> list[Problem]:

@@ -12,7 +12,7 @@ from accel_dask.admin.checks import Check, FieldError, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.connectors.declaration import check_source
 from accel_dask.connectors.registry import capabilities_of
-from accel_dask.errors import ConfigError
+from accel_dask.errors import ConfigError, QueryError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.changes import Decided, change
 from accel_dask.metastore.publishing import find_dataset, require_dataset
@@ -20,6 +20,7 @@ from accel_dask.model.access.roles import SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import UnchangedUnder, unchanged
 from accel_dask.model.datasets import row_filter
+from accel_dask.model.datasets.checks import MAX_CHECK_CHARACTERS, MAX_CHECKS
 from accel_dask.model.datasets.dataset import (
     MAX_RETAINED,
     ColdPolicy,
@@ -34,6 +35,7 @@ from accel_dask.model.datasets.distribution import MAX_BUCKETS
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, check_rollup, check_rollup_names
 from accel_dask.model.datasets.set_switch import MAX_SET_MEMBERS
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.tenant import tenant_path
@@ -146,6 +148,8 @@ def _checks(view: ClusterView, dataset: Dataset) -> Iterator[Check]:
     if dataset.guaranteed_bytes > (previous.guaranteed_bytes if previous else 0):
         yield ("guaranteed_bytes",), partial(_check_guarantees, view, dataset)
     yield ("row_filter",), partial(_check_row_filter, dataset)
+    if dataset.checks and (previous is None or previous.checks != dataset.checks):
+        yield ("checks",), partial(validate_checks, dataset)
     yield ("rollups",), partial(check_rollup_names, dataset.dataset_id, dataset.rollups)
     for rollup in dataset.rollups:
         yield ("rollups", rollup.name), partial(check_rollup, dataset.dataset_id, rollup)
@@ -194,6 +198,38 @@ def _check_row_filter(dataset: Dataset) -> None:
     problem = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
     if problem is not None:
         raise ConfigError(f"Dataset {problem}")
+
+
+def validate_checks(dataset: Dataset, columns: Sequence[Column] = ()) -> None:
+    """Validate the dataset's declared checks, and also their names and types if given `columns`.
+
+    Raises:
+        ConfigError: If a check is invalid, or if there are too many.
+    """
+    # Imported lazily because these modules load the planner, which few commands need.
+    from accel_dask.access.result_types import result_types
+    from accel_dask.query_planner.checks import Check as DeclaredCheck
+
+    name = dataset.dataset_id
+    if len(dataset.checks) > MAX_CHECKS or any(
+        len(text) > MAX_CHECK_CHARACTERS for text in dataset.checks
+    ):
+        raise ConfigError(
+            f"Dataset {name} can have at most {MAX_CHECKS} checks of {MAX_CHECK_CHARACTERS:,} "
+            "characters each. Remove or shorten some checks."
+        )
+    for text in dataset.checks:
+        try:
+            sql = DeclaredCheck(name, text).for_binding()
+            tables = ((dataset.name, tuple(columns)),)
+            types = [kind for _, kind in result_types(sql, name.tenant, tables)] if columns else []
+        except QueryError as error:
+            raise ConfigError(f"Dataset {name}: the check `{text}` is invalid. {error}") from error
+        if types not in ([], ["BOOLEAN"]):
+            raise ConfigError(
+                f"Dataset {name}: the check `{text}` has the type {', '.join(types)}. Write a "
+                "condition, such as count(*) > 0."
+            )
 
 
 def _check_poll(dataset: Dataset) -> None:

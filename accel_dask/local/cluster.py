@@ -363,14 +363,18 @@ class LocalAccelCluster:
         dataset: str,
         snapshot: str | None = None,
         timeout_seconds: float = 120.0,
+        *,
+        force: bool = False,
     ) -> admin.Published:
         """Publish a snapshot and wait until its epoch is READY.
+
+        With `force`, the snapshot is served even if it fails the dataset's checks.
 
         Raises:
             LoadError: If the epoch fails.
         """
         dataset_id = DatasetId(TenantId(tenant), dataset)
-        requested = admin.publish(self.store, dataset_id, snapshot, by="local")
+        requested = admin.publish(self.store, dataset_id, snapshot, by="local", force=force)
         published = admin.wait_published(self.mirror, requested, timeout_seconds)
         admin.wait_switched(self.mirror, dataset_id.tenant)
         return published

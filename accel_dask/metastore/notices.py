@@ -1,8 +1,8 @@
 """Creates a publish request when a source announces new data.
 
 Such a notification does not contain the new rows; the master reads them from the source. A dataset
-has at most one active request and one queued request. Further notifications are merged into those
-requests, so a burst of notifications causes almost no writes.
+has at most one active request and one queued request, apart from a forced one. Further
+notifications are merged into those requests, so a burst of notifications causes almost no writes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,12 @@ class Requested:
 
 
 def notify(
-    store: StateStore, dataset: DatasetId, by: str, snapshot: str | None = None
+    store: StateStore,
+    dataset: DatasetId,
+    by: str,
+    snapshot: str | None = None,
+    *,
+    force: bool = False,
 ) -> Requested:
     """Request a publish of `snapshot`, or of the newest snapshot if `snapshot` is None.
 
@@ -40,7 +45,7 @@ def notify(
     Raises:
         StoreError: If the request could not be written.
     """
-    notice = new_publish_request(dataset, by, snapshot)
+    notice = new_publish_request(dataset, by, snapshot, force=force)
     while True:  # A conflict means that another notification or the master made progress.
         item = store.get(key_of(notice.path))
         stored = versioned_of(item) if item else None
@@ -57,5 +62,5 @@ def notify(
                 revision = commit_records(store, commit, idempotent=True)
             except CommitConflict:
                 continue
-        effective = request.next or request
+        effective = request.queued_like(notice) or request
         return Requested(dataset, effective.nonce, revision, effective.turn)

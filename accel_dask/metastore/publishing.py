@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.config import MAX_WARM_SECONDS
-from accel_dask.errors import ConfigError, LoadError, WaitTimedOut
+from accel_dask.errors import ConfigError, LoadError, SnapshotRejected, WaitTimedOut
 from accel_dask.metastore.audit import audited
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.changes import COMMIT_SECONDS, Decided, change
@@ -44,7 +44,8 @@ class Published:
     def checked(self) -> Published:
         """Return this outcome, or raise `LoadError` with the reason if the epoch failed."""
         if self.epoch.state is EpochState.FAILED:
-            raise LoadError(f"Epoch {self.epoch} FAILED: {self.epoch.reason}")
+            kind = SnapshotRejected if self.epoch.is_rejected else LoadError
+            raise kind(f"Epoch {self.epoch} FAILED: {self.epoch.reason}")
         return self
 
 
@@ -124,11 +125,13 @@ def publish(
     snapshot: str | None = None,
     by: str = "operator",
     *,
+    force: bool = False,
     actor: Actor | None = None,
     may_retry: Callable[[], bool] = lambda: True,
 ) -> Requested:
     """Request a publish of `snapshot`, or of the newest snapshot if it is None.
 
+    With `force`, the snapshot that this request reads is served even if it fails its checks.
     During an outage of the metastore, the request is retried while `may_retry` returns True.
 
     Raises:
@@ -140,7 +143,8 @@ def publish(
     def request() -> Requested:
         if get_record(store, dataset_path(dataset)) is None:
             require_dataset(dataset, None)
-        return notify(audited(store, f"publish {dataset}", actor), dataset, by, snapshot)
+        description = f"publish {dataset}{' without checks (forced)' if force else ''}"
+        return notify(audited(store, description, actor), dataset, by, snapshot, force=force)
 
     return retry_during_outage(request, lambda: may_retry() and time.monotonic() < deadline)
 

@@ -62,7 +62,9 @@ keep those fields. The set is empty if the whole cluster runs one version.
 """
 
 
-def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None) -> PublishRequest:
+def new_publish_request(
+    dataset: DatasetId, by: str, snapshot: str | None = None, *, force: bool = False
+) -> PublishRequest:
     """Create a request to publish `dataset`. The caller must store it."""
     return PublishRequest(
         tenant=dataset.tenant,
@@ -71,6 +73,7 @@ def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None
         requested_by=by,
         requested_at_ns=time.time_ns(),
         snapshot=snapshot,
+        force=force,
     )
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
+from accel_dask.model.datasets.checks import CheckReport
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -242,6 +243,8 @@ class Gateway:
     """
     mismatches: tuple[Mismatch, ...] = ()
     """The wrong results that this gateway has found. No gateway reads a rollup listed here."""
+    check_reports: tuple[CheckReport, ...] = ()
+    """The outcomes of the declared checks that this gateway has evaluated on VALIDATING epochs."""
     unreachable: tuple[WorkerId, ...] = ()
     """The hosts that this gateway's probes cannot reach."""
     unreached: tuple[ExecutorId, ...] = ()

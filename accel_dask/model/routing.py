@@ -459,6 +459,15 @@ class Router:
         self._view, self._table = view, table
         return table
 
+    @classmethod
+    def route_of(
+        cls, view: ClusterView, epoch: Epoch, unreachable: frozenset[ExecutorId]
+    ) -> DatasetRoute:
+        """Return the route of `epoch`, which does not have to be served yet."""
+        router = cls()
+        router._unreachable = unreachable
+        return router._route(view, view.dataset(epoch.dataset_id), epoch)
+
     def _entry(self, view: ClusterView, tenant: TenantId, name: str) -> _Entry:
         key = DatasetId(tenant, name)
         dataset, served = view.dataset(key), view.serving_epoch(key)
@@ -466,6 +475,8 @@ class Router:
         if served is None:
             failed = view.last_failure(key) if dataset else None
             reason = failed.reason if failed else None
+            if failed is not None and failed.is_rejected:  # Its reason has values from the rows.
+                reason = "a check rejected the snapshot"
             return _Entry(dataset is not None, fallback=fallback, failure=reason)
         replaced = (
             self._route(view, dataset, epoch)

@@ -12,13 +12,14 @@ timeout from `Ages.exceeds` expires. A decision must therefore read all of its i
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
 from typing import Final
 
 from accel_dask.errors import CommitConflict, QuotaExceeded
+from accel_dask.model.checking import check_report, checking_gateway, declared_checks
 from accel_dask.model.cluster import ClusterView, Versioned
 from accel_dask.model.commit import Change, Commit, Delete, Put, Requirement, apply_commit
 from accel_dask.model.counted import counted
@@ -53,6 +54,11 @@ from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, PLANS_BY_TENANT, 
 from accel_dask.scheduler_plugin.ages import BUSY_HOSTS
 from accel_dask.scheduler_plugin.benefit.moves import end_warming
 from accel_dask.scheduler_plugin.epochs.batching import waits_for_batch
+from accel_dask.scheduler_plugin.epochs.checks import (
+    default_failures,
+    describe_failures,
+    describe_rejection,
+)
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
 from accel_dask.scheduler_plugin.epochs.retention import (
@@ -349,6 +355,12 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
             round_, epoch, differing, tuple(replicas_unchanged(view, live_pairs(view, record)))
         )
         return
+    if failures := default_failures(view, epoch):
+        if epoch.checks is None or not epoch.checks.is_forced:
+            yield _reject(round_, epoch, failures)
+            return
+        notice = f"The snapshot was accepted by force, although {describe_failures(failures)}."
+        epoch = replace(epoch, notices=tuple(dict.fromkeys((*epoch.notices, notice))))
     if waits_for_files(round_, epoch, record):
         return
     if set_waits_for(view, epoch) or waits_for_batch(round_, epoch):
@@ -365,6 +377,11 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
         (epoch.path, record.path, *replicas_unchanged(view, live_pairs(view, record))),
         Put(advance(epoch, EpochState.VALIDATING, because=because, at_ns=round_.now_ns)),
     )
+
+
+def _reject(round_: Round, epoch: Epoch, failures: Sequence[str]) -> Commit:
+    because = describe_rejection(round_.view, epoch, failures)
+    return fail_epoch(round_, replace(epoch, is_rejected=True), because)
 
 
 def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Commit]:
@@ -470,7 +487,7 @@ def _validate(
     """Advance a VALIDATING epoch to READY once executors have attached all of its shards.
 
     The epoch fails if an executor fails, if the executors take too long to start, or if gateways
-    cannot reach them.
+    cannot reach them. It also fails if it does not pass its declared checks.
     """
     view, record = round_.view, placement.record
     lost = _lost_since_loading(round_, epoch, record, planned)
@@ -487,11 +504,40 @@ def _validate(
     if (plans := executors_of(view, epoch)) is not None:
         if because := why_unreachable(round_, epoch, plans):
             yield fail_epoch(round_, epoch, because, (record.path,))
+        elif not _has_passed(view, epoch):
+            yield from _fail_checks(round_, epoch)
         elif not waits_for_executors(round_, epoch):
             yield from _serve(round_, epoch)
     elif round_.ages.exceeds(epoch.path, round_.settings.validate_seconds):
         waited = f"its executors were not READY within {round_.settings.validate_seconds:g} s"
         yield fail_epoch(round_, epoch, f"{waited}: {waiting_for(view, epoch)}", (record.path,))
+
+
+def _has_passed(view: ClusterView, epoch: Epoch) -> bool:
+    """Return whether the VALIDATING `epoch` has passed its declared checks, or has none."""
+    if not declared_checks(epoch):
+        return True
+    report = check_report(view, epoch)
+    return report is not None and not report.failures
+
+
+def _fail_checks(round_: Round, epoch: Epoch) -> Iterator[Commit]:
+    """Yield the commit that fails `epoch` if its declared checks have failed or timed out."""
+    view, settings = round_.view, round_.settings
+    if (report := check_report(view, epoch)) is None:
+        if checking_gateway(view) is None:
+            seconds, problem = settings.validate_seconds, "no gateway is running to evaluate them"
+        else:
+            seconds, problem = settings.check_seconds, "see master.check_seconds"
+        if not round_.ages.exceeds(epoch.path, seconds):
+            return
+        because = f"its checks did not finish within {seconds:g} s ({problem})"
+    elif report.is_temporary:
+        because = describe_failures(report.failures)
+    else:
+        yield _reject(round_, epoch, report.failures)
+        return
+    yield fail_epoch(round_, epoch, f"{because}; publish again, or skip the checks with --force")
 
 
 def _lost_since_loading(
@@ -598,7 +644,11 @@ def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
                 "which applies all delete files"
             )
             yield fail_epoch(round_, replace(epoch, contradictions=found), because)
-    elif together[0].path == epoch.path and (commit := switch_commit(round_, together)):
+    elif (
+        together[0].path == epoch.path
+        and all(_has_passed(round_.view, one) for one in together)
+        and (commit := switch_commit(round_, together))
+    ):
         why = why_too_large(commit) if len(together) > 1 else ""
         yield fail_epoch(round_, epoch, why) if why else commit
 

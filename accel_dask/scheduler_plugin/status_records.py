@@ -82,6 +82,8 @@ class PublishFailure:
     epoch: int
     age_seconds: float
     reason: str
+    is_rejected: bool = False
+    """Whether the publish failed because the snapshot failed a check."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ groups:
   - name: accel-dask-conditions
     rules:
       - alert: AccelQueriesUnavailable
-        expr: max by (cluster, namespace, code, subject) (accel_condition{severity="error"})
+        expr: max by (cluster, namespace, code, subject) (accel_condition{severity="error", code!~"DATASET_NOT_SERVED"})
         for: 1m
         labels:
           severity: critical
@@ -105,6 +105,25 @@ groups:
           summary: "{{ $labels.subject }} is not receiving new data ({{ $labels.code }})."
           runbook: docs/how-to/respond-to-alerts.md#acceldatastale
 
+      - alert: AccelSnapshotRejected
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="SNAPSHOT_REJECTED"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A snapshot of {{ $labels.subject }} failed a check, so older data is served."
+          runbook: docs/how-to/respond-to-alerts.md#accelsnapshotrejected
+
+      # A dataset that has never been served is no outage, so this alert does not page.
+      - alert: AccelFirstPublishFailed
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="DATASET_NOT_SERVED"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The first publish of {{ $labels.subject }} failed."
+          runbook: docs/how-to/respond-to-alerts.md#accelfirstpublishfailed
+
       - alert: AccelQueryLogFailing
         expr: max by (cluster, namespace, code, subject) (accel_condition{code="QUERY_LOG_FAILING"})
         for: 2m
@@ -126,6 +145,7 @@ groups:
             code!~"GATEWAY_LOST|GATEWAY_FROZEN|GATEWAY_UNREGISTERED",
             code!~"HOST_UNREACHABLE",
             code!~"REPLICAS_MISSING",
+            code!~"SNAPSHOT_REJECTED",
             code!~"QUERY_LOG_FAILING",
             code!~"CERTIFICATE_EXPIRING|RELOAD_FAILED",
             code!~"PUBLISH_FAILED|PUBLISH_WAITING|PUBLISH_LATE|POLL_FAILED"

@@ -179,6 +179,37 @@ tests:
               runbook: docs/how-to/respond-to-alerts.md#acceldatastale
       - { alertname: AccelOtherWarning, eval_time: 40m, exp_alerts: [] }
 
+  - name: a snapshot fails a check
+    interval: 1m
+    input_series:
+      - series: accel_condition{code="SNAPSHOT_REJECTED", severity="warning", subject="acme.orders", instance="m1"}
+        values: 1x45
+    alert_rule_test:
+      - { alertname: AccelSnapshotRejected, eval_time: 1m, exp_alerts: [] }
+      - alertname: AccelSnapshotRejected
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: "warning", code: "SNAPSHOT_REJECTED", subject: "acme.orders" }
+            exp_annotations:
+              summary: "A snapshot of acme.orders failed a check, so older data is served."
+              runbook: docs/how-to/respond-to-alerts.md#accelsnapshotrejected
+      - { alertname: AccelOtherWarning, eval_time: 40m, exp_alerts: [] }
+
+  - name: a failed first publish does not page
+    interval: 1m
+    input_series:
+      - series: accel_condition{code="DATASET_NOT_SERVED", severity="error", subject="acme.orders", instance="m1"}
+        values: 1x45
+    alert_rule_test:
+      - alertname: AccelFirstPublishFailed
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: "warning", code: "DATASET_NOT_SERVED", subject: "acme.orders" }
+            exp_annotations:
+              summary: "The first publish of acme.orders failed."
+              runbook: docs/how-to/respond-to-alerts.md#accelfirstpublishfailed
+      - { alertname: AccelQueriesUnavailable, eval_time: 40m, exp_alerts: [] }
+
   - name: a certificate expires soon
     interval: 1m
     input_series:

@@ -23,6 +23,7 @@ from accel_dask.metastore.base import Lease, StateStore
 from accel_dask.metastore.heat import send_reports, send_workload
 from accel_dask.metastore.records import delete_record, put_record
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.checks import CheckReport
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.ids import DatasetId, GatewayId, Revision, WorkerId
@@ -77,6 +78,7 @@ class Registration:
         routing: RoutingCache,
         paths: Callable[[], PathReport],
         mismatches: Callable[[], tuple[Mismatch, ...]],
+        check_reports: Callable[[], tuple[CheckReport, ...]],
         query_log: QueryLog,
     ) -> None:
         """Create the registration without writing it to the metastore.
@@ -111,6 +113,7 @@ class Registration:
         self._is_progressing = routing.is_progressing
         self._deferred = routing.deferred
         self._mismatches = mismatches
+        self._check_reports = check_reports
         self._query_log = query_log
         self._paths = paths
         self._clock_offsets_ms = routing.clock_offsets_ms
@@ -251,6 +254,7 @@ class Registration:
             latest_revision=applied,
             deferred=tuple(sorted(deferred.items())),
             mismatches=self._mismatches(),
+            check_reports=self._check_reports(),
             writes_log=self._query_log.sink is not None,
             log_problem=self._query_log.problem(),
             unreachable=paths.unreachable,

@@ -22,6 +22,7 @@ from accel_dask.errors import (
     QueryCancelled,
     ReadOnly,
     ResourceExhausted,
+    SnapshotRejected,
     SourceUnavailable,
     Unauthenticated,
     WaitTimedOut,
@@ -35,6 +36,7 @@ from accel_dask.metastore.records import commit_records, new_publish_request, re
 from accel_dask.model.audit import Actor
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Put
+from accel_dask.model.datasets.checks import REJECTION_REMEDY
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.uploads import UploadId, upload_of
@@ -230,6 +232,11 @@ class Uploads:
             epoch = published.checked().epoch
         except LoadError as error:
             retry_on_conflict(self._store, lambda latest: self._undo(caller, latest, upload))
+            if published.epoch.is_rejected:  # Its remedy refers to the upload that was undone.
+                raise SnapshotRejected(
+                    f"{published.epoch.reason.rpartition(REJECTION_REMEDY)[0]}Correct the rows and "
+                    "upload them again, or ask an operator to change the dataset's checks."
+                ) from None
             raise LoadError(rules.without_location(str(error), self._files.root, upload)) from None
         if not rules.reads(epoch, self._files.root, upload):
             raise LoadError(

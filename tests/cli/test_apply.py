@@ -205,6 +205,11 @@ DATASET_FIELDS = {
     ),
     "epoch_set": st.just("") | NAMES,
     "watermark": st.just("") | TEXTS,
+    "checks": st.lists(
+        st.sampled_from(["unique(a, b)", "count(*) >= previous(count(*))", "max(a) <> ': #'"]),
+        unique=True,
+    ).map(tuple),
+    "has_default_checks": st.booleans(),
     "retain_epochs": st.integers(0, 32),
     "retain_seconds": st.just(0.0) | SECONDS,
 }

@@ -58,7 +58,11 @@ from accel_dask.errors import (
     SchemaUnsupported,
 )
 from accel_dask.local.current import write_current
+from accel_dask.metastore.keys import AUDIT_EVENTS
 from accel_dask.metastore.records import put_record, read_view
+from accel_dask.model.access.roles import Grant, Role
+from accel_dask.model.audit import AdminEvent
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.ids import DatasetId, GatewayId, Revision, TenantId
@@ -135,6 +139,53 @@ def test_set_changes_only_the_named_settings(run: Run, store: MemoryStore) -> No
     assert run(*change, "row_filter=", "option.hive=").exit_code == 0
     assert declared(store) == replace(FULL, poll_seconds=60, replicas=2, row_filter=None)
     assert run("dataset", "set", "acme.orders", "poll=5m").output == "poll: 60 -> 300\n"
+
+
+def test_checks_are_validated_against_the_source(
+    run: Run, store: MemoryStore, tmp_path: Path
+) -> None:
+    pq.write_table(pa.table({"id": [1], "amount": [2.5]}), tmp_path / "a.parquet")
+    checks = ("unique(id, amount)", "sum(amount) > previous(sum(amount)) / 2", "count(*) > 0")
+    create = ("dataset", "create", "acme.orders", "--parquet", str(tmp_path))
+    assert run(*create, "--check", checks[0], "--check", checks[1]).exit_code == 0
+    change = ("dataset", "set", "acme.orders")
+    assert run(*change, "default_checks=off", "--check", checks[2]).exit_code == 0
+    for wrong, shown in (
+        ("count(amont) > 0", "amont"),
+        ("count(*) > previous(count(amont))", "amont"),
+        ("unique(di)", "di"),
+        ("count(*)", "BIGINT"),
+        ("amount > 0", "bool_and"),
+    ):
+        error = run(*change, "--check", wrong).exception
+        assert isinstance(error, ConfigError | SchemaUnsupported)
+        assert wrong in str(error)
+        assert shown in str(error).replace(wrong, "", 1)
+    assert (declared(store).checks, declared(store).has_default_checks) == (checks, False)
+    assert run(*change, "checks=").exit_code == 0
+    assert declared(store).checks == ()
+
+
+def test_a_check_on_a_permissions_table_prints_a_warning(run: Run, store: MemoryStore) -> None:
+    world = World().begin()
+    for name in ("orders", "allowed"):
+        world.declare(dataset := make_dataset(name=name))
+        world.publish(dataset, [name])
+        world.settle()
+    policy = Grant(table="orders", where="day IN (SELECT day FROM allowed)")
+    world.write(Role(tenant=ORDERS.tenant, name="r", grants=(policy,)))
+    for entry in world.view.entries.values():
+        put_record(store, entry.record)
+    for name in ("orders", "allowed"):
+        done = run("dataset", "set", f"acme.{name}", "--no-check", "--check", "count(*) > 0")
+        assert (done.exit_code, "warning" in done.output) == (0, name == "allowed")
+
+
+def test_a_forced_publish_is_audited(run: Run, store: MemoryStore) -> None:
+    admin.create_dataset(store, FULL)
+    assert run("publish", "acme.orders", "--force", "--no-wait").exit_code == 0
+    event = decode(store.read(AUDIT_EVENTS).items[-1].value, AdminEvent)
+    assert event.changes[0].fields["force"] == (None, True)
 
 
 def test_distribution_key_implies_spread(run: Run, store: MemoryStore) -> None:

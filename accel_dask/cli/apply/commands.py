@@ -27,7 +27,7 @@ from accel_dask.admin.tenants import require_tenant
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_all
 from accel_dask.cli.dataset.settings import IMMEDIATE_SETTINGS, depends_on_source
-from accel_dask.cli.dataset.sources import CheckOption, describe_dataset
+from accel_dask.cli.dataset.sources import CheckOption, describe_dataset, warn_about_checks
 from accel_dask.cli.local_tokens import forget_tokens, save_token
 from accel_dask.cli.options import ConfigOption, TimeoutOption, YesOption, parse_duration
 from accel_dask.cli.tenants import warn_if_over_budget
@@ -144,6 +144,8 @@ def apply(
         for difference in plan.differences:
             if isinstance(difference.after, Tenant):
                 warn_if_over_budget(view, difference.after.tenant)
+            elif isinstance(difference.after, Dataset):
+                warn_about_checks(view, difference.after)
         if publish and (stale := _to_publish(view, plan, wait=wait)):
             publish_all(store, stale, wait=wait, timeout=timeout)
 

@@ -10,6 +10,7 @@ import typer
 from rich.table import Table
 
 from accel_dask import admin
+from accel_dask.admin.datasets import validate_checks
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.discovering import discover
 from accel_dask.cli.dataset.fallbacks import fallback
@@ -45,7 +46,13 @@ from accel_dask.cli.dataset.source_options import (
     WarehouseOption,
     source_of,
 )
-from accel_dask.cli.dataset.sources import CheckOption, inspect_source, show_source, type_of
+from accel_dask.cli.dataset.sources import (
+    NoCheckOption,
+    inspect_source,
+    show_source,
+    type_of,
+    warn_about_checks,
+)
 from accel_dask.cli.options import (
     ConfigOption,
     DatasetArgument,
@@ -66,6 +73,16 @@ from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status_records import (
     to_json,
 )
+
+ChecksOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--check",
+        metavar="CONDITION",
+        help='Add a condition that each new snapshot must satisfy, such as "count(amount) = '
+        'count(*)", "count(*) >= previous(count(*))" or "unique(id)". Can be repeated.',
+    ),
+]
 
 datasets = typer.Typer(
     help="Manage datasets, which are named tables loaded from a source.", no_args_is_help=True
@@ -197,7 +214,15 @@ def dataset_create(
     retain_for: Annotated[
         str, typer.Option(help="How long to keep each previous epoch in memory, such as 2h.")
     ] = "0",
-    check: CheckOption = True,
+    checks: ChecksOption = None,
+    default_checks: Annotated[
+        bool,
+        typer.Option(
+            help="Reject a snapshot that loses more than half of at least 1,000 rows, or in which "
+            "a filled column becomes all NULL."
+        ),
+    ] = True,
+    no_check: NoCheckOption = False,
     publish: Annotated[
         bool, typer.Option("--publish", help="Also publish the dataset immediately.")
     ] = False,
@@ -247,6 +272,8 @@ def dataset_create(
         hot_shards=hot_shards,
         epoch_set=epoch_set,
         watermark=watermark,
+        checks=tuple(dict.fromkeys(checks or ())),
+        has_default_checks=default_checks,
         retain_epochs=retain_epochs,
         retain_seconds=seconds_or_duration("retain_for", retain_for),
     )
@@ -273,11 +300,13 @@ def dataset_create(
         # Fail before contacting the source.
         admin.check_dataset(view, decide(view.dataset(dataset_id)))
         notices: tuple[str, ...] = ()
-        if check:
+        if not no_check:
             description = inspect_source(declared)
             show_source(description)
             notices = description.notices
         admin.declare_dataset(store, dataset_id, decide)
+        if declared.checks:
+            warn_about_checks(read_view(store), declared)
         for name, change in changes.items():
             console.print(f"  {name}: {change}")
         console.print(f"{'Replaced' if changes else 'Created'} dataset {dataset_id}.", end="")
@@ -363,37 +392,46 @@ def dataset_show(
         "accel-dask dataset set acme.orders poll=60 max_staleness=30s",
         'accel-dask dataset set acme.orders replicas=2 "row_filter=amount > 0" sort_by=day',
         "accel-dask dataset set acme.orders row_filter=",
+        'accel-dask dataset set acme.orders --check "count(amount) = count(*)"',
     ),
 )
 def dataset_set(
     dataset: DatasetArgument,
     changes: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(
-            metavar="NAME=VALUE...",
+            metavar="[NAME=VALUE...]",
             help="Settings to change, named as in `dataset show`. An empty value clears a setting.",
         ),
-    ],
-    check: CheckOption = True,
+    ] = None,
+    checks: ChecksOption = None,
+    no_check: NoCheckOption = False,
     config: ConfigOption = None,
 ) -> None:
     """Change individual settings of a dataset."""
     dataset_id = parse_dataset_id(dataset)
+    if not changes and not checks:
+        raise ConfigError("Specify a setting to change, as NAME=VALUE, or a --check to add.")
     changed: dict[str, str] = {}
 
     def decide(previous: Dataset) -> Dataset:
-        updated = change_settings(previous, changes)
+        updated = change_settings(previous, changes or ())
+        updated = replace(updated, checks=tuple(dict.fromkeys((*updated.checks, *(checks or ())))))
         changed.clear()
         changed.update(differences(previous, updated))
         return updated
 
     with connection.cluster_store(config) as store:
         previous = read_view(store).dataset(dataset_id)
-        if check and previous is not None:
+        if not no_check and previous is not None:
             updated = decide(previous)
+            if "checks" in changed:
+                validate_checks(updated)  # Fail before contacting the source.
             if any(depends_on_source(name) for name in changed):
                 inspect_source(updated)
-        admin.change_dataset(store, dataset_id, decide)
+        stored = admin.change_dataset(store, dataset_id, decide)
+        if changed.keys() & {"checks", "epoch_set"}:
+            warn_about_checks(read_view(store), stored)
     for name, change in changed.items():
         console.print(f"{name}: {change}")
     if not changed:

@@ -36,6 +36,7 @@ PUBLISH_EXAMPLES = examples(
     "accel-dask publish acme.orders",
     "accel-dask publish 'acme.*'",
     "accel-dask publish acme.orders --snapshot 6219784250",
+    "accel-dask publish acme.orders --force",
 )
 
 
@@ -48,6 +49,14 @@ def publish(
             "snapshot."
         ),
     ] = None,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Serve the snapshot even if it fails the checks of the dataset or its epoch set. "
+            "Later snapshots are checked again.",
+        ),
+    ] = False,
     wait: Annotated[bool, typer.Option(help="Wait until the publish succeeds or fails.")] = True,
     timeout: TimeoutOption = PUBLISH_SECONDS,
     check: CheckOption = True,
@@ -59,18 +68,21 @@ def publish(
     release`. A * in the name publishes all matching datasets in parallel.
     """
     if "*" in dataset:
-        if snapshot is not None:
-            raise ConfigError("--snapshot applies to a single dataset. Specify a name without *.")
+        if snapshot is not None or force:
+            option = "--force" if force else "--snapshot"
+            raise ConfigError(f"{option} applies to a single dataset. Specify a name without *.")
         with connection.cluster_store(config) as store:
             _publish_matching(store, dataset, wait=wait, timeout=timeout)
         return
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         if snapshot is not None:
-            publish_held(store, dataset_id, snapshot, check=check, wait=wait, timeout=timeout)
+            publish_held(
+                store, dataset_id, snapshot, check=check, force=force, wait=wait, timeout=timeout
+            )
             return
         _warn_if_held(read_view(store).dataset(dataset_id))
-        publish_now(store, dataset_id, wait=wait, timeout=timeout)
+        publish_now(store, dataset_id, force=force, wait=wait, timeout=timeout)
 
 
 def _warn_if_held(dataset: Dataset | None) -> None:
@@ -130,6 +142,7 @@ def publish_held(
     because: str = "",
     *,
     check: bool = True,
+    force: bool = False,
     wait: bool = True,
     timeout: float = PUBLISH_SECONDS,
 ) -> None:
@@ -149,7 +162,7 @@ def publish_held(
     if check and declared is not None and snapshot != served:  # No need to check it.
         check_snapshot(declared, snapshot)
     hold = admin.hold_dataset(store, dataset, snapshot, because)
-    publish_now(store, dataset, wait=wait, timeout=timeout)
+    publish_now(store, dataset, force=force, wait=wait, timeout=timeout)
     if wait and admin.find_dataset(read_view(store), dataset).hold != hold:
         # An earlier publish request may have failed to load the snapshot. That failure removes the
         # hold before this command's own request runs.
@@ -165,6 +178,7 @@ def publish_now(
     store: StateStore,
     dataset: DatasetId,
     *,
+    force: bool = False,
     wait: bool = True,
     timeout: float = PUBLISH_SECONDS,
     shown_notices: Collection[str] = (),
@@ -176,7 +190,7 @@ def publish_now(
         LoadError: If the publish fails.
         WaitTimedOut: If the publish is still running after `timeout` seconds.
     """
-    requested = admin.publish(store, dataset)
+    requested = admin.publish(store, dataset, force=force)
     if not wait:
         console.print(f"Requested a publish of {dataset}. Run `accel-dask status` to follow it.")
         return

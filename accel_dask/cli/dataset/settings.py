@@ -71,6 +71,8 @@ SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingPr
         "max_staleness": ("max_staleness_seconds", seconds_or_duration),
         "epoch_set": ("epoch_set", lambda _, text: text),
         "watermark": ("watermark", lambda _, text: text),
+        "checks": ("checks", lambda _, text: (text,) if text else ()),
+        "default_checks": ("has_default_checks", _switch),
         "retain_epochs": ("retain_epochs", parse_integer),
         "retain_for": ("retain_seconds", seconds_or_duration),
         "cold": ("cold", choice(ColdPolicy)),
@@ -90,6 +92,8 @@ IMMEDIATE_SETTINGS: Final = frozenset(
     {
         "poll",
         "max_staleness",
+        "checks",
+        "default_checks",
         "retain_epochs",
         "retain_for",
         "pin_where",
@@ -102,7 +106,7 @@ IMMEDIATE_SETTINGS: Final = frozenset(
 
 def depends_on_source(name: str) -> bool:
     """Return whether the setting `name` must be validated against the source."""
-    names = {"columns", "row_filter", "sort_by", "distribute_by", "watermark"}
+    names = {"columns", "row_filter", "sort_by", "distribute_by", "watermark", "checks"}
     return name.startswith(_OPTION) or name in names
 
 
@@ -148,6 +152,7 @@ def dataset_settings(dataset: Dataset) -> dict[str, str]:
     settings = {"connector": dataset.source.connector}
     settings |= {_OPTION + name: text for name, text in dataset.source.options}
     settings |= {name: _text(getattr(dataset, field)) for name, (field, _) in SETTINGS.items()}
+    settings["checks"] = "; ".join(dataset.checks)
     settings["rollups"] = " | ".join(map(describe_rollup, dataset.rollups))
     fallback = dataset.fallback
     settings["fallback"] = f"{fallback.engine}, {fallback.policy}" if fallback else ""

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 from rich.table import Table
 
+from accel_dask.access.changes import delays_permissions
+from accel_dask.admin.datasets import validate_checks
 from accel_dask.cli.terminal import console
 from accel_dask.errors import (
     ConfigError,
@@ -15,6 +17,7 @@ from accel_dask.errors import (
     SchemaUnsupported,
     SnapshotGone,
 )
+from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.rollup import check_rollup_columns
@@ -33,6 +36,14 @@ CheckOption = Annotated[
         "source."
     ),
 ]
+NoCheckOption = Annotated[
+    bool,
+    typer.Option(
+        "--no-check",
+        help="Do not validate against the source first, because only the cluster can read it.",
+    ),
+]
+"""Replaces `CheckOption` in the commands in which --check declares a check."""
 _UNCHANGED: Final = "Nothing was changed."
 _UNREACHABLE: Final = f"{_UNCHANGED} If only the cluster can read the source, add --no-check."
 
@@ -112,7 +123,22 @@ def describe_dataset(dataset: Dataset, snapshot: str | None) -> SourceDescriptio
     with console.status(f"Inspecting the source of {dataset.dataset_id}"):
         description = describe_source(dataset, snapshot)
         _check_columns(dataset, description)
+        if dataset.checks and snapshot is None:  # A rollback is not checked.
+            try:
+                validate_checks(dataset, description.columns)
+            except ConfigError as error:
+                raise SchemaUnsupported(str(error)) from error
     return description
+
+
+def warn_about_checks(view: ClusterView, dataset: Dataset) -> None:
+    """Print a warning if a declared check of `dataset` could delay a revocation of access."""
+    if dataset.checks and delays_permissions(view, dataset):
+        console.print(
+            f"warning: {dataset.dataset_id} or its epoch set decides what restricted users can "
+            "read. While a check rejects its snapshots, access that they revoke stays open.",
+            style="yellow",
+        )
 
 
 def show_source(description: SourceDescription) -> None:

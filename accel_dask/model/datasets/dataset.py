@@ -190,6 +190,15 @@ class Dataset:
     """The name of a column that shows how recent the data is, such as a date. The datasets of an
     epoch set switch to new epochs only if their watermark columns all have the same maximum value.
     """
+    checks: tuple[str, ...] = ()
+    """Conditions on aggregates that a new snapshot must satisfy before it is served, such as
+    `count(amount) = count(*)`. `previous(count(*))` is the value in the served epoch, and
+    `unique(shop, day)` requires a unique key.
+    """
+    has_default_checks: bool = True
+    """Whether to reject a snapshot that loses more than half of at least 1,000 rows, or in which a
+    filled column becomes all NULL.
+    """
     retain_epochs: int = 0
     """The number of replaced epochs that stay in memory for `AS OF` queries and rollbacks."""
     retain_seconds: float = 0.0
@@ -252,6 +261,8 @@ class PublishRequest:
     requested_at_ns: int
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
+    force: bool = False
+    """Whether to serve the snapshot that this request reads, even if it fails its checks."""
     turn: int = 0
     """A sequence number that orders the dataset's pending requests.
 
@@ -270,11 +281,21 @@ class PublishRequest:
 
         If the two requests name different snapshots, `notice` replaces this request. If they name
         the same snapshot, `notice` is queued behind this request. If a request is already queued
-        there, `notice` is dropped, because the queued request will do the same work.
+        there, `notice` is dropped, because the queued request will do the same work. A forced
+        request and an ordinary one never stand in for each other.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)
-        return self if self.next else replace(self, next=replace(notice, turn=self.turn + 1))
+        if self.queued_like(notice) is not None:
+            return self
+        last = self.next.joined_by(notice) if self.next else replace(notice, turn=self.turn + 1)
+        return replace(self, next=last)
+
+    def queued_like(self, notice: PublishRequest) -> PublishRequest | None:
+        """Return the request behind this one that does the work of `notice`, or None."""
+        if self.next is None or self.next.force == notice.force:
+            return self.next
+        return self.next.queued_like(notice)
 
     def is_same(self, other: PublishRequest | None) -> bool:
         """Return whether `other` equals this request, ignoring the `next` field."""

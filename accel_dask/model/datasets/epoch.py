@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
+from accel_dask.model.datasets.checks import CheckValue, EpochChecks
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.measurements import Contradiction, Watermark
@@ -32,7 +33,9 @@ class EpochState(StrEnum):
     LOADING = "LOADING"
     """Shards are being built. The epoch is not visible to queries."""
     VALIDATING = "VALIDATING"
-    """All shards are on their hosts. New executors are running a test query on the shards."""
+    """All shards are on their hosts. New executors are running a test query on the shards, and a
+    gateway evaluates the dataset's declared checks.
+    """
     READY = "READY"
     """The epoch is being served: new queries on the dataset read it."""
     RETAINED = "RETAINED"
@@ -128,6 +131,18 @@ class Epoch:
     """A hash of the dataset settings that determined this epoch's contents and placement."""
     row_filter: str | None = None
     """The dataset's row filter at the time when the epoch was created."""
+    selection: str = ""
+    """A hash of the dataset's source and row filter. Only epochs with equal hashes are compared by
+    the default checks.
+    """
+    checks: EpochChecks | None = None
+    """The checks that the epoch must pass. None if it needs none, or has been served."""
+    check_values: tuple[CheckValue, ...] = ()
+    """The values with which checks compare the next epoch. They are stored because this epoch's
+    cold shards may be unreadable once the source has changed.
+    """
+    is_rejected: bool = False
+    """Whether the epoch is FAILED because its snapshot failed a check."""
     source_query: str = ""
     """For a database source, a digest of the table name or query. Otherwise empty."""
     plan_digest: str = ""

@@ -17,12 +17,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, make_dataclass, replace
 from typing import Final
 
-from accel_dask.errors import AccelError, NotAcceleratable, QuotaExceeded, SnapshotGone
+from accel_dask.errors import (
+    AccelError,
+    NotAcceleratable,
+    QuotaExceeded,
+    SnapshotGone,
+    SnapshotRejected,
+)
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest, encode
 from accel_dask.model.commit import Commit, Delete, Put
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets import row_filter
+from accel_dask.model.datasets.checks import EpochChecks
 from accel_dask.model.datasets.dataset import (
     ColdPolicy,
     Dataset,
@@ -54,6 +61,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, Revision
 from accel_dask.model.serving.placement import Placement, serving_path
 from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.indexes import PLANS_BY_TENANT
+from accel_dask.scheduler_plugin.epochs.checks import selection_digest, standing_rejection
 from accel_dask.scheduler_plugin.epochs.holds import describe_lost_hold, without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, residency
 from accel_dask.scheduler_plugin.epochs.retention import retire_for_memory
@@ -71,6 +79,8 @@ CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
 cluster view, a dataset, and the shards that need the memory.
 """
 
+POLLER: Final = "poller"
+"""The `requested_by` of the publish requests that polling creates."""
 _MAX_NOTICES: Final = 5
 """The maximum number of notices that an epoch stores. A notice is a connector's remark about a
 snapshot.
@@ -122,6 +132,8 @@ class PlannedPublish(ActiveRequest):
     """See `Epoch.source_version`."""
     refusal: AccelError | None = None
     """An error that prevents the snapshot from being served, if planning found one."""
+    checks: EpochChecks | None = None
+    """See `Epoch.checks`."""
 
     @property
     def shards(self) -> tuple[ShardSummary, ...]:
@@ -288,8 +300,12 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
             notices=(*epoch.notices, *contradiction_notices(serving.contradictions)),
             incomplete=epoch.incomplete,
             source_version=version,
+            selection=epoch.selection,
         )
         return _nothing_new(round_, planned.request, updated)
+    rejected = standing_rejection(view, dataset) if planned.request.requested_by == POLLER else None
+    if rejected is not None and rejected.snapshot_id == epoch.snapshot_id:
+        return refuse(round_, planned.request, SnapshotRejected(rejected.reason), planned)
     if serving is not None and not planned.stored and epoch.is_older_than(serving):
         epoch = _with_reason(epoch, f"it is older than the previously served {serving.snapshot_id}")
     placed = residency(view, dataset, epoch.shards, epoch.columns, epoch.distribution)
@@ -379,7 +395,8 @@ def refuse(
     released, hold_note = without_failed_hold(round_.view, dataset, failed_snapshot)
     if isinstance(error, SnapshotGone):
         hold_note += describe_lost_hold(round_.view, dataset, failed_snapshot)
-    because = f"{error.code}: {error}{hold_note}"
+    is_rejected = isinstance(error, SnapshotRejected)
+    because = str(error) if is_rejected else f"{error.code}: {error}{hold_note}"
     if planned is not None:
         epoch = _new_epoch(round_, planned)
     else:
@@ -407,6 +424,8 @@ def refuse(
         columns=epoch.columns,
         names_in_snapshot=epoch.names_in_snapshot,
         row_filter=epoch.row_filter,
+        checks=epoch.checks,
+        is_rejected=is_rejected,
         publish_nonce=request.nonce,
         story=(EpochEvent(at_ns=round_.now_ns, state=EpochState.FAILED, because=because),),
     )
@@ -426,7 +445,8 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
     shards = shard_summaries(tasks)
     rows = sum(task.rows for task in tasks if task.rows is not None)
     because = (
-        f"{request.requested_by} published snapshot {snapshot.snapshot_id}: "
+        f"{request.requested_by} published snapshot {snapshot.snapshot_id}"
+        f"{' with force' if request.force else ''}: "
         f"{counted(len(shards), 'shard')}, {counted(rows, 'row')} expected"
     )
     notices = snapshot.notices[:_MAX_NOTICES]
@@ -451,6 +471,8 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         hot_shards=planned.dataset.hot_shards,
         declaration=declaration_digest(planned.dataset),
         row_filter=planned.dataset.row_filter,
+        selection=selection_digest(planned.dataset),
+        checks=planned.checks,
         source_query=_source_query(planned),
         plan_digest=planned.plan_digest,
         notices=notices,

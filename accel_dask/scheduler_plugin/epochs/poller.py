@@ -14,7 +14,9 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.polls import Poll, Polls, Reading
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.sets import members_of
 from accel_dask.model.views.incremental import Incremental
+from accel_dask.scheduler_plugin.epochs.checks import standing_rejection
 from accel_dask.scheduler_plugin.round import is_declared
 
 _REPORT_SECONDS: Final = 15.0
@@ -113,6 +115,9 @@ class Poller:
         # since this version was seen.
         if failed is None:
             return view.serving(dataset.dataset_id) is None
+        # A rejected snapshot would only be rejected again, together with its epoch set.
+        if any(standing_rejection(view, one) for one in members_of(view, dataset.dataset_id)):
+            return False
         # The retry delay equals the time for which publishing has been failing, so that a brief
         # failure is retried soon.
         failing = max(_MIN_RETRY_SECONDS, (failed.since_ns - failed.noticed_ns) / 1e9)

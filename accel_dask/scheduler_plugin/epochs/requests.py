@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from accel_dask.access.changes import column_error
+from accel_dask.access.changes import column_error, delays_permissions
 from accel_dask.config import MasterSettings
 from accel_dask.connectors.base import PlanMonitor, SnapshotSource
 from accel_dask.connectors.registry import capabilities_of
@@ -43,6 +43,7 @@ from accel_dask.model.datasets.polls import Reading
 from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.member import FencingToken
+from accel_dask.scheduler_plugin.epochs.checks import checks_for
 from accel_dask.scheduler_plugin.epochs.cleanup import (
     Pin,
     Pins,
@@ -52,6 +53,7 @@ from accel_dask.scheduler_plugin.epochs.cleanup import (
     pin_prefix,
 )
 from accel_dask.scheduler_plugin.epochs.opening import (
+    POLLER,
     ActiveRequest,
     CouldEvict,
     PlannedPublish,
@@ -308,6 +310,7 @@ class Publishing:
             plan=plan,
             plan_digest=retry_during_outage(partial(put_blob, self._store, data, token), is_wanted),
             refusal=self._column_error(taken, plan.columns),
+            checks=checks_for(self._view, dataset, taken.request, snapshot, delays_permissions),
         )
 
     def _column_error(self, taken: ActiveRequest, columns: tuple[Column, ...]) -> AccelError | None:
@@ -565,7 +568,7 @@ class Publishing:
 
     def _request(self, dataset: Dataset) -> None:
         try:
-            create_record(self._store, new_publish_request(dataset.dataset_id, "poller"))
+            create_record(self._store, new_publish_request(dataset.dataset_id, POLLER))
         except CommitConflict:
             logger.info("A publish of %s has already been requested.", dataset.dataset_id)
         except StoreError:

@@ -57,6 +57,7 @@ def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -
             nonce=first.nonce,
             requested_by=first.requested_by,
             requested_at_ns=first.requested_at_ns,
+            force=first.force,
         )
         for member in members
         if round_.view.publish_request(member.dataset_id) is None

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from accel_dask.model.checking import check_report, declared_checks
 from accel_dask.model.codec import encode
 from accel_dask.model.commit import Change, Commit, Put, Requirement, path_of
 from accel_dask.model.counted import counted
@@ -82,7 +83,9 @@ def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) ->
     dataset = view.dataset(epoch.dataset_id)
     watermark = watermark_of(view, epoch, dataset.watermark) if dataset else None
     complete = with_measurements(view, epoch, placement)
-    complete = replace(complete, served_from=since, watermark=watermark)
+    complete = replace(complete, served_from=since, watermark=watermark, checks=None)
+    if declared_checks(epoch) and (report := check_report(view, epoch)):
+        complete = replace(complete, check_values=report.values)
     because = "; ".join((because, *contradiction_notices(complete.contradictions)))
     yield Put(advance(complete, EpochState.READY, because=because, at_ns=now_ns))
     yield Put(

@@ -74,6 +74,7 @@ class Condition(Enum):
     # Publishing
     NEVER_PUBLISHED = _WARNING, "A dataset was declared but never published."
     PUBLISH_FAILED = _WARNING, "The latest publish failed, so a dataset serves older data."
+    SNAPSHOT_REJECTED = _WARNING, "A snapshot failed a check, so a dataset serves older data."
     PUBLISH_WAITING = _WARNING, "A publish request has been pending for more than a minute."
     PUBLISH_LATE = _WARNING, "A running publish has exceeded the dataset's max_staleness."
     POLL_FAILED = _WARNING, "A dataset's source could not be polled."

@@ -238,7 +238,13 @@ def _check_dataset(
             yield Condition.NEVER_PUBLISHED.problem(key, "was never published", publish)
     else:
         served = route.snapshot_id.snapshot if route.snapshot_id else None
-        if failed is not None:
+        if failed is not None and failed.is_rejected:
+            yield Condition.SNAPSHOT_REJECTED.problem(
+                key,
+                f"stays at epoch {route.epoch} because {failed.reason}",
+                f"to see its checks, run: accel-dask dataset show {key}",
+            )
+        elif failed is not None:
             is_held = dataset.hold is not None and dataset.hold.snapshot == served
             yield Condition.PUBLISH_FAILED.problem(
                 key,

@@ -101,6 +101,11 @@ def _datasets(rows: Sequence[DatasetRow]) -> Iterator[Metric]:
         lambda r: r.bytes,
     )
     yield gauge("missing_replicas", "Number of missing replicas", lambda r: r.missing_replicas)
+    yield gauge(
+        "snapshot_rejected",
+        "1 if the newest snapshot failed a check and is not served, else 0",
+        lambda r: r.failure is not None and r.failure.is_rejected,
+    )
     yield gauge("age_seconds", "Time since the epoch began serving", lambda r: r.since_seconds)
     yield gauge(
         "data_age_seconds",

@@ -168,6 +168,7 @@ def _dataset(
                 epoch=failed.number,
                 age_seconds=_age(failed.since_ns, now_ns),
                 reason=failed.reason,
+                is_rejected=failed.is_rejected,
             )
             if failed
             else None

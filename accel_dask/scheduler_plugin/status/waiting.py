@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from accel_dask.model.checking import check_report, checking_gateway, declared_checks
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy, PublishRequest
@@ -42,6 +43,7 @@ from accel_dask.scheduler_plugin.status.tables import age, mib
 
 _LOADING: Final = ReplicaState.LOADING
 _SHOWN_WAITS: Final = 3
+_NO_CHECKER: Final = "no gateway is running to evaluate its checks"
 
 
 def waiting_for(view: ClusterView, epoch: Epoch) -> str:
@@ -57,6 +59,9 @@ def waiting_for(view: ClusterView, epoch: Epoch) -> str:
     if epoch.state is EpochState.VALIDATING:
         reasons.append(_for_executors(view, epoch, placement))
         reasons.append(describe_unreached(view, epoch, executors_of(view, epoch) or ()))
+        if declared_checks(epoch) and not any(reasons) and not check_report(view, epoch):
+            gateway = checking_gateway(view)
+            reasons.append(f"{gateway} is evaluating its checks" if gateway else _NO_CHECKER)
     elif epoch.state is EpochState.LOADING and is_loaded(view, epoch):
         others = set_waits_for(view, epoch) or "it will switch with its tenant's next batch"
         reasons.append(f"loaded; {others}")

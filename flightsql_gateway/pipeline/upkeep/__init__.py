@@ -1,4 +1,4 @@
-"""The gateway's own background queries, which warm the result cache and verify results.
+"""The gateway's own queries, which warm the result cache, verify results and check new epochs.
 
 Start with `background.py`.
 """

@@ -53,6 +53,11 @@ class PublishOptions(Struct, frozen=True, forbid_unknown_fields=True):
 
     By default, the newest snapshot is published, unless the dataset is held.
     """
+    force: bool = False
+    """Whether to serve the snapshot even if it fails the dataset's checks.
+
+    This applies only to the snapshot that this request reads.
+    """
     wait_seconds: Annotated[float, Meta(ge=0, le=MAX_WAIT_SECONDS)] = 0
     """How long to wait for the outcome. With 0, the response only confirms the request."""
 
@@ -102,7 +107,7 @@ class Publisher:
             raise PermissionDenied("Publishing a dataset requires the role admin.")
         options = decoded(await call.body() or b"{}", PublishOptions)
         dataset = await call.in_thread(_named_dataset, call)
-        requested = await self._request(call, dataset, options.snapshot)
+        requested = await self._request(call, dataset, options)
         if not options.wait_seconds:
             held_at = options.snapshot or _held_at(call.parts.routing.view, dataset)
             return json_response(PublishAccepted(dataset.name, held_at), 202)
@@ -126,7 +131,9 @@ class Publisher:
         )
         return json_response(outcome)
 
-    async def _request(self, call: HttpCall, dataset: DatasetId, snapshot: str | None) -> Requested:
+    async def _request(
+        self, call: HttpCall, dataset: DatasetId, options: PublishOptions
+    ) -> Requested:
         """Write the publish request. Writes are serialized, so a tenant cannot flood etcd."""
         if not await self._until(call, lambda: dataset.tenant not in self._writing, COMMIT_SECONDS):
             raise StoreUnavailable(
@@ -135,11 +142,11 @@ class Publisher:
             )
         self._writing.add(dataset.tenant)
         try:
-            return await call.in_thread(self._write, call, dataset, snapshot)
+            return await call.in_thread(self._write, call, dataset, options)
         finally:
             self._writing.remove(dataset.tenant)
 
-    def _write(self, call: HttpCall, dataset: DatasetId, snapshot: str | None) -> Requested:
+    def _write(self, call: HttpCall, dataset: DatasetId, options: PublishOptions) -> Requested:
         store, view, client = call.parts.store, call.parts.routing.view, call.request.client
         user = call.principal.impersonator or call.principal.user
         actor = Actor(
@@ -148,13 +155,14 @@ class Publisher:
             protocol=PROTOCOL,
             peer=client.host if client else "",
         )
-        if snapshot is not None:
+        if options.snapshot is not None:
             check_holdable(view, dataset)
-            hold_dataset(store, dataset, snapshot, f"published by user {user}", actor)
+            hold_dataset(store, dataset, options.snapshot, f"published by user {user}", actor)
         return publish(
             store,
             dataset,
             by=f"user {user}",
+            force=options.force,
             actor=actor,
             may_retry=lambda: not (self._is_stopping or call.connection.is_closed()),
         )
