@@ -95,7 +95,7 @@ class GatewayApp:
     All protocols share one routing table, authenticator, query pipeline and registration.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - it creates each component of the gateway
         self,
         settings: GatewaySettings,
         store: StateStore,

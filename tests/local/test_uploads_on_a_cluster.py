@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from glob import glob
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from waiting import wait_until
 
 from accel_dask import admin
 from accel_dask.client import connect
-from accel_dask.errors import LoadError
+from accel_dask.errors import LoadError, SnapshotRejected
 from accel_dask.local import LocalAccelCluster, LocalOptions
 from accel_dask.model.ids import DatasetId, TenantId
 
@@ -33,6 +34,14 @@ def test_upload_survives_failures_and_a_restart(tmp_path: Path) -> None:
     with LocalAccelCluster(options) as cluster:
         token = cluster.create_tenant("acme")
         with connect(cluster.gateway_urls[0], user="acme", token=token) as session:
+            session.publish("goals", pd.DataFrame({"goal": range(2000)}))  # Uploads may shrink.
+            admin.change_dataset(
+                cluster.store, GOALS, lambda old: replace(old, checks=("unique(goal)",))
+            )
+            with pytest.raises(SnapshotRejected, match=r"unique\(goal\)") as rejected:
+                session.publish("goals", pd.DataFrame({"goal": [1, 1]}))
+            assert "--force" not in str(rejected.value), "the upload has been discarded"
+            admin.change_dataset(cluster.store, GOALS, lambda old: replace(old, checks=()))
             frame = dd.from_pandas(pd.DataFrame({"goal": range(10)}), npartitions=3)
             assert session.publish("goals", frame).goal.sum() == 45
             declared = cluster.view.dataset(GOALS)

@@ -118,6 +118,15 @@ def test_failed_load_is_a_problem_with_its_reason(
     assert "The file is damaged." in problem["detail"]
 
 
+def test_force_is_part_of_the_request(world: World, client: httpx.Client) -> None:
+    assert client.post(URL, json={"force": True}).status_code == 202
+    assert client.post(URL).status_code == 202
+    request = pending(world)
+    assert request is not None
+    assert request.next is not None
+    assert (request.force, request.next.force) == (True, False)
+
+
 @pytest.mark.parametrize("is_released", [False, True])
 def test_snapshot_holds_the_dataset(
     world: World, client: httpx.Client, pool: ThreadPoolExecutor, *, is_released: bool
