@@ -53,10 +53,11 @@ fi
 
 # The image is built without a network, from wheels for the base image's Python.
 "$python" "$here/web/bundle.py"
-"$python" - "$here/pyproject.toml" >requirements.txt <<'END'
+extras=$(sed -n 's/^ARG EXTRAS=//p' "$here/deploy/Dockerfile")
+"$python" - "$here/pyproject.toml" "$extras" >requirements.txt <<'END'
 import sys, tomllib
 file = tomllib.load(open(sys.argv[1], "rb"))
-extras = [file["project"]["optional-dependencies"][name] for name in ("server", "mysql", "olap")]
+extras = [file["project"]["optional-dependencies"][name] for name in sys.argv[2].split(",")]
 listed = sum(extras, file["project"]["dependencies"] + file["build-system"]["requires"])
 print(*(requirement for requirement in listed if "accel-dask" not in requirement), sep="\n")
 END
