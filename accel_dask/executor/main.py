@@ -1,7 +1,8 @@
 """The main loop of an executor process, which is forked from the `zygote` process.
 
 An executor attaches its shards, locks its settings, runs a test query and serves tickets. When it
-is replaced, it *drains*: it accepts no new tickets, finishes its queries and exits.
+is replaced, it *drains*: it accepts no new tickets, finishes its queries and exits. When it is
+*suspended*, it exits too, but its host keeps the listening socket and can start it again.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import socket
 import sys
 import threading
 import time
+from contextlib import suppress
 from typing import NoReturn
 
 from accel_dask.errors import VIOLATIONS, AccelError, ExecutorUnavailable, InvariantViolated
@@ -48,12 +50,15 @@ EXIT_OK, EXIT_FAILED, EXIT_STUCK = 0, 1, 70
 _DRAIN_POLL_SECONDS = 0.01
 _MIN_ADDRESS_SPACE_BYTES = 96 * MIB
 _MAX_LOW_SECONDS = 3.0
+_LINGER_SECONDS = 2.0
+"""How long a suspended executor waits for the first request on a connection that it accepted."""
 
 
 class ExecutorProcess:
     """The executor's main thread, which handles commands from the host until the process exits."""
 
-    def __init__(self, control: socket.socket, forked_at: float) -> None:
+    def __init__(self, control: socket.socket, listener: socket.socket, forked_at: float) -> None:
+        self._listener = listener
         self._control = control
         self._forked_at = forked_at
         self._buffer = LineBuffer()
@@ -99,7 +104,7 @@ class ExecutorProcess:
         self._engine = engine_class(spec, self._abort, die_frozen=True)
         if isinstance(self._engine, ColdEngine) and self._engine.links is not None:
             self._engine.links.request_renewal = lambda location: self._send({"link": location})
-        rows = self._engine.rehearse()
+        rows = 0 if spec.resumptions else self._engine.rehearse()
         inspected = self._engine.inspect() if isinstance(self._engine, ColdEngine) else ()
         set_stack_size(CONNECTION_STACK_BYTES)
         handler = self._handler = TicketHandler(self._engine, self._lease_status)
@@ -109,7 +114,7 @@ class ExecutorProcess:
             handler.start_query,
             {FrameKind.TICKET: self._engine.threads, FrameKind.PART: self._engine.part_threads},
             handler.check,
-            port=spec.port,
+            listener=self._listener,
             tls=tls,
             probe_reply=self._lease_status.probe_reply,
         )
@@ -122,7 +127,6 @@ class ExecutorProcess:
         self._send(
             {
                 "ready": {
-                    "port": tickets.port,
                     "pid": os.getpid(),
                     "start_ms": round(start_ms),
                     "rows": rows,
@@ -131,7 +135,8 @@ class ExecutorProcess:
                 }
             }
         )
-        log.info(
+        log.log(
+            logging.DEBUG if spec.resumptions else logging.INFO,
             "Executor of tenant %s, generation %d%s: %d shards, %d rows, READY on port %d "
 "after %.0f ms; %s",
             spec.tenant, spec.generation, "" if spec.cold is None else " (cold)",
@@ -165,7 +170,14 @@ class ExecutorProcess:
                 if isinstance(self._engine, ColdEngine):
                     self._engine.read_failures.probe_in_background()
                     unread = self._engine.read_failures.reasons()
-                self._send({"pong": number, "in_flight": self._handler.in_flight, "unread": unread})
+                self._send(
+                    {
+                        "pong": number,
+                        "in_flight": self._handler.in_flight,
+                        "used_at": self._handler.used_at,
+                        "unread": unread,
+                    }
+                )
                 self._check_address_space()
             case {"lease": float() | int() as deadline}:
                 self._lease_status.deadline = deadline
@@ -173,6 +185,8 @@ class ExecutorProcess:
             case {"drain": float() | int() as seconds}:
                 self._lease_status.is_draining = True
                 self._drain_deadline = time.monotonic() + seconds
+            case {"suspend": seconds, "unused_since": since}:
+                self._begin_suspension(seconds, since)
             case {"link": [str() as location, str() as url]}:
                 if isinstance(self._engine, ColdEngine) and self._engine.links is not None:
                     self._engine.links.update(location, url)
@@ -184,6 +198,25 @@ class ExecutorProcess:
                 raise InvariantViolated(
                     f"The executor received an unknown command from its host: {command}."
                 )
+
+    def _begin_suspension(self, seconds: float, unused_since: float | None) -> None:
+        """Suspend the executor or decline to. See `RunningExecutor.suspend`."""
+        assert self._handler is not None
+        if unused_since is None or self._handler.used_at <= unused_since:
+            with suppress(RuntimeError):  # There is not enough memory for a thread.
+                # The main thread must keep responding to pings.
+                threading.Thread(target=self._suspend, args=(seconds,), daemon=True).start()
+                return
+        self._send({"suspended": False, "used_at": self._handler.used_at})
+
+    def _suspend(self, seconds: float) -> None:
+        assert self._handler is not None
+        assert self._server is not None
+        is_suspended = self._server.suspend(seconds)
+        self._send({"suspended": is_suspended, "used_at": self._handler.used_at})
+        if is_suspended:
+            self._server.wait_closed(_LINGER_SECONDS)
+            os._exit(EXIT_OK)
 
     def _use_secrets(self, secrets: ExecutorSecrets) -> None:
         """Switch to new keys, and confirm this to the host. Open connections are not affected."""
@@ -245,10 +278,10 @@ def _confine_file_access(spec: ExecutorSpec) -> None:
     Call this before any thread starts, because Landlock does not apply to existing threads.
     """
     if spec.cold is not None:
-        restrict_file_access(*source_paths(spec.cold), port=spec.port)
+        restrict_file_access(*source_paths(spec.cold))
     else:
         files = (f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
-        restrict_file_access(files, port=spec.port)
+        restrict_file_access(files)
 
 
 def _name_process(spec: ExecutorSpec) -> None:

@@ -91,8 +91,11 @@ class ExecutorSpec:
     secrets: ExecutorSecrets
     host: str = "127.0.0.1"
     """The address to listen on."""
-    port: int = 0
-    """The port to listen on. With 0, the operating system chooses the port."""
+    resumptions: int = 0
+    """How often this incarnation has been resumed, including this start.
+
+    The first start runs the test query. A resumption skips it.
+    """
     grace_seconds: float = 300.0
     """How long the executor serves after its start, unless the host sets another deadline."""
     stuck_seconds: float = 1.0

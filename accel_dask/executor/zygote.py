@@ -4,8 +4,9 @@
 that terminates the zygote when the host exits.
 
 To start an executor, the host sends `{"fork": <incarnation>}` on the SEQPACKET socket, where the
-incarnation is the new executor's ID. The executor's control socket is attached to the message. The
-zygote responds with `{"forked": ...}`, and sends `{"exited": ...}` when the executor exits.
+incarnation is the new executor's ID. The executor's control socket and its listening socket are
+attached to the message. The zygote responds with `{"forked": ...}`, and sends `{"exited": ...}`
+when the executor exits.
 """
 
 from __future__ import annotations
@@ -47,8 +48,11 @@ class Zygote:
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
         self._send({"hello": {"pid": os.getpid(), "threads": thread_count()}})
         requests = self._requests.fileno()
+        poll = select.poll()  # The host's descriptors can exceed the limit of `select.select`.
+        for descriptor in (requests, self._wake_read):
+            poll.register(descriptor, select.POLLIN)
         while True:
-            readable, _, _ = select.select([requests, self._wake_read], [], [])
+            readable = dict(poll.poll())
             if self._wake_read in readable:
                 os.read(self._wake_read, 4096)
                 self._reap()
@@ -57,27 +61,28 @@ class Zygote:
 
     def _serve_one(self) -> None:
         try:
-            data, fds, _, _ = socket.recv_fds(self._requests, MAX_REQUEST_BYTES, 1)
+            data, fds, _, _ = socket.recv_fds(self._requests, MAX_REQUEST_BYTES, 2)
         except ConnectionError:
             data, fds = b"", []
         if not data:
             self._end()
         for request in LineBuffer().feed(data):
-            self._fork(str(request["fork"]), fds[0])
+            self._fork(str(request["fork"]), *fds)
 
-    def _fork(self, incarnation: str, control: int) -> None:
+    def _fork(self, incarnation: str, control: int, listener: int) -> None:
         requested_at = time.monotonic()
         threads = thread_count()
         if threads != 1:
             log.error("The zygote has %d threads, so a forked executor may deadlock", threads)
         pid = os.fork()
         if pid == 0:
-            self._become_executor(control, requested_at)
+            self._become_executor(control, listener, requested_at)
         self._children.add(pid)
         os.close(control)
+        os.close(listener)
         self._send({"forked": {"incarnation": incarnation, "pid": pid}})
 
-    def _become_executor(self, control: int, requested_at: float) -> NoReturn:
+    def _become_executor(self, control: int, listener: int, requested_at: float) -> NoReturn:
         try:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -86,7 +91,9 @@ class Zygote:
             for fd in (self._wake_read, self._wake_write, self._life_line, self._own_life_line):
                 os.close(fd)
             self._requests.close()
-            executor_main.ExecutorProcess(socket.socket(fileno=control), requested_at).run()
+            executor_main.ExecutorProcess(
+                socket.socket(fileno=control), socket.socket(fileno=listener), requested_at
+            ).run()
         except BaseException:
             log.exception("An executor exited unexpectedly")
             raise

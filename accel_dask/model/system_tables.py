@@ -83,6 +83,7 @@ QUERIES: Final = _table(
     repeats=_INTEGER,
     total_ms=_DOUBLE,
     queue_ms=_DOUBLE,
+    resume_ms=_DOUBLE,
     cpu_ms=_DOUBLE,
     shards=_INTEGER,
     scanned_rows=_INTEGER,

@@ -3,6 +3,7 @@
     gateway    TICKET                      a signed ticket
     executor   PART                        a signed ticket for a part of another executor's query
     response   SCHEMA BATCH* (END|ERROR)   or only ERROR
+               RESEND                      the ticket was not run; send it on a new connection
     ping       PING                        the reply is PING with a `ProbeReply`, unauthenticated
 
 A frame consists of a header (kind and length, both little-endian u32) and a payload. SCHEMA and
@@ -12,6 +13,9 @@ is incomplete, and means that the executor was lost. A connection carries one ti
 closing the connection cancels the query. The connection can be encrypted; see the `tls` module. The
 ticket states the sender's protocol version, and the response uses only the kinds of frames that
 exist in that version.
+
+While an executor is suspended, its host accepts the connections. The host responds to pings itself.
+It responds to a ticket with RESEND once it has resumed the executor.
 
 The resources that an unauthenticated caller can consume are strictly limited. A large ticket is
 authenticated from its first bytes before a buffer is allocated, and a connection that sends no
@@ -30,23 +34,21 @@ import socket
 import struct
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from functools import lru_cache
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-import pyarrow as pa
 from msgspec import Struct
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, MalformedData, error_class
 from accel_dask.model.serving.ticket import HEAD_BYTES, MAX_SMALL_BYTES
+
+if TYPE_CHECKING:  # The host agent reads frames, and does not otherwise need Arrow's memory.
+    import pyarrow as pa
 
 MAX_TICKET_BYTES: Final = 64 * 1024 * 1024
 MAX_FRAME_BYTES: Final = 2**31 - 1
 _HEAD: Final = struct.Struct("<II")
 _READ_BYTES: Final = MAX_SMALL_BYTES
 _ALIGNMENT: Final = 8
-_MAX_CACHED_SCHEMA_BYTES: Final = 4096
-_UNREADABLE: Final = (pa.ArrowException, OSError, EOFError, ValueError, KeyError, TypeError)
-"""The exceptions that decoding a malformed payload can raise."""
 _DONTWAIT: Final = int(socket.MSG_DONTWAIT)
 _PEEK: Final = int(socket.MSG_PEEK | socket.MSG_DONTWAIT)
 _KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
@@ -62,6 +64,7 @@ class FrameKind(IntEnum):
     ERROR = 5
     PART = 6
     PING = 7
+    RESEND = 8
 
 
 class Frame(Struct, frozen=True):
@@ -74,10 +77,6 @@ def frame(kind: FrameKind, payload: Payload) -> list[Payload]:
     return [_HEAD.pack(kind, len(payload)), payload]
 
 
-def batch_frame(batch: pa.RecordBatch) -> list[Payload]:
-    return frame(FrameKind.BATCH, batch.serialize())
-
-
 def end_frame(measured: bytes) -> list[Payload]:
     return frame(FrameKind.END, _aligned(measured))
 
@@ -85,39 +84,6 @@ def end_frame(measured: bytes) -> list[Payload]:
 def error_frame(error: AccelError) -> list[Payload]:
     text = json.dumps({"code": error.code, "message": str(error)})
     return frame(FrameKind.ERROR, _aligned(text.encode()))
-
-
-def read_schema(payload: memoryview) -> pa.Schema:
-    """Decode the payload of a SCHEMA frame.
-
-    Raises:
-        ExecutorUnavailable: If the payload is malformed.
-    """
-    try:
-        if len(payload) <= _MAX_CACHED_SCHEMA_BYTES:
-            return _cached_schema(bytes(payload))
-        return pa.ipc.read_schema(pa.py_buffer(payload))
-    except _UNREADABLE as error:
-        _raise_undecodable(error)
-
-
-@lru_cache(maxsize=256)
-def _cached_schema(message: bytes) -> pa.Schema:
-    return pa.ipc.read_schema(pa.py_buffer(message))
-
-
-def read_batch(payload: memoryview, schema: pa.Schema) -> pa.RecordBatch:
-    """Decode and validate the payload of a BATCH frame, without copying it.
-
-    Raises:
-        ExecutorUnavailable: If the payload is malformed or does not match `schema`.
-    """
-    try:
-        batch = pa.ipc.read_record_batch(pa.py_buffer(payload), schema)
-        batch.validate()
-        return batch
-    except _UNREADABLE as error:
-        _raise_undecodable(error)
 
 
 def read_error(payload: memoryview) -> AccelError:
@@ -129,14 +95,8 @@ def read_error(payload: memoryview) -> AccelError:
     try:
         fields: dict[str, Any] = json.loads(bytes(payload))
         return error_class(fields["code"])(fields["message"])
-    except _UNREADABLE as error:
-        _raise_undecodable(error)
-
-
-def _raise_undecodable(error: Exception) -> NoReturn:
-    if isinstance(error, MemoryError):  # ArrowMemoryError also matches `_UNREADABLE`.
-        raise error
-    raise ExecutorUnavailable(f"Could not decode the executor's response: {error}") from error
+    except (ValueError, KeyError, TypeError) as error:
+        raise ExecutorUnavailable(f"Could not decode the executor's response: {error}") from error
 
 
 def send(sock: socket.socket, buffers: Sequence[Payload]) -> None:
@@ -246,6 +206,8 @@ class FrameReader:
 
         It receives at least the first `HEAD_BYTES` of the payload, and the payload's full size.
         """
+        self.allocate: Callable[[int], bytearray | pa.Buffer] = bytearray
+        """A function that returns the buffer for a large frame of the given size."""
         self._sock = sock
         self._max_bytes = max_bytes
         self._buffer = memoryview(bytearray(buffer_bytes)) if buffer_bytes else None
@@ -307,7 +269,7 @@ class FrameReader:
                     return None
                 self.check(payload, length)
             self.admit(length)
-            whole = memoryview(pa.allocate_buffer(length)).cast("B")
+            whole = memoryview(self.allocate(length)).cast("B")
             whole[: len(payload)] = payload
             self._large, self._filled = (_KINDS[number], whole), len(payload)
             self._rest = memoryview(b"")

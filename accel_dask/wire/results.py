@@ -1,17 +1,66 @@
-"""Assembles a response from an executor's frames. See `frames` for the protocol."""
+"""Encodes and decodes the Arrow frames of a response. See `frames` for the protocol."""
 
 from __future__ import annotations
 
 import logging
+from functools import lru_cache
+from typing import Final, NoReturn
 
 import pyarrow as pa
 
 from accel_dask.errors import ExecutorUnavailable, MalformedData
 from accel_dask.model.codec import decode
 from accel_dask.model.serving.measured import Measured
-from accel_dask.wire.frames import Frame, FrameKind, read_batch, read_error, read_schema
+from accel_dask.wire.frames import Frame, FrameKind, Payload, frame, read_error
 
 log = logging.getLogger(__name__)
+
+_MAX_CACHED_SCHEMA_BYTES: Final = 4096
+_UNREADABLE: Final = (pa.ArrowException, OSError, EOFError, ValueError, KeyError, TypeError)
+"""The exceptions that decoding a malformed payload can raise."""
+
+
+def batch_frame(batch: pa.RecordBatch) -> list[Payload]:
+    return frame(FrameKind.BATCH, batch.serialize())
+
+
+def read_schema(payload: memoryview) -> pa.Schema:
+    """Decode the payload of a SCHEMA frame.
+
+    Raises:
+        ExecutorUnavailable: If the payload is malformed.
+    """
+    try:
+        if len(payload) <= _MAX_CACHED_SCHEMA_BYTES:
+            return _cached_schema(bytes(payload))
+        return pa.ipc.read_schema(pa.py_buffer(payload))
+    except _UNREADABLE as error:
+        _raise_undecodable(error)
+
+
+@lru_cache(maxsize=256)
+def _cached_schema(message: bytes) -> pa.Schema:
+    return pa.ipc.read_schema(pa.py_buffer(message))
+
+
+def read_batch(payload: memoryview, schema: pa.Schema) -> pa.RecordBatch:
+    """Decode and validate the payload of a BATCH frame, without copying it.
+
+    Raises:
+        ExecutorUnavailable: If the payload is malformed or does not match `schema`.
+    """
+    try:
+        batch = pa.ipc.read_record_batch(pa.py_buffer(payload), schema)
+        batch.validate()
+        return batch
+    except _UNREADABLE as error:
+        _raise_undecodable(error)
+
+
+def _raise_undecodable(error: Exception) -> NoReturn:
+    if isinstance(error, MemoryError):  # ArrowMemoryError also matches `_UNREADABLE`.
+        raise error
+    raise ExecutorUnavailable(f"Could not decode the executor's response: {error}") from error
 
 
 class Incoming:
@@ -27,7 +76,7 @@ class Incoming:
     measured: Measured | None = None
     """The executor's measurements. None until the result is complete, or if none were sent."""
 
-    def take(self, frame: Frame) -> pa.RecordBatch | None:
+    def take(self, received: Frame) -> pa.RecordBatch | None:
         """Process a frame and return its batch, or None for a SCHEMA or END frame.
 
         Raises:
@@ -35,7 +84,7 @@ class Incoming:
             ExecutorUnavailable: If the frame is malformed or out of order.
             MemoryError: If there is not enough memory to decode the frame.
         """
-        kind, payload = frame.kind, frame.payload
+        kind, payload = received.kind, received.payload
         if self.schema is None:
             if kind is FrameKind.SCHEMA:
                 self.schema = read_schema(payload)

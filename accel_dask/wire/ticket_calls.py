@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import select
 import socket
 import threading
@@ -69,16 +70,28 @@ MAX_OPEN: Final = 1000
 class TicketCall:
     """A request that sends one ticket to an executor and receives the response.
 
-    The call has exclusive use of a connection until `close` is called.
+    The call has exclusive use of a connection until `close` is called. It sends its request again,
+    on a new connection with the same file descriptor, if the response is RESEND. It also does so if
+    a pooled connection ends without a response, because an executor closes its idle connections
+    when it is suspended.
 
     Only `cancel` is thread-safe.
     """
 
-    def __init__(self, pool: Connections, address: str, sock: socket.socket) -> None:
+    resume_ms = 0.0
+    """How long the request waited for a suspended executor to resume."""
+
+    def __init__(
+        self, pool: Connections, address: str, sock: socket.socket, *, is_pooled: bool = False
+    ) -> None:
         self._pool = pool
+        self._is_pooled = is_pooled
+        self._is_canceled = False
+        self._request: Sequence[Payload] = ()
+        self._sent_at = 0.0
         self._address = address
         self._socket = sock
-        self._reader = FrameReader(sock)
+        self._reader = _reader_of(sock)
         self._lock = threading.Lock()
         self._is_closed = False
         self._is_complete = False
@@ -108,10 +121,13 @@ class TicketCall:
         Raises:
             ExecutorUnavailable: If the frame cannot be sent. The call is then closed.
         """
+        self._request, self._sent_at = frame(kind, ticket), time.monotonic()
         try:
-            self._unsent = send_now(self._socket, frame(kind, ticket))
+            self._unsent = send_now(self._socket, self._request)
         except OSError as error:
-            raise self._send_failed(error) from error
+            if not self._is_pooled:
+                raise self._send_failed(error) from error
+            self._unsent = self._request  # `send_rest` reconnects, which can block.
         return not self._unsent
 
     def send_rest(self) -> None:
@@ -119,8 +135,29 @@ class TicketCall:
         try:
             send(self._socket, self._unsent)
         except OSError as error:
-            raise self._send_failed(error) from error
+            if not (self._is_pooled and isinstance(error, ConnectionError) and self._resend()):
+                raise self._send_failed(error) from error
         self._unsent = ()
+
+    def _resend(self) -> bool:
+        """Send the request on a new connection, and return whether that succeeded."""
+        self._is_pooled = False
+        if self._is_canceled:
+            return False
+        try:
+            with _connect(self._address) as connected, self._lock:
+                if self._is_canceled or self._is_closed:
+                    return False
+                # The caller polls the descriptor, so the new connection takes over its number.
+                os.dup2(connected.fileno(), self._socket.fileno(), inheritable=False)
+                self._socket = self._pool.secured(socket.socket(fileno=self._socket.detach()))
+            admit, self._reader = self._reader.admit, _reader_of(self._socket)
+            self._reader.admit = admit
+            send(self._socket, self._request)
+        except OSError as error:
+            log.info("Cannot resend a request to the executor at %s: %s", self._address, error)
+            return False
+        return True
 
     def _send_failed(self, error: OSError) -> ExecutorUnavailable:
         self.close()
@@ -136,6 +173,16 @@ class TicketCall:
             found = self._reader.poll()
         except MalformedData as error:
             raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
+        except ExecutorUnavailable as error:
+            has_hung_up = not (self.has_begun or isinstance(error.__cause__, TlsFailed))
+            if self._is_pooled and has_hung_up and self._resend():
+                return None
+            raise
+        if found is not None and found.kind is FrameKind.RESEND:
+            self.resume_ms = round((time.monotonic() - self._sent_at) * 1000, 3)
+            if self._resend():
+                return None
+            raise ExecutorUnavailable("Cannot reconnect to the executor.")
         if found is not None and (
             found.kind in _LAST_FRAMES
             # Without TLS, an executor soon closes a connection that has sent only pings.
@@ -190,7 +237,7 @@ class TicketCall:
         """Abort the call. This wakes a waiting thread and makes the executor stop the query."""
         with self._lock:
             if not self._is_closed:
-                self._is_complete = False
+                self._is_complete, self._is_canceled = False, True
                 end(self._socket)
 
     def close(self) -> None:
@@ -204,6 +251,22 @@ class TicketCall:
         else:
             end(self._socket)
             self._pool.discard(self._socket)
+
+
+def _connect(address: str) -> socket.socket:
+    """Open a blocking connection to `address`, or raise `OSError` or `ValueError`."""
+    host, _, port = address.rpartition(":")
+    sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_SECONDS)
+    sock.settimeout(None)
+    prepare(sock)
+    set_send_seconds(sock, _SEND_SECONDS)
+    return sock
+
+
+def _reader_of(sock: socket.socket) -> FrameReader:
+    reader = FrameReader(sock)
+    reader.allocate = pa.allocate_buffer
+    return reader
 
 
 class Connections:
@@ -245,7 +308,7 @@ class Connections:
         while (sock := self._take_idle(to)) is not None:
             # An idle socket that is readable has been closed or is out of sync.
             if is_quiet(sock):
-                return TicketCall(self, to, sock)
+                return TicketCall(self, to, sock, is_pooled=True)
             self.discard(sock)
         return None
 
@@ -257,19 +320,17 @@ class Connections:
             ResourceExhausted: If all `MAX_OPEN` connections are in use.
         """
         self._reserve()
-        host, _, port = to.rpartition(":")
         try:
-            sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_SECONDS)
+            sock = _connect(to)
         except (OSError, ValueError) as error:
             with self._lock:
                 self._open -= 1
             raise ExecutorUnavailable(f"Cannot connect to the executor: {error}") from error
-        sock.settimeout(None)
-        prepare(sock)
-        set_send_seconds(sock, _SEND_SECONDS)
-        if self.tls is not None:
-            sock = self.tls.wrap(sock, is_server=False)
-        return TicketCall(self, to, sock)
+        return TicketCall(self, to, self.secured(sock))
+
+    def secured(self, sock: socket.socket) -> socket.socket:
+        """Return a socket that replaces the new connection `sock`, encrypted if TLS is used."""
+        return sock if self.tls is None else self.tls.wrap(sock, is_server=False)
 
     def release(self, address: str, sock: socket.socket) -> None:
         with self._lock:

@@ -59,6 +59,11 @@ class ShardFiles:
             known = self._files.get(shard_id)
             return known.manifest if known and known.state is ShardFileState.VERIFIED else None
 
+    def total_bytes(self) -> int:
+        """Return the total size of the verified files."""
+        with self._lock:
+            return sum(file.manifest.file_bytes for file in self._files.values() if file.manifest)
+
     def failure(self, shard_id: ShardId) -> AccelError | None:
         """Return the error that caused a shard's file to be missing, or None if none is recorded.
 

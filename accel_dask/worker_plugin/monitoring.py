@@ -100,7 +100,7 @@ class _InventoryCollector(Collector):
         )
         executors = GaugeMetricFamily(
             "accel_agent_executors",
-            "Number of executors that are starting, running, draining or failed",
+            "Number of executors that are starting, running, suspended, draining or failed",
             labels=("tenant", "state"),
         )
         counts = Counter((one["tenant"], _state_of(one)) for one in inventory["executors"])
@@ -114,4 +114,6 @@ def _state_of(executor: dict[str, Any]) -> str:
         return "draining"
     if executor["failure"]:
         return "failed"
+    if executor["is_suspended"]:
+        return "suspended"
     return "running" if executor["pid"] else "starting"

@@ -100,8 +100,8 @@ class _Host:
         thread = self._executors.starting_thread
         if self._lowers_priority and thread is not None:
             # The thread that starts executors keeps its normal priority, because executors inherit
-            # its nice value.
-            run_at_low_priority((thread,), weigh_agent)
+            # its nice value. So does the thread that responds to probes of suspended executors.
+            run_at_low_priority((thread, self.agent.activator.thread.native_id or 0), weigh_agent)
 
     def stop(self) -> None:
         self._certificates.close()

@@ -129,6 +129,10 @@ class Receipt(Struct, frozen=True, kw_only=True):
 
     None if they were not counted, as is the case for short queries.
     """
+    resume_ms: float = 0.0
+    """The time that the query waited for suspended executors to resume, or 0 if all were running.
+    It is part of `run_ms`.
+    """
     executor_queue_ms: float = 0.0
     """The time that the query waited for a thread in the executor."""
     gather_ms: float = 0.0

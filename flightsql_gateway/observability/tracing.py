@@ -188,7 +188,7 @@ def _executor_step(receipt: Receipt, sent: float) -> _Step:
 
     The executor reports durations but no start times, so the spans are placed end to end.
     """
-    began = sent + receipt.executor_queue_ms
+    began = sent + receipt.resume_ms + receipt.executor_queue_ms
     gathered = began + receipt.gather_ms
     ended = gathered + receipt.engine_ms
     parts = tuple(

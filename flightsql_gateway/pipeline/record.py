@@ -261,6 +261,7 @@ def _measured(parts: Sequence[Part], measured: Measured) -> dict[str, Any]:
     return {
         "scanned_rows": scanned,
         "executor_queue_ms": measured.queue_ms,
+        "resume_ms": round(measured.total_resume_ms, 3),
         "gather_ms": measured.gather_ms,
         "engine_ms": measured.engine_ms,
         "cpu_ms": round(measured.total_cpu_ms, 3),

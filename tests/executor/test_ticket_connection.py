@@ -16,16 +16,8 @@ from accel_dask.errors import AccelError, ExecutorUnavailable, QueryCancelled
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThread, EngineThreads
 from accel_dask.executor.tickets.connection import ClientDisconnected, TicketConnection
-from accel_dask.wire.frames import (
-    FrameKind,
-    FrameReader,
-    end,
-    frame,
-    read_batch,
-    read_error,
-    read_schema,
-    send,
-)
+from accel_dask.wire.frames import FrameKind, FrameReader, end, frame, read_error, send
+from accel_dask.wire.results import read_batch, read_schema
 
 DEADLINE = 20.0
 LARGE = pa.record_batch({"n": pa.array(range(4_000_000), pa.int64())})
@@ -108,7 +100,10 @@ class Site:
             query.end()
         return Small(self.batch(signed)), query.end
 
-    def try_mark_busy(self, connection: socket.socket) -> bool:
+    def try_mark_busy(self, connection: socket.socket, kind: FrameKind) -> bool:
+        return True
+
+    def wait_while_holding(self, connection: socket.socket) -> bool:
         return True
 
     def mark_idle(self, connection: socket.socket) -> None:

@@ -7,7 +7,8 @@ from typing import Self
 
 import pyarrow as pa
 
-from accel_dask.wire.frames import FrameKind, read_batch, read_error, read_schema
+from accel_dask.wire.frames import FrameKind, read_error
+from accel_dask.wire.results import read_batch, read_schema
 from accel_dask.wire.ticket_calls import Connections
 
 

@@ -20,7 +20,6 @@ from accel_dask.wire.frames import (
     FrameKind,
     FrameReader,
     Payload,
-    batch_frame,
     end,
     end_frame,
     error_frame,
@@ -28,6 +27,7 @@ from accel_dask.wire.frames import (
     has_ended,
     send,
 )
+from accel_dask.wire.results import batch_frame
 
 SCHEMA = pa.schema({"x": pa.int64()})
 ALL = 'SELECT x FROM "input_0"'

@@ -30,7 +30,7 @@ from accel_dask.model.rollup_workload import RollupLedger, WorkloadReport
 from accel_dask.model.serving.measured import Measured
 from accel_dask.model.serving.ticket import EpochToken, Ticket, sign, tenant_key
 from accel_dask.model.versions import PROTOCOL
-from accel_dask.wire import frames
+from accel_dask.wire import frames, results
 from accel_dask.wire.frames import FrameKind
 from flightsql_gateway.authentication.session_tokens import SessionClaims
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle
@@ -124,9 +124,10 @@ def sample_frames() -> dict[str, bytes]:
         "TICKET": frames.frame(FrameKind.TICKET, signed),
         "PART": frames.frame(FrameKind.PART, signed),
         "SCHEMA": frames.frame(FrameKind.SCHEMA, BATCH.schema.serialize()),
-        "BATCH": frames.batch_frame(BATCH),
+        "BATCH": results.batch_frame(BATCH),
         "END": frames.end_frame(b""),
         "ERROR": frames.error_frame(StaleEpoch("Retry.")),
+        "RESEND": frames.frame(FrameKind.RESEND, b""),
         "PING": frames.frame(FrameKind.PING, b""),
     }
     return {kind: b"".join(map(bytes, buffers)) for kind, buffers in samples.items()}

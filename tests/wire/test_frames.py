@@ -39,15 +39,13 @@ from accel_dask.wire.frames import (
     Frame,
     FrameKind,
     FrameReader,
-    batch_frame,
     end_frame,
     error_frame,
     frame,
-    read_batch,
     read_error,
-    read_schema,
     send,
 )
+from accel_dask.wire.results import batch_frame, read_batch, read_schema
 from accel_dask.wire.ticket_calls import Connections, TicketCall
 
 DEADLINE = 10.0

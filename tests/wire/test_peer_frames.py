@@ -27,7 +27,8 @@ from accel_dask.errors import (
 )
 from accel_dask.model.serving.ticket import Source
 from accel_dask.model.tenant import MIB
-from accel_dask.wire.frames import FrameKind, batch_frame, end, end_frame, error_frame, frame
+from accel_dask.wire.frames import FrameKind, end, end_frame, error_frame, frame
+from accel_dask.wire.results import batch_frame
 from accel_dask.wire.ticket_calls import Connections, TicketCall
 
 

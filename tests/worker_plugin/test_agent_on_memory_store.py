@@ -56,6 +56,7 @@ from accel_dask.worker_plugin.agent.agent import HostAgent
 from accel_dask.worker_plugin.agent.loads import StallDetector
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.executors import keeper as keeper_module
+from accel_dask.worker_plugin.executors.ports import Listener
 from accel_dask.worker_plugin.loader.result import LoaderProgress
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 from accel_dask.worker_plugin.monitoring import host_server
@@ -67,17 +68,20 @@ TENANT = TenantId("acme")
 class PlayedExecutor:
     """A fake `RunningExecutor`."""
 
-    def __init__(self, spec: ExecutorSpec, pid: int) -> None:
+    def __init__(self, spec: ExecutorSpec, pid: int, address: str) -> None:
         self.spec = spec
         self.incarnation = spec.incarnation
         self.pid = pid
-        self.address = f"127.0.0.1:{pid}"
+        self.address = address
         self.start_ms = 1
         self.unanswered = 0
         self.unread: tuple[tuple[str, str], ...] = ()
         self.inspected = ()
         self.key_ids = ()
         self.exit_reason = ""
+        self.used_at = self.busy_at = 0.0
+        self.suspension_seconds = None
+        self.is_suspended = False
         self.leases: list[float] = []
         self.drained_with: float | None = None
         self.killed = False
@@ -87,6 +91,8 @@ class PlayedExecutor:
     @property
     def has_ended(self) -> bool:
         return self._ended.is_set()
+
+    def suspend(self, seconds: float = 0.0, *, unused_since: float | None = None) -> None: ...
 
     def use_secrets(self, secrets: object) -> None: ...
 
@@ -127,13 +133,18 @@ class PlayedExecutors:
 
     def start(self) -> None: ...
 
-    def launch(self, spec: ExecutorSpec, timeout_seconds: float) -> PlayedExecutor:
+    def listen(self, host: str) -> Listener:
+        return Listener(host)
+
+    def launch(
+        self, spec: ExecutorSpec, timeout_seconds: float, listener: Listener
+    ) -> PlayedExecutor:
         self.gate.wait(timeout_seconds)
         self.tries += 1
         self.tried_at.append(time.monotonic())
         if self.fails_with is not None:
             raise self.fails_with
-        executor = PlayedExecutor(spec, 1000 + self.tries)
+        executor = PlayedExecutor(spec, 1000 + self.tries, listener.address)
         self.launched.append(executor)
         return executor
 
@@ -197,7 +208,7 @@ class Site:
         record = Worker(
             worker=US,
             host=host,
-            memory_bytes=1,
+            memory_bytes=4096 * MIB,
             cores=1,
             shard_dir=str(shards.path),
             in_memory=False,

@@ -65,7 +65,7 @@ def describe_isolation(version: int) -> str:
 
 
 def restrict_file_access(
-    files: Iterable[str], listed: Iterable[str] = (), version: int | None = None, port: int = 0
+    files: Iterable[str], listed: Iterable[str] = (), version: int | None = None
 ) -> None:
     """Restrict this process to the given files and to essential system paths.
 
@@ -75,7 +75,6 @@ def restrict_file_access(
         files: The files that the process can read.
         listed: The directories that the process can list.
         version: The kernel's Landlock version, if already known. Version 0 restricts nothing.
-        port: The only port that the process can bind. With 0, the operating system chooses.
 
     Raises:
         ExecutorUnavailable: If the kernel supports Landlock but rejects the rules.
@@ -103,7 +102,7 @@ def restrict_file_access(
             _allow(ruleset, path, _READ_DIR)
         if version >= _NET_VERSION:
             # Outgoing connections are not restricted, because peers and object stores use any port.
-            _checked(_ADD_RULE, ruleset, _NET_PORT, struct.pack("QQ", _BIND_TCP, port), 0)
+            _checked(_ADD_RULE, ruleset, _NET_PORT, struct.pack("QQ", _BIND_TCP, 0), 0)
         LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
         _checked(_RESTRICT_SELF, ruleset, 0)
     finally:

@@ -144,11 +144,12 @@ class _PieceFetch:
             address=call.source.address,
             rows=sum(batch.num_rows for batch in self.batches),
             bytes=sum(batch.nbytes for batch in self.batches),
-            ms=round((time.monotonic() - self.requested_at) * 1000, 3),
+            ms=round((time.monotonic() - self.requested_at) * 1000 - call.resume_ms, 3),
             cpu_ms=measured.cpu_ms if measured else 0.0,
             scanned_rows=measured.scanned_rows if measured else None,
             alternatives=self.attempts - 1,
             round=self.target.round,
+            resume_ms=call.resume_ms,
         )
 
 

@@ -137,6 +137,11 @@ class PartCall:
         """Whether the response has not started to arrive."""
         return self._call is None or not self._call.has_begun
 
+    @property
+    def resume_ms(self) -> float:
+        """How long the request waited for the other executor to resume."""
+        return self._call.resume_ms if self._call else 0.0
+
     def advance(
         self,
         on_schema: Callable[[pa.Schema], bool],

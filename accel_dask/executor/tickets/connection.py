@@ -31,7 +31,6 @@ from accel_dask.wire.frames import (
     FrameKind,
     FrameReader,
     Payload,
-    batch_frame,
     end,
     end_frame,
     error_frame,
@@ -41,6 +40,7 @@ from accel_dask.wire.frames import (
     send_now,
     set_send_seconds,
 )
+from accel_dask.wire.results import batch_frame
 from accel_dask.wire.tls import TlsSocket
 
 log = logging.getLogger(__name__)
@@ -68,7 +68,9 @@ class ConnectionTracker(Protocol):
     def mark_authenticated(self, connection: socket.socket) -> None:
         """Record that the caller has sent a validly signed ticket or a trusted certificate."""
 
-    def try_mark_busy(self, connection: socket.socket) -> bool: ...
+    def try_mark_busy(self, connection: socket.socket, kind: FrameKind) -> bool: ...
+
+    def wait_while_holding(self, connection: socket.socket) -> bool: ...
 
     def mark_idle(self, connection: socket.socket) -> None: ...
 
@@ -125,7 +127,7 @@ class TicketConnection:
         Raises:
             ExecutorUnavailable: If the connection was closed.
             OSError: If the connection failed.
-            ClientDisconnected: If the caller stopped reading, or the connection was evicted.
+            ClientDisconnected: If the caller stopped reading.
             MalformedData: If a frame is not a ticket.
             Unauthenticated: If the first ticket, or a large ticket, has an invalid signature.
         """
@@ -135,6 +137,7 @@ class TicketConnection:
                 if isinstance(self._connection, TlsSocket):  # The caller has a certificate.
                     self._tracker.mark_authenticated(self._connection)
                 self._respond_to_ping()
+                self._tracker.mark_idle(self._connection)
                 continue
             threads = self._threads.get(received.kind)
             if threads is None:
@@ -144,10 +147,10 @@ class TicketConnection:
                 )
             if not self._is_authenticated:
                 self._authenticate(received.payload)
-            if not self._tracker.try_mark_busy(self._connection):
-                raise ClientDisconnected(
-                    "The executor closed this idle connection to make room for a new connection."
-                )
+            while not self._tracker.try_mark_busy(self._connection, received.kind):
+                if not self._tracker.wait_while_holding(self._connection):
+                    send_now(self._connection, frame(FrameKind.RESEND, b""))
+                    return
             kind, ticket = received.kind, bytes(received.payload)
             del received
             reservation = threads.reserve()
@@ -239,9 +242,11 @@ class TicketConnection:
             received = self._reader.poll()
         except AccelError:
             received = None  # The connection's own thread will handle the same error.
-        if received is not None and received.kind is not kind:
+        if received is not None and not (
+            received.kind is kind and self._tracker.try_mark_busy(self._connection, kind)
+        ):
             self._unread, received = received, None
-        if received is None or not self._tracker.try_mark_busy(self._connection):
+        if received is None:
             threads.cancel_reservation(reservation)
             return None
         return reservation, bytes(received.payload)

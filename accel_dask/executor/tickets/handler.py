@@ -22,6 +22,9 @@ from accel_dask.model.serving.ticket import (
 )
 from accel_dask.system.logs import logged_query
 
+_RESEND_SECONDS = 1.0
+"""How long a resumed executor counts as in use while it waits for the query that resumed it."""
+
 
 class LeaseStatus:
     """Tracks whether this executor can still accept new queries.
@@ -70,6 +73,8 @@ class TicketHandler:
         self._attached = frozenset(engine.spec.attachments)
         self._lock = threading.Lock()
         self._in_flight = 0
+        self.used_at = time.monotonic() + _RESEND_SECONDS if engine.spec.resumptions else 0.0
+        """The monotonic time at which a client's query last started or ended, or 0."""
 
     @property
     def in_flight(self) -> int:
@@ -97,24 +102,28 @@ class TicketHandler:
         ticket = self._check_ticket(signed)
         with self._lock:
             self._in_flight += 1
+            if not ticket.is_background:
+                self.used_at = started_at
         try:
             query = self._engine.run(ticket, is_disconnected, started_at)
         except BaseException:
-            self._ended()
+            self._ended(ticket)
             raise
-        return query, partial(self._close, query)
+        return query, partial(self._close, ticket, query)
 
     def check(self, header: memoryview, size: int) -> None:
         """Verify a ticket's signature using only the ticket's first bytes. See `verify_begun`."""
         verify_begun(header, size, *self._engine.peers.keys)
 
-    def _close(self, query: RunningQuery) -> None:
+    def _close(self, ticket: Ticket, query: RunningQuery) -> None:
         query.close()
-        self._ended()
+        self._ended(ticket)
 
-    def _ended(self) -> None:
+    def _ended(self, ticket: Ticket) -> None:
         with self._lock:
             self._in_flight -= 1
+            if not ticket.is_background:
+                self.used_at = time.monotonic()
 
     def _check_ticket(self, signed: bytes) -> Ticket:
         """Decode a signed ticket and check that this executor can run it; see `start_query`."""

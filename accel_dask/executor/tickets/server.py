@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import os
+import select
 import socket
 import threading
 import time
@@ -17,8 +19,9 @@ from accel_dask.executor.tickets.connection import (
     Threads,
     TicketConnection,
 )
-from accel_dask.wire.frames import end, error_frame, prepare, send_now
-from accel_dask.wire.tls import HANDSHAKE_BYTE, ExecutorTls, TlsFailed, TlsSocket
+from accel_dask.wire.frames import FrameKind, end, prepare
+from accel_dask.wire.listening import AUTHENTICATION_SECONDS, check_encryption, listen
+from accel_dask.wire.tls import ExecutorTls, TlsFailed
 
 log = logging.getLogger(__name__)
 
@@ -30,13 +33,7 @@ MAX_UNAUTHENTICATED: Final = 64
 """The maximum number of unauthenticated connections. A connection becomes authenticated when it
 sends a validly signed ticket, or a ping over mutual TLS.
 """
-AUTHENTICATION_SECONDS: Final = 5.0
-"""The time limit for a new connection to send a validly signed request. It can be short, because
-gateways connect only when they have a request to send.
-"""
 _SPARE_SECONDS: Final = 1.0
-_BACKLOG: Final = 128
-_DISCARDED_BYTES: Final = 64 * 1024
 
 
 class TicketServer:
@@ -49,21 +46,32 @@ class TicketServer:
         threads: Threads,
         check: Check,
         *,
-        port: int = 0,
+        listener: socket.socket | None = None,
         tls: ExecutorTls | None = None,
         probe_reply: Callable[[], bytes] = bytes,
     ) -> None:
+        """Accept connections on `listener`, or else on any free port of the address `host`."""
         self.tls = tls
         """The certificate for new connections, or None if they are not encrypted."""
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._start_query = start_query
         self._threads = threads
         self._check = check
-        self._listener = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+        self._listener = listener or listen(host, 0)
+        self._listener.setblocking(False)
         self._probe_reply = probe_reply
         self.port: Final[int] = self._listener.getsockname()[1]
         self._is_closed = False
+        self._stop = os.eventfd(0)
         self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
+        self._is_holding = False
+        """Whether new requests wait, because the server is about to be suspended."""
+        self._is_suspended = False
+        self._busy: dict[socket.socket, FrameKind] = {}
+        self._owed: set[socket.socket] = set()
+        """The idle connections that are new or have a waiting request. A suspension must not close
+        them without a response, because their callers would not resend the request.
+        """
         self._open: set[socket.socket] = set()
         self._idle: dict[socket.socket, None] = {}
         """The open connections that are waiting for a ticket, longest idle first."""
@@ -71,14 +79,46 @@ class TicketServer:
         """Maps each unauthenticated connection to its authentication deadline, in monotonic time.
         The earliest deadline comes first.
         """
-        threading.Thread(target=self._accept, name="tickets", daemon=True).start()
+        self._acceptor = threading.Thread(target=self._accept, name="tickets", daemon=True)
+        self._acceptor.start()
 
     def close(self) -> None:
         """Stop accepting connections and close the open ones."""
-        self._is_closed = True
-        end(self._listener)  # This wakes the accepting thread.
-        self._listener.close()
+        self._stop_accepting()
         self.end_all()
+
+    def _stop_accepting(self) -> None:
+        # The host shares the listening socket, so it must not be shut down.
+        if not self._is_closed:
+            self._is_closed = True
+            os.eventfd_write(self._stop, 1)
+            self._acceptor.join()
+            self._listener.close()
+            os.close(self._stop)
+
+    def suspend(self, seconds: float) -> bool:
+        """Stop serving if the running requests finish within `seconds`. Return whether they did.
+
+        New requests wait in the meantime. They then run, or their callers are told to resend them.
+        """
+        with self._lock:
+            self._is_holding = True
+            if not self._changed.wait_for(lambda: not self._busy, seconds):
+                self._is_holding = False
+                self._changed.notify_all()
+                return False
+        self._stop_accepting()
+        with self._lock:
+            self._is_suspended = True
+            for connection in self._open - self._owed:
+                self._end(connection)
+            self._changed.notify_all()
+        return True
+
+    def wait_closed(self, seconds: float) -> None:
+        """After `suspend`, wait up to `seconds` until every caller has received a response."""
+        with self._lock:
+            self._changed.wait_for(lambda: not self._open, seconds)
 
     def end_all(self) -> None:
         """Shut down all open connections, cutting off any unsent responses."""
@@ -87,17 +127,21 @@ class TicketServer:
                 end(connection)
 
     def _accept(self) -> None:
+        poll = select.poll()
+        for descriptor in (self._listener.fileno(), self._stop):
+            poll.register(descriptor, select.POLLIN)
         while True:
             try:
-                self._listener.settimeout(self._end_overdue())
+                seconds = self._end_overdue()
+                poll.poll(None if seconds is None else seconds * 1000)
+                if self._is_closed:
+                    return
                 connection, _ = self._listener.accept()
                 if self.tls is not None:  # The handshake runs on the connection's own thread.
                     connection = self.tls.wrap(connection, is_server=True)
-            except TimeoutError:
+            except BlockingIOError:
                 continue
             except (OSError, MemoryError):
-                if self._is_closed:
-                    return
                 log.exception("Could not accept a connection")
                 time.sleep(_SPARE_SECONDS)
                 continue
@@ -127,6 +171,7 @@ class TicketServer:
                 )
                 return False
             self._open.add(connection)
+            self._owed.add(connection)
             self._idle[connection] = None
             self._unauthenticated[connection] = time.monotonic() + AUTHENTICATION_SECONDS
         try:
@@ -157,6 +202,9 @@ class TicketServer:
 
     def _forget(self, connection: socket.socket) -> None:
         self._open.discard(connection)
+        self._owed.discard(connection)
+        self._busy.pop(connection, None)
+        self._changed.notify_all()
         self._idle.pop(connection, None)
         self._unauthenticated.pop(connection, None)
 
@@ -169,22 +217,46 @@ class TicketServer:
         with self._lock:
             self._unauthenticated.pop(connection, None)
 
-    def try_mark_busy(self, connection: socket.socket) -> bool:
-        """Mark a connection as busy, or return False if it has already been closed."""
+    def try_mark_busy(self, connection: socket.socket, kind: FrameKind) -> bool:
+        """Mark a connection as busy. Return False if it was closed, or if its request must wait."""
         with self._lock:
-            return self._idle.pop(connection, connection) is None
+            # A running query may need parts from this executor, or from one that is waiting for
+            # parts from this one. Holding those parts would deadlock.
+            if self._is_holding and not (
+                kind is FrameKind.PART and FrameKind.TICKET in self._busy.values()
+            ):
+                return False
+            if self._idle.pop(connection, connection) is not None:
+                return False
+            self._busy[connection] = kind
+            return True
+
+    def wait_while_holding(self, connection: socket.socket) -> bool:
+        """Wait for the outcome of `suspend`. Return whether the connection's request can run."""
+        with self._lock:
+            if connection not in self._open:
+                return False
+            self._owed.add(connection)
+            self._changed.wait_for(lambda: self._is_suspended or not self._is_holding)
+            return not self._is_suspended
 
     def mark_idle(self, connection: socket.socket) -> None:
         """Mark a connection as idle."""
         with self._lock:
-            if connection in self._open:
+            self._busy.pop(connection, None)
+            self._owed.discard(connection)
+            if self._is_suspended:
+                self._end(connection)
+            elif connection in self._open:
                 self._idle[connection] = None
+            if self._is_holding:
+                self._changed.notify_all()
 
     def _serve(self, connection: socket.socket) -> None:
         try:
             with connection:
                 prepare(connection)
-                _check_encryption(connection)
+                check_encryption(connection)
                 TicketConnection(
                     connection,
                     self._start_query,
@@ -200,22 +272,3 @@ class TicketServer:
             log.info("Closing a connection: %s", error)
         finally:
             self._ended(connection)
-
-
-def _check_encryption(connection: socket.socket) -> None:
-    """Wait for the caller's first byte, and check that both ends agree on whether to use TLS.
-
-    Raises:
-        ClientDisconnected: If they disagree. The reason is also sent to the caller, as plain text.
-    """
-    first = connection.recv(1, socket.MSG_PEEK)
-    requires_tls = isinstance(connection, TlsSocket)
-    if first and (first == HANDSHAKE_BYTE) != requires_tls:
-        reason = (
-            f"The executor {'requires' if requires_tls else 'does not use'} TLS. Give all workers "
-            "and gateways the same [executor_tls] settings."
-        )
-        with socket.fromfd(connection.fileno(), connection.family, connection.type) as plain:
-            plain.recv(_DISCARDED_BYTES)  # Closing with unread data would reset the connection.
-            send_now(plain, error_frame(ExecutorUnavailable(reason)))
-        raise ClientDisconnected(reason)

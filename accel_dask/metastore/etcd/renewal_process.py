@@ -98,9 +98,11 @@ def main() -> int:
         Renewals(EtcdChannel(settings)),
         is_held=lambda: os.getppid() == holder_pid,
     )
+    poll = select.poll()  # The holder's descriptor can exceed the limit of `select.select`.
+    poll.register(holder, select.POLLIN)
     while True:
         pause = _STOPPED_SECONDS if is_stopped(holder_pid) else renewer.turn()
-        if select.select([holder], [], [], pause)[0] and not holder.recv(_BYTES):
+        if poll.poll(pause * 1000) and not holder.recv(_BYTES):
             return 0  # The holder has exited, so let its leases expire.
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cached_property
 from itertools import groupby
@@ -99,7 +99,7 @@ class ExecutorState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Executor:
-    """A running executor. The record is attached to the executor's own lease."""
+    """A running or suspended executor. The record is attached to its host's lease."""
 
     KIND: ClassVar[str] = "executor"
 
@@ -107,11 +107,14 @@ class Executor:
     tenant: TenantId
     generation: int
     incarnation: str
-    """A random ID that changes with every start."""
+    """A random ID that changes with every start, but not when the executor is resumed."""
     state: ExecutorState
     address: str = ""
     """The `host:port` at which the executor accepts tickets. See `wire.frames`."""
     pid: int = 0
+    """The ID of the executor's latest process."""
+    is_suspended: bool = False
+    """Whether the executor has no process until its next query. The value can be seconds old."""
     worker_incarnation: Revision = Revision(0)  # noqa: RUF009
     start_ms: int = 0
     """The time that the executor took to become READY."""
@@ -137,6 +140,10 @@ class Executor:
     @property
     def path(self) -> Path:
         return executor_path(self.worker, self.tenant, self.generation)
+
+    def without_process(self) -> Executor:
+        """Return the record without the fields that change at a suspension or a resumption."""
+        return replace(self, pid=0, is_suspended=False, start_ms=0, resident_bytes=0)
 
 
 def attachment_bytes(dataset: str, shards: Collection[ShardId]) -> int:

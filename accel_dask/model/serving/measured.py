@@ -22,12 +22,16 @@ class MeasuredPart:
     rows: int
     bytes: int
     ms: float
-    """The time between the first request for this part and the arrival of its last row."""
+    """The time between the first request for this part and the arrival of its last row, without
+    `resume_ms`.
+    """
     cpu_ms: float
     scanned_rows: int | None = None
     alternatives: int = 0
     """How many executors failed to compute this part before another executor succeeded."""
     round: int = 0
+    resume_ms: float = 0.0
+    """The time spent waiting for the executor to resume."""
 
 
 # Created and encoded for every query. A dataclass would take twice as long.
@@ -55,6 +59,13 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
     gathered_rows: int = 0
     gathered_bytes: int = 0
     parts: tuple[MeasuredPart, ...] = ()
+    resume_ms: float = 0.0
+    """The time spent waiting for this executor to resume. The caller sets it."""
+
+    @property
+    def total_resume_ms(self) -> float:
+        """The wait for this executor to resume, plus the longest wait for another executor."""
+        return self.resume_ms + (max(part.resume_ms for part in self.parts) if self.parts else 0)
 
     @property
     def total_cpu_ms(self) -> float:

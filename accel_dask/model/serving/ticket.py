@@ -176,6 +176,10 @@ class Ticket(Struct, frozen=True, kw_only=True):
     """Whether this ticket computes a partial result for another executor. Such a ticket has no
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
+    is_background: bool = False
+    """Whether no client waits for the result. Such a ticket does not resume a suspended executor,
+    and does not delay a suspension.
+    """
     executors: tuple[str, ...] = ()
     """The executors that are allowed to run the ticket. If the tuple is empty, any executor can.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
 from accel_dask.model.ids import Path, ShardId
@@ -49,10 +48,10 @@ COLD_PLANS_BY_TENANT: Final = Index(
     ExecutorPlan, lambda plan: {_by_tenant(plan): plan} if plan.kind is ExecutorKind.COLD else {}
 )
 EXECUTORS_BY_TENANT: Final = Index(
-    Executor, lambda executor: {_by_tenant(executor): replace(executor, resident_bytes=0)}
+    Executor, lambda executor: {_by_tenant(executor): executor.without_process()}
 )
 """Executors by tenant, host and generation.
 
-The index sets `resident_bytes` to 0. That field changes often, and each change would otherwise
-invalidate the cached results that were computed from this index.
+The index omits the fields of the executor's process. They change often, and each change would
+otherwise invalidate the cached results that were computed from this index.
 """

@@ -47,7 +47,7 @@ tr:last-child td { border-bottom: none; }
 .chip { display: inline-block; border-radius: 9px; padding: 0 8px; font-size: 11px;
   font-weight: 600; line-height: 18px; color: #fff; background: #78818d; }
 .READY { background: #2e7d32; } .LOADING, .STARTING { background: #1565c0; }
-.VALIDATING { background: #6a1b9a; } .RETAINED, .RETIRING { background: #9e7700; }
+.VALIDATING { background: #6a1b9a; } .RETAINED, .RETIRING, .SUSPENDED { background: #9e7700; }
 .FAILED { background: #c62828; }
 .wait { color: #9a5b00; }
 .bar { position: relative; width: 100px; height: 16px; border-radius: 4px; background: #e6eaef;
@@ -71,6 +71,7 @@ li span { display: inline-block; min-width: 72px; color: #8a93a0; text-align: ri
 
 _MAX_ROWS: Final = 25
 """The maximum number of rows shown per table. The filter searches all rows."""
+_HEALTHY: Final = ("READY", "SUSPENDED")
 _CLASSES: Final = {tables.WARNING: "wait", tables.ERROR: "ill"}
 
 
@@ -78,7 +79,7 @@ def render_overview(state: Summary) -> str:
     """Render the top of the status page: a one-line health summary and a row of key numbers."""
     master = state.master or MasterStatus()
     executors = state.executors
-    running = sum(row.state == "READY" for row in executors)
+    running = sum(row.state in _HEALTHY for row in executors)
     serving = sum(row.epoch is not None for row in state.datasets)
     failed = sum(row.failed for row in state.gateways)
     ages = [row.data_seconds for row in state.datasets if row.data_seconds is not None]
@@ -186,7 +187,7 @@ def _table(table: StatusTable[R], rows: Sequence[R]) -> str:
     if len(rows) > _MAX_ROWS and isinstance(rows[0], TenantScoped):
         more = f"{len(rows) - _MAX_ROWS:,} more. Use the filter to find them."
         rows = sorted(
-            rows, key=lambda row: isinstance(row, EpochRow | ExecutorRow) and row.state == "READY"
+            rows, key=lambda row: isinstance(row, EpochRow | ExecutorRow) and row.state in _HEALTHY
         )[:_MAX_ROWS]
     head = "".join(
         f'<th class="{_class(column)}">{escape(column.heading)}</th>' for column in table.columns

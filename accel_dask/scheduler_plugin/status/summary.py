@@ -251,14 +251,15 @@ def _executor(view: ClusterView, plan: ExecutorPlan) -> ExecutorRow:
     shard_bytes = 0 if is_cold else sum(sizes.get(shard, 0) for shard in shards)
     tenant = view.tenant(plan.tenant)
     quota = tenant.quota if tenant else plan.quota
+    is_suspended = executor is not None and executor.is_suspended
     return ExecutorRow(
         tenant=plan.tenant,
         host=plan.worker,
         generation=plan.generation,
         kind=plan.kind.value,
-        state=executor.state.value if executor else "STARTING",
+        state="SUSPENDED" if is_suspended else executor.state.value if executor else "STARTING",
         reason=executor.reason if executor else "",
-        pid=executor.pid if executor else 0,
+        pid=executor.pid if executor and not is_suspended else 0,
         start_ms=executor.start_ms if executor else 0,
         epochs=tuple(sorted({f"{a.dataset}@{a.epoch}" for a in plan.attachments})),
         shards=len(shards),

@@ -32,15 +32,17 @@ from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSecrets, ExecutorSpe
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.gateway_reports import KnownGateway, longest_serving_seconds
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway, Worker, unexpired
-from accel_dask.model.reachability import LastChange
+from accel_dask.model.reachability import LastChange, ProbeReply
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.move import Drain, DrainCause
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.shard_store.store import ShardStore
+from accel_dask.model.tenant import Tenant
 from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.system.pem import Pem
 from accel_dask.system.progress import StartTimeout
@@ -70,9 +72,14 @@ from accel_dask.worker_plugin.desired import (
     decide,
 )
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
+from accel_dask.worker_plugin.executors.activator import Activator, Endpoint
+from accel_dask.worker_plugin.executors.capacity import Resources
 from accel_dask.worker_plugin.executors.confined import ConfinedExecutors
-from accel_dask.worker_plugin.executors.keeper import ExecutorKeeper, KeeperTimes, key_of
-from accel_dask.worker_plugin.executors.pool import ExecutorHost, new_incarnation
+from accel_dask.worker_plugin.executors.keeper import ExecutorKeeper, key_of
+from accel_dask.worker_plugin.executors.pool import ExecutorHost
+from accel_dask.worker_plugin.executors.ports import Listener
+from accel_dask.worker_plugin.executors.records import ExecutorRecords
+from accel_dask.worker_plugin.executors.room import HostRoom
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
@@ -166,6 +173,12 @@ class HostAgent:
             executors, enforcer, self.worker, lambda: self._mirror.view, self._files
         )
         self._sources = ColdSources(store)
+        self.activator = Activator(self._ticket_keys, tls, self._probe_reply)
+        self.records = ExecutorRecords(store, self.worker, self._writes_as)
+        self.room = HostRoom(
+            lambda: Resources(record.memory_bytes - self._files.total_bytes(), 100 * record.cores)
+        )
+        self._followed = ClusterView(0, {})
         self._keepers: dict[tuple[TenantId, int], ExecutorKeeper] = {}
         self._keepers_lock = threading.Lock()
         self._checkers = ThreadPoolExecutor(_CHECKERS, thread_name_prefix="shard-check")
@@ -203,6 +216,8 @@ class HostAgent:
         self.loads.clean_spill()
         self._executors.start()
         self.enforcer.start()
+        self.activator.thread.start()
+        self.records.thread.start()
         found = self._files.scan().files
         logger.info(
             "Worker %s found %d shard files to verify in %s",
@@ -239,6 +254,7 @@ class HostAgent:
         if self._thread.is_alive():
             self._thread.join(_START_SECONDS)
         self.loads.close()
+        self.records.close()
         self._registration.close()
         keepers = self._all_keepers()
         for keeper in keepers:
@@ -247,6 +263,7 @@ class HostAgent:
         for keeper in keepers:
             if not keeper.join(deadline - time.monotonic()):
                 logger.error("The %s did not exit", keeper)
+        self.activator.close()
         self._executors.close()
         self.uploads.close()
         self._checkers.shutdown(wait=True, cancel_futures=True)
@@ -344,16 +361,33 @@ class HostAgent:
     def last_change(self) -> Revision:
         return self._last_change.revision
 
-    def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
+    def _probe_reply(self) -> bytes:
+        reply = ProbeReply(
+            last_change=self.last_change(),
+            has_expired=time.monotonic() > self.serve_until(),
+            clock_ms=time.time_ns() // 1_000_000,
+        )
+        return encode(reply)
+
+    def _writes_as(self) -> tuple[Revision, int]:
+        incarnation = self.incarnation() if self.is_metastore_reachable() else Revision(0)
+        return incarnation, self._registration.lease_id
+
+    def _ticket_keys(self, tenant: TenantId) -> tuple[bytes, ...]:
         meta = self._mirror.view.meta
         if meta is None:
-            return None
+            return ()
         keys = (bytes.fromhex(meta.ticket_key), *unexpired(meta.accepted_keys, time.time() * 1000))
-        return ExecutorSecrets(
-            ticket_keys=tuple(tenant_key(key, tenant).hex() for key in keys), tls=self._tls()
-        )
+        return tuple(tenant_key(key, tenant) for key in keys)
 
-    def launch(self, plan: ExecutorPlan) -> RunningExecutor:
+    def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
+        keys = tuple(key.hex() for key in self._ticket_keys(tenant))
+        return ExecutorSecrets(ticket_keys=keys, tls=self._tls()) if keys else None
+
+    def listen(self) -> Listener:
+        return self._executors.listen(self._settings.host)
+
+    def launch(self, plan: ExecutorPlan, endpoint: Endpoint, resumptions: int) -> RunningExecutor:
         secrets = self.secrets(plan.tenant)
         if secrets is None:
             raise InvariantViolated(
@@ -361,17 +395,19 @@ class HostAgent:
                 "record. That record contains the key for verifying query requests."
             )
         is_cold = plan.kind is ExecutorKind.COLD
+        inspects = is_cold and not resumptions
         earlier = self._mirror.view.records(Executor, self.worker, plan.tenant)
         spec = ExecutorSpec(
             tenant=plan.tenant,
             worker=self.worker,
             generation=plan.generation,
-            incarnation=new_incarnation(),
+            incarnation=endpoint.incarnation,
+            resumptions=resumptions,
             attachments=plan.attachments,
             shard_dir=str(self._shard_dir.path),
             cold=self._sources.shards(self._mirror.view, plan) if is_cold else None,
             unread=tuple(failure for executor in earlier for failure in executor.unread),
-            inspections=self._sources.inspections(self._mirror.view, plan) if is_cold else (),
+            inspections=self._sources.inspections(self._mirror.view, plan) if inspects else (),
             quota=plan.quota.for_cold() if is_cold else plan.quota,
             secrets=secrets,
             host=self._settings.host,
@@ -379,7 +415,7 @@ class HostAgent:
             statement_hook=os.environ.get(HOOK_VARIABLE, ""),
         )
         with self._starts:
-            running = self._confined.launch(spec, _START_SECONDS)
+            running = self._confined.launch(spec, _START_SECONDS, endpoint.listener)
         running.link_of = partial(self._sources.link, self._mirror.view, plan)
         return running
 
@@ -437,6 +473,7 @@ class HostAgent:
         """Run one round, and return whether it found anything to do."""
         view = self._mirror.view
         self._confined.follow(view)
+        self._follow_keepers(view)
         instructions = decide(view, self.worker, self._facts(view))
         for instruction in instructions:
             # Run these instructions first, because they work without the metastore.
@@ -455,6 +492,18 @@ class HostAgent:
                 except CommitConflict as error:  # The next round decides on a newer view.
                     logger.debug("worker %s: %s", self.worker, error)
         return bool(instructions) or self._direct_loads.is_pending
+
+    def _follow_keepers(self, view: ClusterView) -> None:
+        """Apply changes to the suspended executors, which have no thread that would notice them."""
+        before, self._followed = self._followed, view
+        if view.meta != before.meta:  # The ticket keys may have changed.
+            for keeper in self._all_keepers():
+                keeper.report()
+        for _, _, tenant in view.changes_since(before, Tenant):
+            if tenant is not None and tenant.record.quota.is_pinned:
+                for keeper in self._keepers_of(tenant.record.tenant):
+                    keeper.poke()
+        self.room.shrink()
 
     def _facts(self, view: ClusterView) -> LocalFacts:
         executors = tuple(keeper.facts() for keeper in self._all_keepers())
@@ -500,14 +549,12 @@ class HostAgent:
                 assert_never(instruction)
 
     def _start_executor(self, plan: ExecutorPlan) -> None:
-        times = KeeperTimes(
-            lease_seconds=self._settings.lease_seconds,
-            drain_seconds=self._settings.drain_seconds,
-        )
-        keeper = ExecutorKeeper(plan, self, self._store, times)
+        # A publish is not a query, so a replacement is suspended when its predecessor would be.
+        used_at = max((k.used_at for k in self._keepers_of(plan.tenant)), default=time.monotonic())
+        keeper = ExecutorKeeper(plan, self, self._settings.drain_seconds, used_at)
         with self._keepers_lock:
             self._keepers[key_of(keeper)] = keeper
-        keeper.start()
+        keeper.poke()
 
     def _drain_executor(self, tenant: TenantId, generation: int) -> None:
         keeper = self._keepers.get((tenant, generation))
@@ -574,8 +621,7 @@ class HostAgent:
             self._registration.forget()
         if self._registration.ensure():
             self._registered_at = time.monotonic()
-            for keeper in self._all_keepers():
-                keeper.poke()
+            self.records.write_all()
             self._wake.set()
 
     def _may_renew(self) -> bool:
@@ -588,6 +634,9 @@ class HostAgent:
     def _all_keepers(self) -> tuple[ExecutorKeeper, ...]:
         with self._keepers_lock:
             return tuple(self._keepers.values())
+
+    def _keepers_of(self, tenant: TenantId) -> list[ExecutorKeeper]:
+        return [keeper for keeper in self._all_keepers() if keeper.plan.tenant == tenant]
 
 
 def _lock_directory(directory: Path, worker: WorkerId) -> int:

@@ -49,6 +49,12 @@ class HostRegistration:
         lease = self._lease
         return Revision(0) if lease is None or lease.is_lost() else self._incarnation
 
+    @property
+    def lease_id(self) -> int:
+        """The ID of the host's lease, or 0 if it has none."""
+        lease = self._lease
+        return 0 if lease is None else lease.lease_id
+
     def ensure(self, stale: Iterable[Path] = ()) -> bool:
         """Register the host unless it is already registered. Return True for a new registration.
 

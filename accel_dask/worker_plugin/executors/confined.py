@@ -21,6 +21,7 @@ from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
+from accel_dask.worker_plugin.executors.ports import Listener
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from accel_dask.worker_plugin.known_files import ShardFiles
 
@@ -45,9 +46,11 @@ class ConfinedExecutors:
         self._view = view
         self._files = files
         self._lock = threading.Lock()
-        self._confinements: dict[str, tuple[ExecutorSpec, Confinement]] = {}
+        self._confinements: dict[tuple[str, int], tuple[ExecutorSpec, Confinement]] = {}
 
-    def launch(self, spec: ExecutorSpec, timeout_seconds: float) -> RunningExecutor:
+    def launch(
+        self, spec: ExecutorSpec, timeout_seconds: float, listener: Listener
+    ) -> RunningExecutor:
         """Start an executor. Its memory limit is whatever remains of the tenant's quota.
 
         Raises:
@@ -55,7 +58,7 @@ class ConfinedExecutors:
             AccelError: See `ExecutorHost.launch`.
         """
         limit = self._limit_bytes(self._view(), spec)
-        name = f"{spec.generation}-{spec.incarnation[:8]}"
+        name = f"{spec.generation}-{spec.incarnation[:8]}-{spec.resumptions}"
         try:
             role = Role.HOT if spec.cold is None else Role.COLD
             confinement = self._enforcer.confine(spec.tenant, role, name, limit)
@@ -70,9 +73,9 @@ class ConfinedExecutors:
             join_files=confinement.join_files,
         )
         with self._lock:
-            self._confinements[spec.incarnation] = (spec, confinement)
+            self._confinements[spec.incarnation, spec.resumptions] = (spec, confinement)
         try:
-            running = self._executors.launch(spec, timeout_seconds)
+            running = self._executors.launch(spec, timeout_seconds, listener)
         except BaseException:
             self.ended(spec)
             raise
@@ -84,7 +87,9 @@ class ConfinedExecutors:
     def ended(self, spec: ExecutorSpec) -> None:
         """Release the resource limits of an executor that has exited."""
         with self._lock:
-            _, confinement = self._confinements.pop(spec.incarnation, (spec, None))
+            _, confinement = self._confinements.pop(
+                (spec.incarnation, spec.resumptions), (spec, None)
+            )
         if confinement is None:
             return
         if confinement.was_killed_for_memory():

@@ -18,15 +18,15 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, error_class
+from accel_dask.executor.confinement.limits import allow_more_open_files
 from accel_dask.executor.control import Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.codec import encode
 from accel_dask.system.progress import CHECK_SECONDS, FreezeDetector, StartTimeout
-from accel_dask.worker_plugin.executors.ports import ExecutorPorts
+from accel_dask.worker_plugin.executors.ports import ExecutorPorts, Listener
 from accel_dask.worker_plugin.executors.process_record import ProcessRecords
 from accel_dask.worker_plugin.executors.running_executor import OnExit, RunningExecutor
 from accel_dask.worker_plugin.executors.zygote_process import ZygoteProcess
@@ -94,23 +94,35 @@ class ExecutorHost:
             ExecutorUnavailable: If the zygote does not start.
         """
         self._records.kill_all(_KILL_SECONDS)
+        allow_more_open_files()  # Each executor has a listening socket, even while it is suspended.
         self._selector.register(self._wake_read, selectors.EVENT_READ, self._drain_wake)
         self._thread.start()
         self._call(self._start_zygote)
         self._warm_zygote()
 
-    def launch(self, spec: ExecutorSpec, timeout_seconds: float = 30.0) -> RunningExecutor:
+    def listen(self, host: str) -> Listener:
+        """Open a listening socket for an executor. The caller must close it. See `Listener`."""
+        return Listener(host, self._ports)
+
+    def launch(
+        self, spec: ExecutorSpec, timeout_seconds: float = 30.0, listener: Listener | None = None
+    ) -> RunningExecutor:
         """Start an executor and wait until it is READY.
+
+        Without `listener`, the executor gets a listening socket that closes when it exits.
 
         Raises:
             AccelError: If the executor reported a startup error, such as `ShardDamaged`.
             ExecutorUnavailable: If it exited or did not become READY in time.
             ResourceExhausted: If all ports of the range are in use.
         """
+        if listener is None:
+            with contextlib.closing(self.listen(spec.host)) as own:
+                return self.launch(spec, timeout_seconds, own)
         requested_at = time.monotonic()
         for left in reversed(range(_FORK_ATTEMPTS)):
             zygote = self._warm_zygote()
-            executor = self._fork(zygote, spec, requested_at)
+            executor = self._fork(zygote, spec, listener, requested_at)
             is_in_time = _wait_until_settled(executor, zygote, timeout_seconds)
             if executor.is_ready:
                 return executor
@@ -179,19 +191,16 @@ class ExecutorHost:
                 )
 
     def _fork(
-        self, zygote: ZygoteProcess, spec: ExecutorSpec, requested_at: float
+        self, zygote: ZygoteProcess, spec: ExecutorSpec, listener: Listener, requested_at: float
     ) -> RunningExecutor:
-        port = self._ports.reserve(spec.host) if self._ports else None
-        if port is not None:
-            spec = replace(spec, port=port.port)
         ours, theirs = socket.socketpair()
-        executor = RunningExecutor(spec, ours, requested_at, port)
+        executor = RunningExecutor(spec, ours, requested_at, listener.address)
         with self._lock:
             if self._is_closing:
                 raise ExecutorUnavailable("The host is shutting down.")
             self._executors[spec.incarnation] = executor
         try:
-            zygote.fork(spec.incarnation, theirs)
+            zygote.fork(spec.incarnation, theirs, listener.socket)
         except OSError as error:
             log.warning("Could not send a fork request to the zygote: %s", error)
         finally:
@@ -238,11 +247,11 @@ class ExecutorHost:
         if now >= self._respawn_at:
             self._start_zygote()
 
-    def _pause(self) -> float:
+    def _pause(self) -> float | None:
         now = time.monotonic()
         times = [self._respawn_at, *self._ending.values()]
-        times.append(self._next_ping if self._executors else now + self._ping_seconds)
-        return max(min(times) - now, 0.0)
+        until = min([*times, self._next_ping] if self._executors else times)
+        return None if until == float("inf") else max(until - now, 0.0)
 
     def _watch(self, executor: RunningExecutor) -> None:
         self._selector.register(
@@ -272,7 +281,8 @@ class ExecutorHost:
             self._records.remove(executor.pid)
         was_ready = executor.is_ready
         executor.finish()
-        log.info("The %s exited: %s", executor.label, executor.exit_reason)
+        level = logging.DEBUG if executor.is_suspended else logging.INFO
+        log.log(level, "The %s exited: %s", executor.label, executor.exit_reason)
         if was_ready and self._on_exit is not None and not self._is_closing:
             threading.Thread(
                 target=self._on_exit, args=(executor, executor.exit_reason), daemon=True

@@ -1,4 +1,4 @@
-"""Assigns each of a host's executors a port from the range `host.executor_ports`."""
+"""Opens a listening socket for each of a host's executors, within `host.executor_ports`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,35 @@ import threading
 
 from accel_dask.errors import ConfigError, ResourceExhausted
 from accel_dask.system.reserved_port import ReservedPort
+from accel_dask.wire.listening import listen
+
+
+class Listener:
+    """An executor's listening socket. The host owns it, and each process inherits a copy."""
+
+    def __init__(self, host: str, ports: ExecutorPorts | None = None) -> None:
+        """Listen on a port of `ports`, or on any free port if `ports` is None.
+
+        Raises:
+            ResourceExhausted: If every port of the range is in use.
+            ConfigError: If this process cannot listen on the address.
+        """
+        self._reserved = ports.reserve(host) if ports else None
+        try:
+            self.socket = listen(host, self._reserved.port if self._reserved else 0)
+        except OSError as error:
+            if self._reserved is not None:
+                self._reserved.close()
+            raise ConfigError(
+                f"An executor cannot listen on {host}: {error}. Check host.host, and the host's "
+                "limit on open files."
+            ) from error
+        self.address = f"{f'[{host}]' if ':' in host else host}:{self.socket.getsockname()[1]}"
+
+    def close(self) -> None:
+        self.socket.close()
+        if self._reserved is not None:
+            self._reserved.close()
 
 
 class ExecutorPorts:

@@ -20,7 +20,6 @@ from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.model.serving.ticket import key_id
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
-from accel_dask.system.reserved_port import ReservedPort
 
 log = logging.getLogger(__name__)
 
@@ -35,20 +34,14 @@ class RunningExecutor:
     """
 
     def __init__(
-        self,
-        spec: ExecutorSpec,
-        control: socket.socket,
-        requested_at: float,
-        port: ReservedPort | None = None,
+        self, spec: ExecutorSpec, control: socket.socket, requested_at: float, address: str
     ) -> None:
-        """Create the handle. When the executor exits, the handle releases the reserved `port`."""
         self.spec = spec
-        self._port = port
         self.incarnation = spec.incarnation
         cold = "" if spec.cold is None else "cold "
         self.label = f"{cold}executor of tenant {spec.tenant}, generation {spec.generation}"
         self.pid = 0
-        self.address = ""
+        self.address = address
         """The address that the executor listens on, as `host:port`."""
         self.start_ms = 0
         """The time from the start request until the executor was READY."""
@@ -75,6 +68,15 @@ class RunningExecutor:
         self._buffer = LineBuffer()
         self.in_flight = 0
         """The number of queries in flight at the last ping."""
+        self.used_at = 0.0
+        """The monotonic time of the latest query of a client that the executor reported, or 0."""
+        self.busy_at = 0.0
+        """The monotonic time at which the executor last reported that it was not idle."""
+        self.suspension_seconds: float | None = None
+        """The `seconds` of the pending call of `suspend`, or None if there is none."""
+        self.is_suspended = False
+        """Whether the executor has stopped accepting connections, and exits for that reason."""
+        self.on_suspended: Callable[[], None] = lambda: None
         self.unread: tuple[tuple[str, str], ...] = ()
         """The epochs whose source files the executor cannot read. Each entry is a pair of
         `dataset@epoch` and an error message. Only cold executors report such epochs.
@@ -89,7 +91,7 @@ class RunningExecutor:
         self._pings = 0
 
     def __repr__(self) -> str:
-        return f"<{self.label}, pid {self.pid}, {self.address or 'not READY'}>"
+        return f"<{self.label}, pid {self.pid}, {self.address}>"
 
     # Methods called by the host agent
 
@@ -112,6 +114,18 @@ class RunningExecutor:
         The executor exits as soon as it is idle. It waits no longer than `seconds` for that.
         """
         self._send({"drain": seconds})
+
+    def suspend(self, seconds: float = 0.0, *, unused_since: float | None = None) -> None:
+        """Request that the executor exit without failing any query, unless a request is pending.
+
+        The executor declines if it is not idle within `seconds`, or if a client has used it after
+        the monotonic time `unused_since`. Otherwise, `on_suspended` is called.
+        """
+        with self._lock:
+            if self.suspension_seconds is not None:
+                return
+            self.suspension_seconds = seconds
+        self._send({"suspend": seconds, "unused_since": unused_since})
 
     def kill(self, reason: str = "it was killed by its host") -> None:
         """Kill the executor immediately."""
@@ -184,9 +198,16 @@ class RunningExecutor:
                 threading.Thread(
                     target=self._renew_link, args=(location,), name="file-link", daemon=True
                 ).start()
-            case {"pong": _, "in_flight": in_flight, "unread": unread}:
+            case {"suspended": True, "used_at": used_at}:
+                self.used_at, self.is_suspended = used_at, True
+                self.exit_reason = "it was suspended"
+                self.on_suspended()
+            case {"suspended": False, "used_at": used_at}:
+                self.used_at, self.busy_at = used_at, time.monotonic()
+                self.suspension_seconds = None
+            case {"pong": _, "in_flight": in_flight, "used_at": used_at, "unread": unread}:
+                self.in_flight, self.used_at = in_flight, used_at
                 self.unanswered = 0
-                self.in_flight = in_flight
                 self.unread = tuple(sorted(unread.items()))
             case _:
                 log.error("Unexpected message from the %s: %s", self.label, message)
@@ -204,8 +225,6 @@ class RunningExecutor:
 
     def _become_ready(self, ready: dict[str, Any]) -> None:
         self.forked_as(ready["pid"])
-        host = self.spec.host
-        self.address = f"{f'[{host}]' if ':' in host else host}:{ready['port']}"
         self.start_ms = round((time.monotonic() - self._requested_at) * 1000)
         self.limits = ready["limits"]
         self.inspected = decode(encode(ready["inspected"]), tuple[InspectionResult, ...])
@@ -228,8 +247,6 @@ class RunningExecutor:
                 os.close(self._pidfd)
                 self._pidfd = -1
             self.control.close()
-            if self._port is not None:
-                self._port.close()
             self.is_ready = False
             self._ended.set()
             self.settled.set()

@@ -66,13 +66,15 @@ class ZygoteProcess:
     def is_alive(self) -> bool:
         return self._process.poll() is None
 
-    def fork(self, incarnation: str, control: socket.socket) -> None:
-        """Make the zygote fork an executor that uses `control` as its control socket.
+    def fork(self, incarnation: str, control: socket.socket, listener: socket.socket) -> None:
+        """Make the zygote fork an executor with the given control socket and listening socket.
 
         Raises:
             OSError: If the zygote has exited.
         """
-        socket.send_fds(self.socket, [to_line({"fork": incarnation})], [control.fileno()])
+        socket.send_fds(
+            self.socket, [to_line({"fork": incarnation})], [control.fileno(), listener.fileno()]
+        )
 
     def receive(self) -> list[Message] | None:
         """Return the zygote's next messages, or None if it has exited."""

@@ -67,6 +67,7 @@ def query_row(
         receipt.repeats,
         receipt.total_ms,
         receipt.queue_ms,
+        receipt.resume_ms,
         receipt.cpu_ms,
         sum(one.shards for one in read),
         receipt.scanned_rows,

@@ -57,6 +57,8 @@ class Order(Struct, frozen=True, kw_only=True):
     user: str = NO_USER
     parameters: bytes
     describe_only: bool
+    is_background: bool = False
+    """See `Ticket.is_background`."""
     plan: QueryPlan | None
     """The query's plan, or None if planning failed. The plan is based on the routing table
     `planned_on`.
@@ -192,6 +194,7 @@ class _Run:
                 plan, self._key, self._scope.remaining(), order.query_id, order.user,
                 parameters=order.parameters, describe_only=order.describe_only,
                 clock_offsets_ms=self._clock_offsets_ms(),
+                is_background=order.is_background,
             )  # fmt: skip
             self._sent += 1
             try:

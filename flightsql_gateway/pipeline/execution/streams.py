@@ -7,10 +7,12 @@ import time
 from typing import Final
 
 import pyarrow as pa
+from msgspec import structs
 
 from accel_dask.errors import AccelError, ExecutorUnavailable
 from accel_dask.model.routing import ExecutorRoute
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.wire.frames import Frame
 from accel_dask.wire.results import Incoming
 from accel_dask.wire.ticket_calls import LOST_SECONDS
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
@@ -41,6 +43,12 @@ class ExecutorStream(Incoming):
         self._clients = clients
         self._heard_at = time.monotonic()
         clients.running[self.call] = executor.address
+
+    def take(self, received: Frame) -> pa.RecordBatch | None:
+        batch = Incoming.take(self, received)
+        if self.call.resume_ms and self.measured is not None:
+            self.measured = structs.replace(self.measured, resume_ms=self.call.resume_ms)
+        return batch
 
     def has_started(self) -> bool:
         """Read the frames that have arrived, and return whether a batch or the end was among them.

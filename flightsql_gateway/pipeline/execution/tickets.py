@@ -34,6 +34,7 @@ def ticket_of(
     parameters: bytes = b"",
     describe_only: bool = False,
     clock_offsets_ms: Mapping[str, int] | None = None,
+    is_background: bool = False,
 ) -> bytes:
     """Return a signed ticket that lets an executor run `plan` within `remaining_seconds`."""
     fragment, limits = plan.fragments[0], plan.limits
@@ -55,6 +56,7 @@ def ticket_of(
         max_cpu_ms=limits.max_cpu_ms,
         measure=is_worth_counting(plan),
         describe_only=describe_only,
+        is_background=is_background,
         executors=tuple(map(_INCARNATION, fragment.candidates)),
         clock_offsets_ms=_offsets_of(fragment.candidates, offsets),
     )

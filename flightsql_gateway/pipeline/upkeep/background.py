@@ -117,7 +117,7 @@ class BackgroundQueries:
         The executors' CPU time is charged to `budget`.
 
         Raises:
-            ResourceExhausted: If the tenant has no slot to spare.
+            ResourceExhausted: If the tenant has no slot to spare, or its executor is suspended.
             AccelError: If the query fails, times out or is canceled.
         """
         slot = self.admission.admit_spare(plan.tenant, table.quota_of(plan.tenant))
@@ -131,6 +131,7 @@ class BackgroundQueries:
             query_id=secrets.token_hex(16),
             parameters=query.parameters,
             describe_only=False,
+            is_background=True,
             plan=plan,
             planned_on=table,
             replan=replan,
