@@ -142,8 +142,6 @@ class TicketCall:
     def _resend(self) -> bool:
         """Send the request on a new connection, and return whether that succeeded."""
         self._is_pooled = False
-        if self._is_canceled:
-            return False
         try:
             with _connect(self._address) as connected, self._lock:
                 if self._is_canceled or self._is_closed:
@@ -175,7 +173,7 @@ class TicketCall:
             raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
         except ExecutorUnavailable as error:
             has_hung_up = not (self.has_begun or isinstance(error.__cause__, TlsFailed))
-            if self._is_pooled and has_hung_up and self._resend():
+            if self._is_pooled and has_hung_up and not self._is_canceled and self._resend():
                 return None
             raise
         if found is not None and found.kind is FrameKind.RESEND:

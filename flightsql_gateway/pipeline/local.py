@@ -104,6 +104,8 @@ def analysis(
     ]
     if receipt.parts:
         lines.append(f"Gathered: {receipt.gathered_rows} rows, {receipt.gathered_bytes} bytes")
+    if receipt.resume_ms:
+        lines.append(f"Resume Time: {receipt.resume_ms:.3f} ms")
     if receipt.executor:
         lines.append(f"CPU Time: {receipt.cpu_ms:.3f} ms")
     lines += [f"Actual Rows: {receipt.rows}", f"Execution Time: {receipt.total_ms:.3f} ms"]

@@ -63,6 +63,8 @@ class Provenance:
     """Why the result did not come from the gateway's result cache or a rollup."""
     saved_cpu_ms: float = 0.0
     """For a cache hit, the CPU time of the query that originally computed the result."""
+    resume_ms: float = 0.0
+    """How long the query waited for the tenant's suspended executors to resume."""
 
     @property
     def epochs(self) -> tuple[tuple[str, int], ...]:
@@ -83,6 +85,8 @@ class Provenance:
         if self.is_cached:
             return " · ".join(part for part in parts if part)
         parts.append(f"{self.total_ms:.1f} ms ({self.server_ms:.1f} at the server)")
+        if self.resume_ms:
+            parts.append(f"{self.resume_ms:.0f} ms to resume the executor")
         return " · ".join(part for part in parts if part)
 
     def _origin(self) -> str:
@@ -135,6 +139,7 @@ def from_receipt(receipt: Mapping[str, Any], sql: str, *, rows: int, ms: float) 
         reuse=str(receipt.get("reuse", "")),
         not_reused=str(receipt.get("not_reused", "")),
         saved_cpu_ms=float(receipt.get("saved_cpu_ms", 0.0)),
+        resume_ms=float(receipt.get("resume_ms", 0.0)),
         datasets=datasets,
         rows=rows,
         server_ms=float(receipt.get("total_ms", 0.0)),

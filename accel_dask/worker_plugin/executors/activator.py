@@ -142,7 +142,7 @@ class Activator:
             if accepts and descriptor not in self._endpoints:
                 self._poll.register(descriptor, select.EPOLLIN)
                 self._endpoints[descriptor] = endpoint
-            elif not accepts and self._endpoints.pop(descriptor, None):
+            elif not accepts and self._endpoints.pop(descriptor, None) is not None:
                 self._poll.unregister(descriptor)
             if response is not None:
                 for waiting in tuple(endpoint.waiting):
