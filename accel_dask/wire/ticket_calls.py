@@ -80,6 +80,7 @@ class TicketCall:
 
     resume_ms = 0.0
     """How long the request waited for a suspended executor to resume."""
+    was_resent = False
 
     def __init__(
         self, pool: Connections, address: str, sock: socket.socket, *, is_pooled: bool = False
@@ -141,7 +142,7 @@ class TicketCall:
 
     def _resend(self) -> bool:
         """Send the request on a new connection, and return whether that succeeded."""
-        self._is_pooled = False
+        self._is_pooled, self.was_resent = False, True
         try:
             with _connect(self._address) as connected, self._lock:
                 if self._is_canceled or self._is_closed:

@@ -45,7 +45,7 @@ from accel_dask.scheduler_plugin.status.members import (
     check_versions,
     master_rows,
 )
-from accel_dask.wire import frames
+from accel_dask.wire import frames, results
 
 SNAPSHOTS = read_snapshots()
 ADJACENT = [SNAPSHOTS[version] for version in SNAPSHOTS if version >= PROTOCOL - 1]
@@ -127,7 +127,7 @@ def test_frames_of_adjacent_versions_are_read(snapshot: Any) -> None:
             payloads[kind] = received.payload
     ticket = decode(verify(bytes(payloads["TICKET"]), KEY), Ticket)
     assert structs.replace(ticket, version=PROTOCOL) == TICKET
-    assert frames.read_batch(payloads["BATCH"], frames.read_schema(payloads["SCHEMA"])) == BATCH
+    assert results.read_batch(payloads["BATCH"], results.read_schema(payloads["SCHEMA"])) == BATCH
     assert type(frames.read_error(payloads["ERROR"])) is StaleEpoch
 
 
@@ -177,7 +177,7 @@ def test_process_joins_or_changes_only_a_cluster_of_adjacent_versions(store: Mem
 
 def test_executor_accepts_only_tickets_of_adjacent_versions() -> None:
     attachments = [("flights", 1, "a")]
-    spec = SimpleNamespace(worker="host-1", attachments=attachments, tenant="acme")
+    spec = SimpleNamespace(worker="host-1", resumptions=0, attachments=attachments, tenant="acme")
     engine: Any = SimpleNamespace(
         spec=spec, peers=SimpleNamespace(keys=(KEY,)), run=lambda ticket, *_: ticket
     )

@@ -356,9 +356,9 @@ class Fetch:
             )
         except Exception as error:  # noqa: BLE001 - re-raised if no other replica responds
             self._close_call(call)
-            has_hung_up = call.has_no_response and isinstance(error, ExecutorUnavailable)
+            has_hung_up = call.may_resend and isinstance(error, ExecutorUnavailable)
             if has_hung_up and piece_fetch.hung_up is not call.source:
-                # A peer closes idle connections when it reaches its connection limit, so retry.
+                # A peer closes even new connections at its connection limit, so retry.
                 piece_fetch.hung_up = call.source
                 piece_fetch.sources.appendleft(call.source)
                 piece_fetch.attempts -= 1

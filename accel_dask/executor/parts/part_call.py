@@ -133,9 +133,9 @@ class PartCall:
         self._call.admit_by(admit)
 
     @property
-    def has_no_response(self) -> bool:
-        """Whether the response has not started to arrive."""
-        return self._call is None or not self._call.has_begun
+    def may_resend(self) -> bool:
+        """Whether the request was sent only once, and its response has not started to arrive."""
+        return self._call is None or not (self._call.has_begun or self._call.was_resent)
 
     @property
     def resume_ms(self) -> float:
