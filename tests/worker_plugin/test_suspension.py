@@ -156,8 +156,8 @@ class Host:
     def running(self) -> set[TenantId]:
         return {executor.spec.tenant for executor in self.executors.running()}
 
-    def wait_suspended(self, executor: Executor) -> None:
-        wait_until(lambda: self.agent.suspended_since(executor.tenant))
+    def wait_suspended(self) -> None:
+        wait_until(lambda: all(one["is_suspended"] for one in self.agent.inventory()["executors"]))
 
 
 @pytest.fixture(scope="module")
@@ -191,12 +191,11 @@ def either_host(host: Host, request: pytest.FixtureRequest) -> Host:
 def test_only_a_clients_query_resumes_a_suspended_executor(either_host: Host) -> None:
     host = either_host
     executor = host.add(suspend_after_ms=1)
-    host.wait_suspended(executor)
+    host.wait_suspended()
     wait_until(lambda: host.record(executor.tenant).is_suspended)
     wait_until(lambda: not psutil.pid_exists(executor.pid))
     wait_until(lambda: all(t.name != "executor-keeper" for t in threading.enumerate()))
     host.suspend_after(executor.tenant, 3_600_000)
-    since = host.agent.suspended_since(executor.tenant)
     wait_until(lambda: host.pool.is_responsive(executor.address))
     with pytest.raises(ResourceExhausted):
         host.query(executor, is_background=True)
@@ -204,7 +203,7 @@ def test_only_a_clients_query_resumes_a_suspended_executor(either_host: Host) ->
         host.query(executor, executors=("another",))
     with pytest.raises(Unauthenticated):
         host.pool.read_all(executor.address, signed(make_ticket("SELECT 1")), PROMPT_SECONDS)
-    assert host.agent.suspended_since(executor.tenant) == since
+    assert [one["is_suspended"] for one in host.agent.inventory()["executors"]] == [True]
     # The spaces make the ticket too large for a single read.
     assert host.query(executor, f"SELECT {' ' * 200_000} {ROWS} AS n") > 0
     assert host.query(executor) == 0
@@ -304,7 +303,7 @@ def test_tenant_that_is_never_idle_does_not_lock_others_out(host: Host) -> None:
 
 def test_suspended_executor_follows_a_key_rotation(host: Host) -> None:
     executor = host.add(suspend_after_ms=1)
-    host.wait_suspended(executor)
+    host.wait_suspended()
     meta = read_view(host.store).meta
     assert meta is not None
     put_record(host.store, replace(meta, ticket_key=os.urandom(32).hex()))
@@ -329,7 +328,7 @@ def test_failed_resumption_is_reported_and_retried(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     executor = host.add(suspend_after_ms=1)
-    host.wait_suspended(executor)
+    host.wait_suspended()
 
     def fail(*_: object) -> None:
         raise ExecutorUnavailable("injected")

@@ -41,8 +41,8 @@ from accel_dask.model.reachability import LastChange, ProbeReply
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.move import Drain, DrainCause
 from accel_dask.model.serving.ticket import tenant_key
-from accel_dask.shard_store.store import ShardStore
 from accel_dask.model.tenant import Tenant
+from accel_dask.shard_store.store import ShardStore
 from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.system.pem import Pem
 from accel_dask.system.progress import StartTimeout

@@ -105,8 +105,8 @@ class ExecutorKeeper:
     ) -> None:
         """Create the supervisor. `used_at` is the monotonic time of the tenant's last query."""
         self.plan = plan
-        self.suspended_since: float | None = None
-        """The monotonic time since which the executor has no process and needs none, or None."""
+        self.is_suspended = False
+        """Whether the executor has no process and needs none."""
         self._host = host
         self._drain_seconds = drain_seconds
         self._used_at = used_at
@@ -180,7 +180,7 @@ class ExecutorKeeper:
             "kind": self.plan.kind.value,
             "pid": running.pid if running else 0,
             "address": ready.address if ready else "",
-            "is_suspended": self.suspended_since is not None,
+            "is_suspended": self.is_suspended,
             "is_draining": self._is_draining,
             "failure": self._failure,
         }
@@ -253,7 +253,7 @@ class ExecutorKeeper:
                 if self._end_thread():
                     return False
                 continue
-            self.suspended_since = None
+            self.is_suspended = False
             if not self._start():
                 failures += 1
                 self._back_off(_BACKOFF.delay(failures))
@@ -274,7 +274,7 @@ class ExecutorKeeper:
 
     def _end_thread(self) -> bool:
         """Record that the executor is suspended. Return False if the keeper was poked meanwhile."""
-        self.suspended_since = self.suspended_since or time.monotonic()
+        self.is_suspended = True
         self.report()
         with self._lock:
             self._has_thread = self._wake.is_set()

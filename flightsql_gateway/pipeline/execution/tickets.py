@@ -24,7 +24,7 @@ _SPARE_MS: Final = 1000
 _INCARNATION: Final = attrgetter("incarnation")
 
 
-def ticket_of(
+def ticket_of(  # noqa: PLR0913 - one for each part of a ticket
     plan: QueryPlan,
     cluster_key: bytes,
     remaining_seconds: float,
