@@ -222,8 +222,9 @@ class HostSettings:
     `accel-dask serve` uses the address from which this machine reaches etcd.
     """
     executor_ports: str = ""
-    """Range of ports that executors listen on, such as `31400-31655`. Allow four ports for each
-    tenant. If empty, the operating system chooses any free port.
+    """Range of ports that executors listen on, such as `31400-32767`. Each executor needs one port,
+    even while it is suspended. A tenant has up to two executors, and more while they are being
+    replaced. If empty, the operating system chooses any free port.
     """
     http_port: int = 0
     """HTTP port for `/healthz`, `/readyz` and Prometheus metrics. With 0, no port is opened."""

@@ -172,7 +172,7 @@ class Layout:
                 sections["master"] |= {"etcd_peers": self._peers, "data_dir": self.data_dir}
         if Role.WORKER in roles:
             sections["host"] = {} if self.is_shared else {"name": folder}
-            sections["host"] |= {"host": host, "executor_ports": "31400-31655", "http_port": 9465}
+            sections["host"] |= {"host": host, "executor_ports": "31400-32767", "http_port": 9465}
         if Role.GATEWAY in roles:
             sections["gateway"] = self._gateway_settings(host)
         if self.has_client_tls:

@@ -1,4 +1,4 @@
-"""Starting, monitoring, restarting and stopping a host's executors.
+"""Starting, monitoring, suspending, resuming and stopping a host's executors.
 
-Start reading at `pool`.
+Start reading at `keeper`, which supervises one executor. `pool` manages the processes.
 """
