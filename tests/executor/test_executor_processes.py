@@ -184,7 +184,7 @@ def test_large_result_arrives_complete_and_ordered(site: Site, shared: Shared) -
         ({"expires_at_ms": 1}, StaleEpoch),
         ({"expires_at_ms": 1, "clock_offsets_ms": {"another-host": 2**42}}, StaleEpoch),
     ],
-    ids=["another tenant's", "unknown shard", "nothing read", "expired"],
+    ids=["another tenant's", "unknown shard", "nothing read", "expired", "other offset"],
 )  # fmt: skip
 def test_a_ticket_that_is_not_for_this_executor_is_refused(
     shared: Shared, overrides: dict[str, Any], expected: type[AccelError] | None

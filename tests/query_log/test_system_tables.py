@@ -192,11 +192,11 @@ def test_restricted_user_sees_nothing_that_depends_on_hidden_rows(world: World) 
     world.wait_applied()
     eve = Principal("eve", ACME, roles=("eu",))
     run(world, "SELECT id FROM few", eve)
-    hidden = "epochs, snapshots, route, reuse, cpu_ms, shards, result_bytes, queue_ms"
+    hidden = "epochs, snapshots, route, reuse, cpu_ms, shards, result_bytes, queue_ms, resume_ms"
     sql = (
         f"SELECT datasets, result_rows, {hidden} FROM system.queries WHERE named_tables ~ '.*few.*'"
     )
-    assert run(world, sql, eve) == [('["few"]', 5, *[None] * 8)]
+    assert run(world, sql, eve) == [('["few"]', 5, *[None] * 9)]
     [complete] = run(world, sql)
     assert complete[0] == '["orders"]'
     assert None not in complete

@@ -333,7 +333,8 @@ class ExecutorKeeper:
     def _launch(self) -> None:
         host, is_resumed = self._host, self._ready is not None
         endpoint = self._endpoint or self._open_endpoint()
-        if not is_resumed and not self._failure and self._may_start_suspended():
+        is_first = not (is_resumed or self._failure or self._turn_since)
+        if is_first and self._may_start_suspended():
             is_idle = time.monotonic() - self._used_at > self.quota.suspend_after_ms / 1000
             if is_idle or not host.room.acquire(self, lambda: False):
                 host.room.release(self)
