@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(1200)]
 
 ETCD = "2379-2380"
 DASK = "8786, 8790-8799"
-EXECUTORS = "31400-31655"
+EXECUTORS = "31400-32767"
 HEALTHY, WARNING, ERROR = 0, 1, 2
 
 

@@ -41,13 +41,15 @@ def resume_ms(drill: Drill, source: Source, salt: int) -> float:
     url, token = drill.cluster.gateway_urls[0], drill.tokens[source.tenant]
     with connect(url, user=source.tenant, token=token) as session:
         sql = f"SELECT count(value + part) + {salt} AS n FROM {source.name}"
-        assert session.sql(sql).compute()["n"].tolist() == [1000 + salt]
-        assert session.last_query is not None
-        return session.last_query.resume_ms
+        # With `session.sql`, the request for the result's schema would resume the executor.
+        result = dict(session.batch({"n": sql}))["n"]
+        assert result.to_pandas()["n"].tolist() == [1000 + salt]
+        assert result.provenance is not None
+        return result.provenance.resume_ms
 
 
 def test_suspended_tenant_is_served_and_published(drill: Drill) -> None:
-    cluster = drill.start(LocalOptions(workers=2))
+    cluster = drill.start(LocalOptions(workers=1))
     drill.tokens["acme"] = cluster.create_tenant("acme", replace(Quota(), suspend_after_ms=500))
     orders = drill.serve(cold=ColdPolicy.ALLOW)
     before = wait_suspended(drill)
