@@ -10,7 +10,7 @@ AccelError
 ├─ LoadError                SourceUnavailable · SnapshotGone · NotAcceleratable ·
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
 │                           SchemaIncompatible · LoaderCrashed
-├─ AdmissionError           QuotaExceeded · ResourceExhausted
+├─ AdmissionError           QuotaExceeded · DiskFull · ResourceExhausted
 ├─ AuthError                Unauthenticated · PermissionDenied · ProviderUnavailable
 ├─ QueryError               UnknownTable · UnsupportedQuery · ReadOnly
 │  ├─ InvalidQuery          InvalidRequest
@@ -397,6 +397,18 @@ class QuotaExceeded(AdmissionError):
     advice = (
         "Raise the quota named in the message, load fewer columns or rows, or allow cold shards."
     )
+
+
+class DiskFull(QuotaExceeded):
+    """A host's shard directory or spill directory is full or read-only."""
+
+    advice = (
+        "Free space in the directory that the message names, or add a host, then publish again."
+    )
+
+
+NO_ROOM_CODES: Final = frozenset({QuotaExceeded.code, DiskFull.code})
+"""The codes of the errors with which a load fails if its file does not fit."""
 
 
 class ResourceExhausted(AdmissionError):

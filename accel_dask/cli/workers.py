@@ -49,6 +49,7 @@ class _WorkerRow:
 def _row(view: ClusterView, worker: WorkerId) -> _WorkerRow:
     host, progress = view.workers.get(worker), drain_progress(view, worker)
     causes = tuple(drain.cause.value for drain in view.records(Drain, worker))
+    causes += ("full",) if host and host.record.is_full else ()
     state, note = "active", ""
     if host is None:
         state = "offline"

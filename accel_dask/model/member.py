@@ -136,6 +136,13 @@ class Worker:
     shard_dir: str
     in_memory: bool
     """Whether the shard directory is on an in-memory file system."""
+    shard_dir_bytes: int | None = None
+    """How many bytes of the host's files fit in the shard directory, beside other programs' files.
+
+    The value is None if the directory has room for about `memory_bytes` or more. See `is_full`.
+    """
+    storage_problem: str = ""
+    """A clause that names a full or read-only directory of the host, or empty if there is none."""
     enforcement: str
     """A description of how quotas are enforced on this host."""
     zone: str = ""
@@ -155,6 +162,11 @@ class Worker:
     @property
     def path(self) -> Path:
         return worker_path(self.worker)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the shard directory is full or read-only. Such a host counts as draining."""
+        return self.shard_dir_bytes == 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

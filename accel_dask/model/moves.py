@@ -25,8 +25,17 @@ Members = dict[WorkerId, dict[str, set[ShardId]]]
 
 @derived()
 def draining_hosts(view: ClusterView) -> frozenset[WorkerId]:
-    """Return the hosts that are marked as draining, including those that are empty or offline."""
-    return frozenset(drain.worker for drain in view.records(Drain))
+    """Return the hosts that are full or marked as draining, even if they are empty or offline."""
+    return full_hosts(view).union(drain.worker for drain in view.records(Drain))
+
+
+@derived()
+def full_hosts(view: ClusterView) -> frozenset[WorkerId]:
+    """Return the hosts that can store no more files.
+
+    They are drained, because a tenant's colocated datasets could not be refreshed there.
+    """
+    return frozenset(host.worker for host in view.records(Worker) if host.is_full)
 
 
 @derived()
@@ -155,7 +164,8 @@ def tenants_on(view: ClusterView, worker: WorkerId) -> tuple[TenantId, ...]:
 
 def drain_revision(view: ClusterView, worker: WorkerId) -> int:
     """Return the revision of the latest request to drain the host, or 0 if there is none."""
-    return max((entry.mod_revision for entry in view.of(Drain, worker)), default=0)
+    full_since = view.workers[worker].mod_revision if worker in full_hosts(view) else 0
+    return max((full_since, *(entry.mod_revision for entry in view.of(Drain, worker))))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -78,7 +78,16 @@ def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
     promised, wanted = promises_of(view, worker), view.wanted_shards.get(worker, frozenset())
     leaving = sum(size for shard_id, size in promised.files.items() if shard_id not in wanted)
     used = promised.resident_bytes - leaving + sum(rollup_bytes_on(view, worker).values())
-    return view.workers[worker].record.memory_bytes - used
+    free, on_disk = view.workers[worker].record.memory_bytes - used, free_disk_bytes(view, worker)
+    return free if on_disk is None else min(free, on_disk)
+
+
+def free_disk_bytes(view: ClusterView, worker: WorkerId) -> int | None:
+    """Return the unreserved space in a live host's shard directory, or None if it is no limit."""
+    if (capacity := view.workers[worker].record.shard_dir_bytes) is None:
+        return None
+    files = promises_of(view, worker).file_bytes
+    return max(0, capacity - files - sum(rollup_bytes_on(view, worker).values()))
 
 
 def awaited_shards(view: ClusterView, epoch: Epoch, placement: Placement) -> frozenset[ShardId]:

@@ -18,7 +18,7 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from accel_dask.errors import CommitConflict, QuotaExceeded
+from accel_dask.errors import NO_ROOM_CODES, CommitConflict, QuotaExceeded
 from accel_dask.model.checking import check_report, checking_gateway, declared_checks
 from accel_dask.model.cluster import ClusterView, Versioned
 from accel_dask.model.commit import Change, Commit, Delete, Put, Requirement, apply_commit
@@ -42,7 +42,7 @@ from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import IdleDeletes
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
-from accel_dask.model.moves import open_hosts
+from accel_dask.model.moves import active_move, open_hosts
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
@@ -59,6 +59,7 @@ from accel_dask.scheduler_plugin.epochs.checks import (
     describe_failures,
     describe_rejection,
 )
+from accel_dask.scheduler_plugin.epochs.full_hosts import out_of_space, relocated
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
 from accel_dask.scheduler_plugin.epochs.retention import (
@@ -80,6 +81,7 @@ from accel_dask.scheduler_plugin.epochs.switch import (
     why_too_large,
 )
 from accel_dask.scheduler_plugin.merges.steps import end_merge, why_merged_epoch_fails
+from accel_dask.scheduler_plugin.moves.drains import is_leaving_full_host
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
 from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
 from accel_dask.scheduler_plugin.placement.hosts import Hosts
@@ -304,6 +306,11 @@ def _load(
 ) -> Iterator[Commit]:
     """Advance a LOADING epoch: to VALIDATING when all replicas are ready, or to FAILED."""
     view, record = round_.view, placement.record
+    commit = _relocate(round_, epoch, record, planned)
+    # A move off a full host takes this epoch along with the tenant's other datasets.
+    if commit or (out_of_space(view, record) and is_leaving_full_host(view, epoch.tenant)):
+        yield from filter(None, [commit])
+        return
     failed = replica_failure(view, placement, round_.settings.load_attempts)
     if failed is not None and _may_stay_cold(epoch, failed):
         because = f"shard {failed.shard_id}: {failed.reason}"
@@ -341,6 +348,21 @@ def _load(
         yield from _loaded(round_, epoch, record)
         return
     yield from _record_busy_hosts(round_, epoch, record)
+
+
+def _relocate(
+    round_: Round, epoch: Epoch, placement: Placement, planned: _Planned
+) -> Commit | None:
+    """Return a commit that reassigns the replicas whose hosts have run out of disk space."""
+    failed = out_of_space(round_.view, placement)
+    # Moves and the loading of cold shards handle their own failures.
+    if not failed or placement.warming or active_move(round_.view, epoch.tenant):
+        return None
+    view = planned.view
+    view.expire()  # The search reads a modified copy of the view, which is not tracked.
+    moved = relocated(view, epoch, placement, failed)
+    why = f"host {', '.join(sorted({worker for worker, _ in failed}))} has no disk space"
+    return None if moved is None else _reassign(round_, epoch, placement, moved, why)
 
 
 def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
@@ -390,7 +412,7 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
     These are earlier epochs that were kept in memory. Removing them leaves more memory for the next
     publish.
     """
-    if failed.error_code == QuotaExceeded.code:
+    if failed.error_code in NO_ROOM_CODES:
         for retained in retained_of(round_.view, epoch.tenant):
             yield retire_retained(round_, retained, f"{epoch} ran out of memory")
 
@@ -457,7 +479,7 @@ def _may_stay_cold(epoch: Epoch, failed: Replica) -> bool:
 
     This is allowed only if the load ran out of memory and the epoch allows cold reads.
     """
-    return epoch.cold is ColdPolicy.ALLOW and failed.error_code == QuotaExceeded.code
+    return epoch.cold is ColdPolicy.ALLOW and failed.error_code in NO_ROOM_CODES
 
 
 def _leave_cold(
@@ -660,6 +682,9 @@ def _keep_replicated(
     round_: Round, epoch: Epoch, placement: Placement, planned: _Planned
 ) -> Iterator[Commit]:
     """Reassign the replicas of lost hosts. If no host has room, wait for the hosts to return."""
+    if commit := _relocate(round_, epoch, placement, planned):
+        yield commit
+        return
     live = round_.view.workers
     alive = (sum(worker in live for worker in workers) for workers in placement.groups if workers)
     fewest = min(alive, default=epoch.replicas)
@@ -688,11 +713,16 @@ def _move(
     placement: Placement,
     hosts: Hosts,
 ) -> Commit:
-    moved = replace(placement, hosts=hosts)
-    before = dict(placement.hosts)
-    new = sum(len(set(workers) - set(before[shard_id])) for shard_id, workers in hosts)
     lost = lost_hosts(round_.view, placement)
     why = f"host {', '.join(lost)} was lost" if lost else "hosts are available for more replicas"
+    return _reassign(round_, epoch, placement, replace(placement, hosts=hosts), why)
+
+
+def _reassign(
+    round_: Round, epoch: Epoch, placement: Placement, moved: Placement, why: str
+) -> Commit:
+    before = dict(placement.hosts)
+    new = sum(len(set(workers) - set(before[shard_id])) for shard_id, workers in moved.hosts)
     return round_.commit(
         _describe(epoch, f"gets {counted(new, 'new replica')} because {why}"),
         (

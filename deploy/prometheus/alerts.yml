@@ -52,7 +52,7 @@ groups:
           runbook: docs/how-to/respond-to-alerts.md#acceletcdmemberdown
 
       - alert: AccelLoadsBlocked
-        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"NO_LEADER|HOST_DETACHED"})
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"NO_LEADER|HOST_DETACHED|HOST_DISK_FULL"})
         for: 2m
         labels:
           severity: warning
@@ -141,7 +141,7 @@ groups:
             code!~"DATASET_IN_GRACE_PERIOD",
             code!~"WRONG_RESULT",
             code!~"ETCD_MEMBER_DOWN",
-            code!~"NO_LEADER|HOST_DETACHED",
+            code!~"NO_LEADER|HOST_DETACHED|HOST_DISK_FULL",
             code!~"GATEWAY_LOST|GATEWAY_FROZEN|GATEWAY_UNREGISTERED",
             code!~"HOST_UNREACHABLE",
             code!~"REPLICAS_MISSING",

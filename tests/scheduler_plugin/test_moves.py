@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from simulated_world import SECOND, World, change_quota, make_dataset, spread_dataset
+from simulated_world import SECOND, World, change_quota, make_dataset, shard_task, spread_dataset
 
-from accel_dask.errors import QuotaExceeded
+from accel_dask.errors import DiskFull, QuotaExceeded
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup, Spread
 from accel_dask.model.datasets.epoch import EpochState
 from accel_dask.model.member import Gateway, TenantLoad
@@ -18,7 +18,7 @@ from accel_dask.model.serving.move import Drain, DrainCause, Move, MoveState, dr
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.scheduler_plugin.moves.dask_scaling import removable_hosts
 from accel_dask.scheduler_plugin.moves.demand import Demand, hosts_for_memory
-from accel_dask.scheduler_plugin.moves.drains import RETRY_SECONDS
+from accel_dask.scheduler_plugin.moves.drains import RETRY_SECONDS, is_leaving_full_host
 from accel_dask.scheduler_plugin.moves.mover import Rebalancer
 from accel_dask.scheduler_plugin.placement.hosts import place
 from accel_dask.scheduler_plugin.placement.wanted import wanted_loads
@@ -95,6 +95,89 @@ def rebalance(world: World, intervals: int = 12) -> list[int]:
         assert rebalancer.commits(world.round()) == (), "moves are not limited to one per interval"
         world.now_ns += round(world.settings.rebalance_seconds * SECOND)
     return began
+
+
+# Full disks
+
+
+def fill(world: World, host: str, room_bytes: int = 0) -> None:
+    problem = "" if room_bytes else f"other files have filled /dev/shm/{host}"
+    record = world.view.workers[host].record
+    world.write(replace(record, shard_dir_bytes=room_bytes, storage_problem=problem))
+
+
+def fail_loads(world: World, host: str) -> None:
+    """Let the host's first load run out of space, and let the master react."""
+    load = next(load for load in wanted_loads(world.view) if load.worker == host)
+    world.fail_load(host, load.shard_id, retryable=False, code=DiskFull.code)
+    decide(world)
+
+
+def begin_publish(world: World, dataset: Dataset) -> None:
+    world.request(dataset)
+    world.answer(dataset, [shard_task("new-1"), shard_task("new-2")], 2)
+
+
+def loading_hosts(world: World) -> set[str]:
+    return {load.worker for load in wanted_loads(world.view)}
+
+
+@pytest.mark.parametrize("room_bytes", [0, MIB])
+def test_placement_avoids_a_host_without_disk_space(room_bytes: int) -> None:
+    world = serving()
+    fill(world, "host-1", room_bytes)
+    publish(world, FLIGHTS)
+    assert "/dev/shm/host-1" in world.reasons[-1]
+    world.host_up("host-2", 512 * MIB)
+    publish(world, FLIGHTS, sequence=2)
+    assert hosts_of(world, FLIGHTS) == {"host-2": 2}
+
+
+def test_load_that_runs_out_of_space_tries_each_host_once() -> None:
+    world = serving(FLIGHTS, hosts=3)
+    begin_publish(world, FLIGHTS)
+    tried = []
+    while hosts := loading_hosts(world):
+        tried += hosts
+        fail_loads(world, tried[-1])
+        world.remove_files(tried[-1])
+    assert sorted(tried) == ["host-1", "host-2", "host-3"]
+    assert DiskFull.code in world.view.last_failure(FLIGHTS.dataset_id).reason
+
+
+def test_repair_that_runs_out_of_space_continues_on_another_host() -> None:
+    world = serving(FLIGHTS, hosts=3)
+    world.host_down(*hosts_of(world, FLIGHTS))
+    decide(world)
+    (full,) = loading_hosts(world)
+    fail_loads(world, full)
+    world.settle(60)
+    assert routed(world, FLIGHTS) == world.view.workers.keys() - {full}
+
+
+def test_colocated_datasets_leave_a_full_host_together_with_a_running_publish() -> None:
+    world = serving(FLIGHTS, AIRPORTS)
+    world.host_up("host-2")
+    begin_publish(world, FLIGHTS)
+    fill(world, "host-1")
+    assert is_leaving_full_host(world.view, FLIGHTS.tenant)
+    fail_loads(world, "host-1")
+    world.settle(60)
+    assert world.serving_number(FLIGHTS) == 2
+    assert hosts_of(world, FLIGHTS) == hosts_of(world, AIRPORTS) == {"host-2": 2}
+    assert [one.code for one in problems(world.view, world.now_ns)] == ["HOST_DISK_FULL"]
+
+
+def test_publish_fails_with_the_disk_as_its_cause_if_no_other_host_has_room() -> None:
+    world = serving(FLIGHTS)
+    fill(world, "host-1")
+    assert not is_leaving_full_host(world.view, FLIGHTS.tenant)
+    publish(world, FLIGHTS, sequence=2)
+    assert [(one.code, one.cause) for one in problems(world.view, world.now_ns)] == [
+        ("HOST_DISK_FULL", ""),
+        ("PUBLISH_FAILED", "HOST_DISK_FULL"),
+        ("DRAIN_BLOCKED", "HOST_DISK_FULL"),
+    ]
 
 
 # Drains

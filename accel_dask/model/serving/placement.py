@@ -54,6 +54,8 @@ class Placement:
     """
     failed_admission: FailedAdmission | None = None
     """The most recent failed attempt to load a cold shard into memory, if any."""
+    full_hosts: tuple[WorkerId, ...] = ()
+    """The hosts that have run out of disk space while loading this epoch."""
 
     @cached_property
     def groups(self) -> Mapping[tuple[WorkerId, ...], tuple[ShardId, ...]]:

@@ -43,6 +43,7 @@ from accel_dask.model.datasets.polls import Reading
 from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.member import FencingToken
+from accel_dask.model.moves import active_move, full_hosts
 from accel_dask.scheduler_plugin.epochs.checks import checks_for
 from accel_dask.scheduler_plugin.epochs.cleanup import (
     Pin,
@@ -396,8 +397,10 @@ class Publishing:
     def _may_wait(self, round_: Round, planned: PlannedPublish, job: Job) -> bool:
         """Return whether the request should wait for memory to be freed, rather than fail."""
         waited = round_.ages.now - job.started
-        return waited < self._settings.validate_seconds and is_memory_being_freed(
-            round_.view, planned.dataset
+        move = active_move(round_.view, planned.dataset.tenant)
+        return (move is not None and move.source in full_hosts(round_.view)) or (
+            waited < self._settings.validate_seconds
+            and is_memory_being_freed(round_.view, planned.dataset)
         )
 
     def run_maintenance(self, round_: Round) -> None:

@@ -159,13 +159,21 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
     )
 
 
-def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Placement) -> Hosts:
-    """Reassign an existing epoch's shards to the current hosts. Cold shards stay cold.
+def place_again(
+    view: ClusterView,
+    dataset: Dataset,
+    epoch: Epoch,
+    placement: Placement,
+    cold: frozenset[ShardId] | None = None,
+) -> Hosts:
+    """Reassign an existing epoch's shards to the current hosts.
+
+    The shards in `cold` stay cold. By default, these are the shards that have no host.
 
     Raises:
         QuotaExceeded: If the shards of lost hosts do not fit on the remaining hosts.
     """
-    cold = placement.cold_shards
+    cold = placement.cold_shards if cold is None else cold
     hot = [shard for shard in epoch.shards if shard.shard_id not in cold]
     declared = replace(dataset, replicas=epoch.replicas, cold=epoch.cold)
     hosts = dict(place(view, declared, hot, placement, epoch.distribution)) if hot else {}

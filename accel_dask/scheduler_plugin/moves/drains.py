@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -19,11 +20,13 @@ from accel_dask.model.moves import (
     active_move,
     drain_revision,
     draining_hosts,
+    full_hosts,
     shared_group_of,
     tenants_on,
 )
 from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.move import (
+    ACTIVE_STATES,
     Drain,
     DrainCause,
     Move,
@@ -205,6 +208,22 @@ def _cold_obstacle(view: ClusterView, ledger: Ledger, source: WorkerId) -> str:
             if any(source in file.hosts and draining >= set(file.hosts) for file in stored.files):
                 return f"no other host has room for rollup {stored.rollup.name} of {record.dataset}"
     return ""
+
+
+def is_leaving_full_host(view: ClusterView, tenant: TenantId) -> bool:
+    """Return whether the tenant's replicas are moving off a full host, or are about to.
+
+    An epoch whose load has failed there then waits for the move instead of failing.
+    """
+    for source in full_hosts(view):
+        if (move := view.find(Move, move_path(tenant, source))) is not None:
+            if move.state in ACTIVE_STATES:
+                return True
+            continue
+        with suppress(QuotaExceeded):
+            if plan_drain(view, source, tenant) is not None:
+                return True
+    return False
 
 
 def can_drain(view: ClusterView, source: WorkerId) -> bool:

@@ -29,7 +29,7 @@ from accel_dask.model.guarantees import (
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.moves import draining_hosts, open_hosts
-from accel_dask.model.rollup_files import rollup_bytes_on
+from accel_dask.model.rollup_files import free_disk_bytes, rollup_bytes_on
 from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.rollups import EpochRollups
@@ -218,6 +218,7 @@ class Ledger:
         """
         promised = self._with_executor(host)
         offered = self._available(host, promised) if self._has_cpu(host, promised) else 0
+        offered = min(offered, self._disk_room(host))
         return min(self.quota.shard_bytes_per_host - self.tenant_bytes(host), max(0, offered))
 
     @property
@@ -257,6 +258,8 @@ class Ledger:
                 f"({mib(used)} now), above its limit of {mib(limit)} (memory_bytes_on_all_hosts)"
             ), ("raise the tenant's memory_bytes_on_all_hosts",)
         was, now, record = self._promised(host), self._with_shards(host, added), self._host(host)
+        if on_disk := self._disk_shortage(record, added):
+            return on_disk, ("free space in that directory", "add or drain a host")
         if self._fits(host, now):
             return "", ()
         remedies = ["add a host"]
@@ -280,6 +283,26 @@ class Ledger:
             f"host {host} has {mib(max(0, free))} of its {mib(record.memory_bytes)} left, but "
             f"{mib(free - left)} are needed"
         ), tuple(remedies)
+
+    def _disk_shortage(self, host: Worker, added: set[ShardId]) -> str:
+        if host.shard_dir_bytes is None:
+            return ""
+        needed = self.bytes_of(added - self._view.ready_shards(host.worker))
+        if needed <= (room := self._disk_room(host.worker)):
+            return ""
+        if host.is_full:
+            return f"host {host.worker} is full, because {host.storage_problem}"
+        return (
+            f"host {host.worker} has {mib(room)} left in its shard directory {host.shard_dir}, "
+            f"but {mib(needed)} are needed"
+        )
+
+    def _disk_room(self, host: WorkerId) -> int:
+        """Return how many more bytes fit in the host's shard directory."""
+        if (free := free_disk_bytes(self._view, host)) is None:
+            return self._host(host).memory_bytes
+        added = self._promised(host).file_bytes - promises_of(self._view, host).file_bytes
+        return max(0, free - added)
 
     def _with_shards(self, host: WorkerId, added: set[ShardId]) -> HostPromises:
         """Return the reservations of `host` after it has received shards of the tenant."""

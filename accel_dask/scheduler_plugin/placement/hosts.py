@@ -22,7 +22,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Final
 
-from accel_dask.errors import QuotaExceeded
+from accel_dask.errors import DiskFull, QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
@@ -33,6 +33,7 @@ from accel_dask.model.moves import (
     Members,
     active_move,
     draining_hosts,
+    full_hosts,
     shared_group_of,
     unit_members,
     zone_sharers,
@@ -82,6 +83,11 @@ def place(
             f"Cannot load {dataset.dataset_id} because no host is alive. Start a worker host."
         )
     if not ledger.open_hosts:
+        if full := min(full_hosts(view), default=None):
+            raise DiskFull(
+                f"Cannot load {dataset.dataset_id} on host {full}, because "
+                f"{view.workers[full].record.storage_problem}. Free space there, or add a host."
+            )
         raise QuotaExceeded(
             f"Cannot load {dataset.dataset_id} because every host is draining. Start a worker "
             "host, or run `accel-dask worker resume`."

@@ -14,9 +14,11 @@ from accel_dask.model.datasets.dataset import Dataset, Spread
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.member import Worker
-from accel_dask.model.moves import active_move
+from accel_dask.model.moves import active_move, full_hosts
+from accel_dask.model.serving.move import move_path
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import derived
 from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies, mib
 
@@ -70,6 +72,10 @@ def is_memory_being_freed(view: ClusterView, dataset: Dataset) -> bool:
     """
     if active_move(view, dataset.tenant) is not None:
         return True
+    for worker in full_hosts(view):  # A move is about to begin, unless it is recorded as blocked.
+        is_placed = view.names(PLACEMENTS_BY_HOST, worker, dataset.tenant)
+        if is_placed and view.get(move_path(dataset.tenant, worker)) is None:
+            return True
     if any(epoch.state is EpochState.RETIRING for epoch in view.records(Epoch, dataset.tenant)):
         return True
     return any(_has_unwanted_files(view, worker) for worker in view.workers)

@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import zip_longest
 from typing import Final
 
-from accel_dask.errors import QuotaExceeded
+from accel_dask.errors import NO_ROOM_CODES
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.dimension_tables import hosts_with
 from accel_dask.model.ids import ShardId, WorkerId
@@ -201,7 +201,7 @@ class RollupFiles:
         for worker in file.hosts:
             replica = self.round.view.find(Replica, replica_path(worker, shard_id))
             if replica is not None and is_given_up(replica):
-                is_full = replica.error_code == QuotaExceeded.code
+                is_full = replica.error_code in NO_ROOM_CODES
                 reason = f"on host {worker}: {replica.error_code}: {replica.reason}"
                 return MissingCause.MEMORY if is_full else MissingCause.FAILED, reason
         return None

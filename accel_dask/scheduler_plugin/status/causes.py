@@ -38,6 +38,7 @@ _CONSEQUENCES: Final[Mapping[Condition, tuple[Condition, ...]]] = {
     Condition.NO_HOST: (*_QUERIES, *_REPAIRS, *_DELAYS),
     Condition.NO_LEADER: (*_REPAIRS, *_DELAYS),
     Condition.HOST_UNREACHABLE: (Condition.DATASET_UNREACHABLE, *_QUERIES, *_PUBLISHES),
+    Condition.HOST_DISK_FULL: (*_REPAIRS, *_PUBLISHES, Condition.ROLLUP_MISSING),
     Condition.REPAIR_FAILING: _REPAIRS,
     Condition.POLL_FAILED: (*_REPAIRS, *_PUBLISHES),
     Condition.COLD_SHARDS_UNREADABLE: (*_QUERIES, *_REPAIRS),

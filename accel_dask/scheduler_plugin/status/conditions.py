@@ -33,6 +33,7 @@ class Condition(Enum):
     GATEWAY_FROZEN = _WARNING, "A gateway accepts connections but does not respond."
     GATEWAY_UNREGISTERED = _WARNING, "A gateway is running but has lost contact with the metastore."
     HOST_UNREACHABLE = _WARNING, "A gateway cannot reach the executors on a host."
+    HOST_DISK_FULL = _WARNING, "A host's shard directory or spill directory is full or read-only."
     HOST_DETACHED = _WARNING, "A host's Dask worker is not connected to the leader's scheduler."
     CLOCK_SKEW = _WARNING, "The clocks of a host and a gateway differ by five seconds or more."
     QUERY_LOG_FAILING = _WARNING, "A gateway cannot write the query log, or has lost rows of it."

@@ -53,7 +53,11 @@ from accel_dask.scheduler_plugin.status.evidence import (
     serving_gateways,
 )
 from accel_dask.scheduler_plugin.status.members import check_detached_hosts, check_versions
-from accel_dask.scheduler_plugin.status.placement_checks import check_drains, check_zones
+from accel_dask.scheduler_plugin.status.placement_checks import (
+    check_disks,
+    check_drains,
+    check_zones,
+)
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_publish,
@@ -479,6 +483,7 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     _check_mismatches,
     _check_query_log,
     check_certificates,
+    check_disks,
     check_shard_store,
     check_repairs,
     check_drains,

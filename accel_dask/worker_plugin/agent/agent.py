@@ -54,6 +54,7 @@ from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.agent.rollups import HostRollups
+from accel_dask.worker_plugin.agent.storage import rough_space, with_storage
 from accel_dask.worker_plugin.copies.downloads import Downloads
 from accel_dask.worker_plugin.copies.peers import ReadPeer, read_shard
 from accel_dask.worker_plugin.copies.uploads import Uploads
@@ -446,7 +447,12 @@ class HostAgent:
         while not self._stopping.is_set():
             is_woken = self._wake.wait(_TICK_SECONDS if settled is None else _IDLE_TICK_SECONDS)
             self._last_round_at = now = time.monotonic()
-            conditions = (self._shard_dir.changed_at(), self.is_metastore_reachable())
+            conditions = (
+                self._shard_dir.changed_at(),
+                rough_space(self._shard_dir.path),
+                rough_space(self.loads.spill_dir),
+                self.is_metastore_reachable(),
+            )
             if not is_woken and conditions == settled and now < due_at:
                 continue
             self._wake.clear()
@@ -481,7 +487,13 @@ class HostAgent:
                 self._execute(instruction, view)
         if self.is_metastore_reachable():
             self._stay_registered(view)
-            self._registration.report(shard_store_problem=self.uploads.problem)
+            # The master must know about a full disk before it sees the loads that failed there.
+            measured = with_storage(self._registration.record, self.loads.spill_dir)
+            self._registration.report(
+                shard_store_problem=self.uploads.problem,
+                shard_dir_bytes=measured.shard_dir_bytes,
+                storage_problem=measured.storage_problem,
+            )
             self._direct_loads.follow(view)
         for instruction in instructions:
             if self._stopping.is_set():

@@ -49,6 +49,7 @@ from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
+from accel_dask.worker_plugin.agent.storage import as_disk_full
 from accel_dask.worker_plugin.copies.choices import DatasetFile
 from accel_dask.worker_plugin.copies.downloads import Downloads
 from accel_dask.worker_plugin.enforcement.confinement import Role
@@ -104,8 +105,8 @@ class HostLoads:
         self._view = view
         self._on_change = on_change
         self._enforcer = enforcer
+        self.spill_dir = _spill_dir(settings, worker)
         self._downloads = downloads
-        self._spill_dir = _spill_dir(settings, worker)
         self._numbers = itertools.count(1)
         self._is_closing = False
 
@@ -116,13 +117,13 @@ class HostLoads:
             ConfigError: If the directory cannot be created, or other users have access to it.
         """
         try:
-            make_own_directory(self._spill_dir)
+            make_own_directory(self.spill_dir)
         except (OSError, ConfigError) as error:
             raise ConfigError(
-                f"Cannot use {self._spill_dir} for the temporary files of loaders: "
+                f"Cannot use {self.spill_dir} for the temporary files of loaders: "
                 f"{str(error).rstrip('.')}. Set [host] spill_dir to another directory."
             ) from error
-        clean_spill(self._spill_dir)
+        clean_spill(self.spill_dir)
 
     def close(self) -> None:
         """Abort all loads and wait for them to end."""
@@ -303,7 +304,7 @@ class HostLoads:
         order = replace(
             order,
             shard_dir=str(self._files.shard_dir.path),
-            spill_dir=str(self._spill_dir),
+            spill_dir=str(self.spill_dir),
             memory_bytes=self._settings.loader_memory_bytes,
         )
         name = f"{shard_id}-{next(self._numbers)}"
@@ -328,6 +329,8 @@ class HostLoads:
 
         try:
             return run(order, confinement.join_files, abort_reason, reporter)
+        except AccelError as error:
+            raise as_disk_full(error, self._files.shard_dir.path, self.spill_dir) from None
         finally:
             self._enforcer.release(confinement)
 

@@ -36,7 +36,7 @@ class HostRegistration:
         on_lost: Callable[[], None],
     ) -> None:
         self._store = store
-        self._record = record
+        self.record = record
         self._ttl_seconds = ttl_seconds
         self._may_renew = may_renew
         self._on_lost = on_lost
@@ -69,7 +69,7 @@ class HostRegistration:
         if self._lease is None or self._lease.is_lost():
             self._incarnation = Revision(0)
             self._lease = self._store.lease(self._ttl_seconds, self._may_renew, self._on_lost)
-        existing = self._store.get(key_of(self._record.path))
+        existing = self._store.get(key_of(self.record.path))
         if existing is not None and existing.lease_id != self._lease.lease_id:
             self._delete_previous(existing, tuple(stale))
             existing = None
@@ -77,9 +77,7 @@ class HostRegistration:
         self._incarnation = (
             Revision(existing.create_revision) if existing is not None else self._create(stale)
         )
-        logger.info(
-            "Worker %s registered as incarnation %d", self._record.worker, self._incarnation
-        )
+        logger.info("Worker %s registered as incarnation %d", self.record.worker, self._incarnation)
         return True
 
     def report(self, **fields: Any) -> None:
@@ -88,15 +86,15 @@ class HostRegistration:
         Raises:
             StoreError: If the metastore request failed.
         """
-        record, lease, incarnation = replace(self._record, **fields), self._lease, self.incarnation
-        if record != self._record and lease is not None and incarnation:
+        record, lease, incarnation = replace(self.record, **fields), self._lease, self.incarnation
+        if record != self.record and lease is not None and incarnation:
             commit = Commit(
                 requirements=(Incarnation(record.path, incarnation),),
                 changes=(Put(record, lease.lease_id),),
                 because=f"worker {record.worker} has updated its state",
             )
             commit_records(self._store, commit, idempotent=True)
-            self._record = record
+            self.record = record
 
     def forget(self) -> None:
         """Mark the host as unregistered, so that `ensure` registers it again.
@@ -113,19 +111,19 @@ class HostRegistration:
 
     def _create(self, stale: Iterable[Path]) -> Revision:
         assert self._lease is not None
-        changes: list[Change] = [Put(self._record, self._lease.lease_id)]
+        changes: list[Change] = [Put(self.record, self._lease.lease_id)]
         changes += [Delete(path) for path in stale]
         commit = Commit(
-            requirements=(Unchanged(self._record.path, Revision(0)),),
+            requirements=(Unchanged(self.record.path, Revision(0)),),
             changes=tuple(changes),
-            because=f"worker {self._record.worker} has started",
+            because=f"worker {self.record.worker} has started",
         )
         return commit_records(self._store, commit)
 
     def _delete_previous(self, existing: KeyValue, stale: tuple[Path, ...]) -> None:
         """Delete the record left by this host's previous process."""
         registered = decode(existing.value, Worker)
-        if (registered.host, registered.shard_dir) != (self._record.host, self._record.shard_dir):
+        if (registered.host, registered.shard_dir) != (self.record.host, self.record.shard_dir):
             raise ConfigError(
                 f"Another host is registered as worker {registered.worker} (address "
                 f"{registered.host}, shard directory {registered.shard_dir}). Give each worker "

@@ -48,11 +48,14 @@ class ProcessRecords:
     def write(self, pid: int, label: str) -> None:
         record = record_of(pid, label)
         if record is not None:
-            self._directory.mkdir(parents=True, exist_ok=True)
-            self._file(pid).write_bytes(encode(record))
+            # A full disk must not stop executors. They also die with their host without a record.
+            with contextlib.suppress(OSError):
+                self._directory.mkdir(parents=True, exist_ok=True)
+                self._file(pid).write_bytes(encode(record))
 
     def remove(self, pid: int) -> None:
-        self._file(pid).unlink(missing_ok=True)
+        with contextlib.suppress(OSError):
+            self._file(pid).unlink()
 
     def kill_all(self, wait_seconds: float) -> int:
         """Kill the recorded processes that are still running, and return how many were killed.

@@ -18,6 +18,7 @@ import duckdb
 
 from accel_dask.errors import (
     AccelError,
+    DiskFull,
     LoaderCrashed,
     NotAcceleratable,
     QuotaExceeded,
@@ -440,7 +441,7 @@ def _translated(order: LoadOrder) -> Iterator[None]:
 def _raise_io_error(order: LoadOrder, where: str, error: duckdb.IOException) -> None:
     text = str(error)
     if "No space left" in text:
-        raise QuotaExceeded(
+        raise DiskFull(
             f"{where}: the disk of {order.shard_dir} or of {order.spill_dir} is full: {error}"
         ) from error
     if "No such file" in text or "No files found" in text:
