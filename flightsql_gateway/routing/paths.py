@@ -155,7 +155,8 @@ class Paths:
         """On each host, schedule probes for one reachable and one unreachable executor."""
         for host in self._hosts.values():
             host.schedule(host.sample(is_unreachable=False))
-            host.schedule(host.sample(is_unreachable=True))
+            if self._unreached:  # The search would otherwise read every executor.
+                host.schedule(host.sample(is_unreachable=True))
 
     def suspect(self, address: str) -> None:
         """Schedule a probe of the executor at `address`, because a query has failed to reach it."""

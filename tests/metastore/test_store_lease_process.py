@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.contract, pytest.mark.slow]
 
 TTL = 2.0
 _HOLDER = """
-import ctypes, sys
+import ctypes, sys, time
 from accel_dask.model.codec import decode
 from accel_dask.config import StoreSettings
 from accel_dask.metastore.base import PutOp, Transaction
@@ -34,6 +34,9 @@ from accel_dask.metastore.etcd.store import EtcdStore
 store = EtcdStore(decode(sys.argv[1].encode(), StoreSettings), renew_in_subprocess=True)
 lease = store.lease(float(sys.argv[2]))
 store.commit(Transaction(ops=(PutOp("held", b"", lease.lease_id),)))
+granted_at = lease._delegated.renewed_at
+while lease._delegated.renewed_at == granted_at:  # The helper starts slowly on a busy machine.
+    time.sleep(0.01)
 print("held", flush=True)
 for line in sys.stdin:
     ctypes.PyDLL(None).sleep(int(line))  # with the interpreter's lock held

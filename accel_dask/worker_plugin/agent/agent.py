@@ -137,7 +137,8 @@ class HostAgent:
         self._files = ShardFiles(shard_dir)
         self._wake = threading.Event()
         self._last_change = LastChange()
-        self._followed = ClusterView(0, {})
+        self._notified = ClusterView(0, {})
+        """The latest view that `_view_changed` has received."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when a record other than a gateway's has changed. It must not block."""
         self._mirror = Mirror(store, self._view_changed)
@@ -331,7 +332,7 @@ class HostAgent:
         return read_shard(self._files, shard_id, offset)
 
     def _view_changed(self, view: ClusterView) -> None:
-        old, self._followed = self._followed, view
+        old, self._notified = self._notified, view
         if view.differs_from(old, ignoring=Gateway):
             self._wake.set()
             self.on_change()
