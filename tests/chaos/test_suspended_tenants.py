@@ -44,7 +44,6 @@ def resume_ms(drill: Drill, source: Source, salt: int) -> float:
         # With `session.sql`, the request for the result's schema would resume the executor.
         result = dict(session.batch({"n": sql}))["n"]
         assert result.to_pandas()["n"].tolist() == [1000 + salt]
-        assert result.provenance is not None
         return result.provenance.resume_ms
 
 
