@@ -197,7 +197,9 @@ def _credentials(view: ClusterView, current: ClusterView, now_ms: int) -> Iterat
 def _save_tokens(archive: Archive, plan: RestorePlan) -> None:
     """Replace the local cluster's saved logins with those that are valid after the restore."""
     now_ms, known = time.time_ns() // 1_000_000, require_current().tokens
-    users, tokens = list(archive.view.records(User)), dict(plan.new_tokens)
+    # The first saved login is the default one, and `tenant create` names it after the tenant.
+    users = sorted(archive.view.records(User), key=lambda user: user.name != user.tenant)
+    tokens = {user.name: plan.new_tokens[user.name] for user in users if plan.revokes_credentials}
     for user in users:
         for saved in (archive.contents.saved_tokens, known):
             if (token := saved.get(user.name)) and hash_token(token) in user.token_hashes(now_ms):

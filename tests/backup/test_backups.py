@@ -11,6 +11,7 @@ import time
 import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from accel_dask.backup.create import write_backup
 from accel_dask.backup.restore import RestoreOptions, RestorePlan, plan_restore, restore
 from accel_dask.cli import connection
 from accel_dask.cli.main import app
+from accel_dask.client.connection_file import Current
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import (
     BackupInvalid,
@@ -32,6 +34,7 @@ from accel_dask.errors import (
     RestoreUnfinished,
     StoreUnavailable,
 )
+from accel_dask.local.current import require_current, write_current
 from accel_dask.metastore.base import MAX_TRANSACTION_OPS, Transaction
 from accel_dask.metastore.blobs import get_blob, put_blob
 from accel_dask.metastore.keys import AUDIT_EVENTS
@@ -47,6 +50,7 @@ from accel_dask.model.tenant import User, hash_token, user_path
 from accel_dask.query_log.files import partition_of
 from accel_dask.scheduler_plugin.epochs.opening import next_number
 from accel_dask.scheduler_plugin.status.health import problems
+from accel_dask.system.process_start import start_ticks
 from flightsql_gateway.uploads.files import UploadFiles
 from flightsql_gateway.uploads.rules import cluster_of, declaration
 
@@ -370,6 +374,31 @@ def test_revoked_credentials_are_never_stored(
     while batch := history.next(0):
         for revoked in (hash_token(original.token), hash_token(original.old_token), "https://id"):
             assert revoked not in repr(batch)
+
+
+def test_local_cluster_gets_its_saved_logins_back(
+    original: Original,
+    target: MemoryStore,
+    command: Command,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("ACCEL_HOME", str(tmp_path))
+    valid = {"acme": admin.create_user(original.store, "acme", ACME, roles=["admin"])}
+    valid["aaron"] = admin.create_user(original.store, "aaron", ACME, roles=["reader"])
+    current = Current(
+        pid=os.getpid(), start_ticks=start_ticks(os.getpid()) or 0, directory=str(tmp_path),
+        config_file=str(tmp_path / "accel.toml"), gateways=(), dashboard="", scheduler="",
+        tokens={**valid, "ann": "outdated"},
+    )  # fmt: skip
+    write_current(current)
+    backup = command(original.store, "backup", "-").stdout_bytes
+    write_current(replace(current, tokens={"later": "token"}))
+    assert command(target, "restore", "-", stdin=backup).exit_code == 0
+    assert (require_current().tokens, require_current().default_user) == (valid, "acme")
+    done = command(target, "restore", "-", "--replace", "--revoke-credentials", stdin=backup)
+    printed = dict(line.split(",")[::2] for line in done.stdout.splitlines()[1:])
+    assert require_current().tokens == printed != {}
 
 
 def test_uploads_move_to_the_new_upload_dir_and_are_published(

@@ -105,7 +105,7 @@ def test_cluster_returns_from_a_backup_and_the_shard_store(drill: Drill, tmp_pat
     for _ in range(cluster.settings.shard_store.keep_epochs + 2):
         orders.write()
         cluster.publish("acme", "orders")
-    clients = {source: drill.client(source) for source in (orders, *others)}
+    client = drill.client(orders)
 
     drill.cut_power()
     for name in ("etcd", "extracts", "uploads"):
@@ -114,14 +114,15 @@ def test_cluster_returns_from_a_backup_and_the_shard_store(drill: Drill, tmp_pat
     drill.restore_power()
     assert drill.expect_status().summary["datasets"] == []
     succeed(drill, "restore", backup)
-    for source, client in clients.items():
-        client.wait_for(source.results[0])
+    client.wait_for(orders.results[0])
     drill.expect_status()
+    cluster.wait_routed()
+    assert [drill.query(source) for source in others] == [source.results[0] for source in others]
 
     hidden.rename(files)
-    for source in clients:
-        succeed(drill, "publish", source)
-    clients[orders].wait_for(orders.results[-1])
+    for source in (orders, *others):
+        cluster.publish("acme", source.name)
+    client.wait_for(orders.results[-1])
     drill.expect_status()
 
 
