@@ -544,6 +544,7 @@ class HostAgent:
                 manifest = self._files.manifest(shard_id)
                 if manifest is not None:
                     because = f"its shard file on {self.worker} matches its manifest"
+                    because += manifest.origin and f", and was copied from {manifest.origin}"
                     self._replicas.register(manifest, because)
             case FailReplica(shard_id, error):
                 # If a load is running, the shard is being retried and has not failed.
