@@ -430,7 +430,7 @@ class Controller:
                 self._fail_unreadable(round_, wanted, error)
             else:
                 loads.append(Load(wanted, order))
-        direct = self._disconnections.observe(round_, self._loads.connected_hosts())
+        direct = self._disconnections.observe(round_, self._loads.connected_hosts(), loads)
         self._loads.want(tuple(load for load in loads if load.wanted.worker not in direct))
         return tuple(direct_load_commits(round_, direct, loads))
 

@@ -42,21 +42,33 @@ class Disconnections:
     def __init__(self) -> None:
         self._since: dict[WorkerId, float] = {}
 
-    def observe(self, round_: Round, connected: Container[WorkerId]) -> frozenset[WorkerId]:
+    def observe(
+        self, round_: Round, connected: Container[WorkerId], loads: Iterable[Load] = ()
+    ) -> frozenset[WorkerId]:
         """Note which hosts are `connected`, and return the hosts that need direct loads.
 
         A direct load is a shard load that is sent through the metastore instead of through Dask.
 
         If the previous leader already sent direct loads to a host, `GRACE_SECONDS` does not apply
-        to that host.
+        to that host. Nor does it apply if one of the host's `loads` is for a serving epoch: a
+        restarted host can copy its files while its Dask worker is still starting.
         """
         view, now = round_.view, round_.ages.now
         absent = (WorkerId(name) for name in view.names(Worker) if name not in connected)
         self._since = {worker: self._since.get(worker, now) for worker in absent}
+        urgent = {
+            wanted.worker
+            for wanted in (load.wanted for load in loads)
+            if wanted.worker in self._since
+            and (serving := view.serving(wanted.dataset_id))
+            and serving.epoch == wanted.epoch
+        }
         return frozenset(
             worker
             for worker, since in self._since.items()
-            if now - since >= GRACE_SECONDS or view.get(direct_loads_path(worker))
+            if now - since >= GRACE_SECONDS
+            or worker in urgent
+            or view.get(direct_loads_path(worker))
         )
 
 

@@ -37,6 +37,7 @@ def test_returning_host_keeps_the_only_good_copy(drill: Drill) -> None:
         cluster.mirror.wait_for(lambda view: hosts(view) == [second], 90)
         client.wait_for_error()
         cluster.start_worker(int(first[-1]))
+        cluster.mirror.wait_for(lambda view: first in view.workers, 180)
         client.wait_for()
         cluster.mirror.wait_for(lambda view: not view.ready_shards(first), 90)
         drill.expect_status()
