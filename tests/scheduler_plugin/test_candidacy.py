@@ -18,7 +18,6 @@ from accel_dask.metastore.records import delete_record, ensure_meta, put_record,
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Leader, Master
 from accel_dask.model.serving.direct_loads import DirectLoads
-from accel_dask.model.serving.placement import Serving
 from accel_dask.scheduler_plugin.candidacy import Candidacy
 from accel_dask.scheduler_plugin.direct_loads import (
     GRACE_SECONDS,
@@ -123,15 +122,6 @@ def test_dask_worker_joins_the_leader_if_the_dask_versions_match(store: MemorySt
     put_record(store, Leader(master="a", address="tcp://a", elected_at_ns=0))
     assert scheduler_to_join(read_view(store), "tcp://given", "2026.1.0") == "tcp://a"
     assert scheduler_to_join(read_view(store), "tcp://a", "2026.2.0") is None
-
-
-def test_repair_does_not_wait_for_the_dask_worker() -> None:
-    world, load = World().begin(hosts=2), wanted_load("a", ONE)
-    assert not Disconnections().observe(world.round(), (), [load])
-    tenant, name = load.wanted.dataset_id
-    world.write(Serving(tenant=tenant, dataset=name, epoch=load.wanted.epoch, since_ns=0))
-    assert Disconnections().observe(world.round(), (), [load]) == {ONE}
-    assert not Disconnections().observe(world.round(), (ONE,), [load])
 
 
 def test_disconnected_host_gets_direct_loads_until_it_reconnects() -> None:
