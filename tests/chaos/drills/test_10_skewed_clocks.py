@@ -12,46 +12,46 @@ from pyarrow import flight
 from waiting import wait_until
 
 from accel_dask.errors import StaleEpoch
-from accel_dask.local.cluster import LocalOptions
+from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.tenant import Quota
 from accel_dask.wire.ticket_calls import Connections
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster]
 
-OFFSETS = {"worker-0": 60, "worker-1": -60}
-"""In seconds. The offsets are much longer than the lifetime of a ticket."""
-# libfaketime breaks Python's `time.sleep`, and time namespaces do not cover the wall clock.
+OFFSETS = (60, -60)
+"""The offset of each host in seconds. It is much longer than the lifetime of a ticket."""
+# libfaketime breaks Python's `time.sleep`, and time namespaces do not cover the wall clock. Other
+# packages get the real time, because gRPC compares it with the clock of its native code.
 SKEW = """
-import time
+import sys, time
 real = time.time_ns
-time.time_ns = lambda: real() + {offset} * 10**9
-time.time = lambda: time.time_ns() / 1e9
+def skewed():
+    is_ours = sys._getframe(2).f_globals.get("__name__", "").startswith(("accel_dask", "__main__"))
+    return real() + is_ours * {offset} * 10**9
+time.time_ns = lambda: skewed()
+time.time = lambda: skewed() / 1e9
 """
 
 
 def test_tickets_work_and_expire_on_time(drill: Drill, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = drill.start(LocalOptions(workers=2))
-    for index, (worker, offset) in enumerate(OFFSETS.items()):
-        incarnation = cluster.view.workers[worker].create_revision
-        drill.lose_host(worker)
-        (modules := drill.directory / worker).mkdir()
-        (modules / "sitecustomize.py").write_text(SKEW.format(offset=offset))
+    start_worker = LocalAccelCluster.start_worker
+
+    def start_skewed(cluster: LocalAccelCluster, index: int) -> None:
+        (modules := drill.directory / f"clock-{index}").mkdir()
+        (modules / "sitecustomize.py").write_text(SKEW.format(offset=OFFSETS[index]))
         with monkeypatch.context() as patched:
             patched.setenv("PYTHONPATH", str(modules))
-            cluster.start_worker(index)
-        cluster.mirror.wait_for(
-            lambda view, worker=worker, old=incarnation: (
-                worker in view.workers and view.workers[worker].create_revision > old
-            ),
-            90,
-        )
-    drill.tokens["acme"] = cluster.create_tenant("acme", Quota(deadline_ms=5000))
+            start_worker(cluster, index)
+
+    monkeypatch.setattr(LocalAccelCluster, "start_worker", start_skewed)
+    cluster = drill.start(LocalOptions(workers=2))
+    drill.tokens["acme"] = cluster.create_tenant("acme", Quota(deadline_ms=10_000))
     orders = drill.source()
     row = orders.write(files=2)
     # Each host has one shard, so the coordinator forwards a ticket to the other host.
     cluster.create_dataset(orders.dataset(spread=Spread.SPREAD, shard_target_bytes=1))
-    epoch = cluster.publish("acme", "orders", timeout_seconds=60).epoch
+    epoch = cluster.publish("acme", "orders").epoch
     client = drill.client(orders)
     client.wait_for(row)
     text = drill.expect_status("CLOCK_SKEW").text("CLOCK_SKEW")
