@@ -19,7 +19,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import Final
 from urllib.parse import urlsplit
 
-from accel_dask.errors import MalformedData, StoreError
+from accel_dask.errors import MalformedData, StoreError, StoreUnavailable
 from accel_dask.metastore.base import MemberHealth, StateStore
 from accel_dask.metastore.keys import RECORDS
 from accel_dask.metastore.records import commit_records, read_view, view_of
@@ -63,7 +63,14 @@ def observe(store: StateStore) -> tuple[ClusterView, Probes]:
     elif (newest := max(members, key=lambda member: member.revision)).revision:
         view = view_of(store.read_member(newest.address, RECORDS))
     else:  # This raises the usual error, unless the metastore has just come back.
-        view, members = read_view(store), ()
+        try:
+            view, members = read_view(store), ()
+        except StoreUnavailable as error:
+            raise StoreUnavailable(
+                f"{error} Restart etcd, but not the gateways or hosts: they keep serving for "
+                "gateway.frozen_serving_seconds after their last contact. Each gateway's metric "
+                "accel_gateway_serving_seconds_left shows the remaining time."
+            ) from error
     return view, probe_gateways(view, members)
 
 
