@@ -25,6 +25,7 @@ from accel_dask.scheduler_plugin.status_records import (
 WARNING, ERROR = 1, 2
 """Exit codes of `--check`, following the convention of monitoring plugins."""
 _SHOWN_PROBLEMS = 10
+_SHOWN_DATASETS = 50
 
 STATUS_EXAMPLES = examples(
     "accel-dask status",
@@ -44,7 +45,7 @@ def status(
     ] = False,
     as_json: JsonOption = False,
     is_all: Annotated[
-        bool, typer.Option("--all", help="Also show every epoch, executor and concurrency slot.")
+        bool, typer.Option("--all", help="Show every dataset, epoch, executor and concurrency slot.")
     ] = False,
     config: ConfigOption = None,
 ) -> None:
@@ -104,6 +105,7 @@ def _print_problems(state: Summary) -> None:
 
 def _print_tables(state: Summary, config: Path | None, *, is_all: bool) -> None:
     from accel_dask.cli.status_tables import status_tables
+    from accel_dask.scheduler_plugin.status.tables import dataset_note
 
     console.print()
     current = find_current() if connection.is_local(config) else None
@@ -115,7 +117,12 @@ def _print_tables(state: Summary, config: Path | None, *, is_all: bool) -> None:
     console.print(f"master     {state.leader or 'no leader'}")
     if state.datasets:
         console.print()
-        print_datasets(state.datasets)
+        shown = state.datasets
+        if not is_all and len(shown) > _SHOWN_DATASETS:
+            shown = tuple(sorted(shown, key=lambda row: not dataset_note(row))[:_SHOWN_DATASETS])
+        print_datasets(shown)
+        if omitted := len(state.datasets) - len(shown):
+            console.print(f"... and {omitted:,} more. Use --all to see all datasets.")
     for table in status_tables(state, is_all=is_all):
         console.print()
         console.print(table)

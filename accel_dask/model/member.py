@@ -303,6 +303,7 @@ class Gateway:
     """The busiest tenants, each with its counts of cache hits and rollup reads."""
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
+    """The tenants with running or waiting queries, and some of the idle ones."""
     engines: tuple[EngineLoad, ...] = ()
     writes_log: bool = False
     """Whether the gateway writes the query log and the audit log."""

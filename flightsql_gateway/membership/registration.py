@@ -27,7 +27,7 @@ from accel_dask.model.datasets.checks import CheckReport
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.ids import DatasetId, GatewayId, Revision, WorkerId
-from accel_dask.model.member import Gateway, Mismatch, WireProtocol
+from accel_dask.model.member import Gateway, Mismatch, TenantLoad, WireProtocol
 from accel_dask.model.reachability import CONFIGURATION
 from accel_dask.model.servable import unservable
 from accel_dask.model.serving.move import Move
@@ -53,6 +53,7 @@ _IDLE_SECONDS: Final = 15.0
 _IDLE_REFRESHES: Final = 5
 """An idle gateway writes one of this many refreshes, because each write wakes all processes."""
 _RETRY_SECONDS: Final = 1.0
+_MAX_IDLE_LOADS: Final = 32
 _SKEWED_MS: Final = 5000
 """The smallest offset of a host's clock that is reported to operators."""
 
@@ -268,7 +269,7 @@ class Registration:
             held_epochs=self._transactions.held(),
             life_sign_in=self._liveness.seen_in,
             unservable=self._unservable(),
-            admission=self._admission.loads(),
+            admission=_notable(self._admission.loads()),
             engines=tuple(engine.load() for engine in self._fallback.engines()),
         )
         return self._statistics.shown_in(record)
@@ -278,6 +279,13 @@ class Registration:
             return unservable(self._current_routes())
         except StoreUnavailable:
             return None
+
+
+def _notable(loads: tuple[TenantLoad, ...]) -> tuple[TenantLoad, ...]:
+    """Omit most idle tenants, because every process of the cluster reads the gateway's record."""
+    idle = (load for load in loads if not load.in_use and not load.queued)
+    omitted = {load.tenant for load in sorted(idle, key=lambda one: -one.shed)[_MAX_IDLE_LOADS:]}
+    return tuple(load for load in loads if load.tenant not in omitted)
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:

@@ -316,7 +316,7 @@ def _gateway(gateway: Gateway, now_ns: int) -> GatewayRow:
 def _shares(view: ClusterView, gateway: Gateway) -> Iterator[SlotShareRow]:
     """Yield the gateway's share of each tenant's concurrent query slots.
 
-    Only tenants that have sent a query to this gateway are included.
+    Only the tenants in `Gateway.admission` are included.
     """
     for load in gateway.admission:
         yield SlotShareRow(
