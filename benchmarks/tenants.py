@@ -99,7 +99,9 @@ class Site:
         published = []
         for first in range(0, len(tenants), _PUBLISHES_AT_ONCE):
             batch = tenants[first : first + _PUBLISHES_AT_ONCE]
-            for request in [admin.publish(self.cluster.store, DatasetId(t, "orders")) for t in batch]:
+            for request in [
+                admin.publish(self.cluster.store, DatasetId(t, "orders")) for t in batch
+            ]:
                 try:
                     admin.wait_published(self.cluster.mirror, request, _WAIT_SECONDS)
                 except LoadError as error:
@@ -113,12 +115,17 @@ class Site:
         """Run a query that is not in the result cache, and return whether its result is right."""
         self._queries += 1
         sql = f"SELECT count(*), sum(amount)::BIGINT FROM orders WHERE amount > -{self._queries}"
-        headers = {"Authorization": f"Bearer {self._tokens[tenant]}", "Content-Type": "application/json"}
+        headers = {
+            "Authorization": f"Bearer {self._tokens[tenant]}",
+            "Content-Type": "application/json",
+        }
         address = urlsplit(self.cluster.protocol_urls["http"]).netloc
         with closing(http.client.HTTPConnection(address, timeout=_WAIT_SECONDS)) as connection:
             connection.request("POST", "/v1/query", json.dumps({"sql": sql}), headers)
             response = json.load(connection.getresponse())
-        is_right = [list(map(int, row)) for row in response.get("rows", ())] == [self._sources[tenant].expected]
+        is_right = [list(map(int, row)) for row in response.get("rows", ())] == [
+            self._sources[tenant].expected
+        ]
         if not is_right:
             print(f"tenant {tenant}: {response}")
         return is_right

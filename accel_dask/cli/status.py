@@ -45,7 +45,8 @@ def status(
     ] = False,
     as_json: JsonOption = False,
     is_all: Annotated[
-        bool, typer.Option("--all", help="Show every dataset, epoch, executor and concurrency slot.")
+        bool,
+        typer.Option("--all", help="Show every dataset, epoch, executor and concurrency slot."),
     ] = False,
     config: ConfigOption = None,
 ) -> None:

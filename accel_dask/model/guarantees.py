@@ -71,7 +71,7 @@ class HostPromises:
     releasable: frozenset[ShardId]
     """The files that have been built, and that only unpinned tenants use.
 
-    The set is empty if the host has no shard store.
+    The set is empty if the host has no working shard store.
     """
     tenants: Mapping[TenantId, Needs]
     """The needs of each tenant on the host.
@@ -278,7 +278,7 @@ def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
     files, tenants = files_on(view, worker), dict(_executor_needs(view, worker))
     host = view.workers.get(worker)
     releasable: frozenset[ShardId] = frozenset()
-    if host is not None and host.record.has_shard_store:
+    if host is not None and host.record.has_shard_store and not host.record.shard_store_problem:
         used: dict[TenantId, set[ShardId]] = {}
         for placement in view.indexed(PLACEMENTS_BY_HOST, worker):
             used.setdefault(placement.tenant, set()).update(placement.by_host[worker])

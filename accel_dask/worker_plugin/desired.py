@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 
 from accel_dask.errors import LoaderCrashed, LoadError, ShardDamaged
 from accel_dask.model.cluster import ClusterView
@@ -26,6 +27,11 @@ class ShardFileState(StrEnum):
     """The file is being verified or removed, and must not be touched."""
     VERIFIED = "VERIFIED"
     """The file matches its manifest."""
+    RELEASED = "RELEASED"
+    """The file was verified, and is now only in the shard store. See `agent/releases.py`."""
+
+
+_AVAILABLE: Final = frozenset({ShardFileState.VERIFIED, ShardFileState.RELEASED})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +65,7 @@ class LocalFacts:
 
 @dataclass(frozen=True, slots=True)
 class StartExecutor:
-    """An instruction to start an executor. All of its shard files are present."""
+    """An instruction to start an executor. All of its shard files are available."""
 
     plan: ExecutorPlan
 
@@ -177,7 +183,7 @@ def _start(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[I
     An outdated `view` is accepted here, so that executors can start while the metastore is
     unreachable.
     """
-    verified = {shard for shard, state in facts.files if state is ShardFileState.VERIFIED}
+    verified = {shard for shard, state in facts.files if state in _AVAILABLE}
     known = {(e.tenant, e.generation) for e in facts.executors}
     for plan in _plans(view, worker):
         is_cold = plan.kind is ExecutorKind.COLD
@@ -213,7 +219,7 @@ def _replicas(
     files = dict(facts.files)
     records = {r.shard_id: r for r in view.records(Replica, worker)}
     for shard_id, state in facts.files:
-        if state is not ShardFileState.VERIFIED or shard_id in facts.loads:
+        if state not in _AVAILABLE or shard_id in facts.loads:
             continue
         if shard_id in wanted and not _is_recorded_ready(records.get(shard_id), facts):
             yield RegisterReplica(shard_id)

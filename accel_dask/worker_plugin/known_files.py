@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import Final
 
 from accel_dask.errors import AccelError, ShardDamaged
 from accel_dask.model.datasets.load_plan import ShardManifest
-from accel_dask.model.ids import ShardId
+from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.worker_plugin.desired import ShardFileState
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+
+_KEEP_STATE: Final = frozenset({ShardFileState.CHECKING, ShardFileState.RELEASED})
 
 
 @dataclass(slots=True)
 class _File:
     state: ShardFileState
     manifest: ShardManifest | None = None
+    stored_for: tuple[DatasetId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +51,7 @@ class ShardFiles:
             for shard_id in on_disk - self._files.keys():
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
             for shard_id in self._files.keys() - on_disk:
-                if self._files[shard_id].state is not ShardFileState.CHECKING:
+                if self._files[shard_id].state not in _KEEP_STATE:
                     del self._files[shard_id]
             return HostFiles(
                 files=tuple(sorted((s, f.state) for s, f in self._files.items())),
@@ -62,7 +67,8 @@ class ShardFiles:
     def total_bytes(self) -> int:
         """Return the total size of the verified files."""
         with self._lock:
-            return sum(file.manifest.file_bytes for file in self._files.values() if file.manifest)
+            files = self._files.values()
+            return sum(f.manifest.file_bytes for f in files if f.manifest and not f.stored_for)
 
     def failure(self, shard_id: ShardId) -> AccelError | None:
         """Return the error that caused a shard's file to be missing, or None if none is recorded.
@@ -126,7 +132,7 @@ class ShardFiles:
         """Mark a file as unverified, so that it is checked again before its next use."""
         with self._lock:
             known = self._files.get(shard_id)
-            if known is not None and known.state is not ShardFileState.CHECKING:
+            if known is not None and known.state not in _KEEP_STATE:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
 
     def release(self, shard_id: ShardId) -> None:
@@ -134,6 +140,39 @@ class ShardFiles:
         with self._lock:
             if shard_id in self._files:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
+
+    # Files that are only in the shard store
+
+    def give_up(self, shard_id: ShardId, stored_for: tuple[DatasetId, ...]) -> bool:
+        """Delete a verified file that the store has for these datasets. Return whether it was."""
+        with self._lock:
+            if (manifest := self.manifest(shard_id)) is None or shard_id in self._loads:
+                return False
+            self.shard_dir.remove(shard_id)
+            self._files[shard_id] = _File(ShardFileState.RELEASED, manifest, stored_for)
+            return True
+
+    def stored_for(self, shard_id: ShardId) -> tuple[DatasetId, ...]:
+        """Return the datasets that were passed to `give_up`, or () if the file is not released."""
+        with self._lock:
+            return known.stored_for if (known := self._files.get(shard_id)) else ()
+
+    def last_manifest(self, shard_id: ShardId) -> ShardManifest | None:
+        """Return the manifest of a verified or released file, or else None."""
+        with self._lock:
+            return known.manifest if (known := self._files.get(shard_id)) else None
+
+    def released_bytes(self, shards: Iterable[ShardId]) -> int:
+        """Return the total size of those of `shards` that are released."""
+        with self._lock:
+            files = filter(None, map(self._files.get, shards))
+            return sum(f.manifest.file_bytes for f in files if f.manifest and f.stored_for)
+
+    def restore_failed(self, shard_id: ShardId, failure: AccelError) -> None:
+        """Record that a released file is lost."""
+        with self._lock:
+            self._files.pop(shard_id, None)
+            self._failures[shard_id] = failure
 
     # Loads
 

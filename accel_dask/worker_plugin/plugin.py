@@ -190,7 +190,7 @@ def _build_host(nanny: HostNanny) -> _Host:
     agent = HostAgent(
         store,
         settings.host,
-        replace(record, nanny_address=nanny.address),
+        replace(record, nanny_address=nanny.address, has_shard_store=bool(location)),
         shard_dir,
         executors,
         enforcer,

@@ -31,9 +31,10 @@ from accel_dask.model.guarantees import (
 )
 from accel_dask.model.ids import EpochNumber, Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, worker_path
-from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Quota, Tenant
+from accel_dask.scheduler_plugin.moves.demand import hosts_for_memory
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.reconcile import Reconciler
 
@@ -283,6 +284,27 @@ def test_file_that_a_pinned_tenant_shares_is_not_releasable() -> None:
     assert serve(world, "a", 100, "shared") == serve(world, "b", 50) == ""
     assert serve(world, "pinned", 100, "shared", suspend_after_ms=0) == ""
     assert promises(world.view)[WorkerId("host-1")].releasable == {"shard-of-b"}
+
+
+def test_failing_shard_store_stops_further_overcommitment() -> None:
+    world = crowded(has_shard_store=True)
+    assert serve(world, "a", 300) == serve(world, "b", 300) == ""
+    world.write(replace(next(world.view.records(Worker)), shard_store_problem="It is full."))
+    assert "shard store" in serve(world, "c", 300)
+
+
+def test_placement_and_autoscaling_follow_running_tenants() -> None:
+    world = crowded(hosts=2)
+    for name in "abcd":
+        serve(world, name)
+    assert hosts_for_memory(world.view, 1.0) == 2
+    for host in ("host-1", "host-2"):
+        for one in tuple(world.view.records(Executor)):
+            world.write(replace(one, is_suspended=one.worker == host))
+        serve(world, f"near-{host}")
+        assert [p.by_host.keys() for p in world.view.records(Placement, f"near-{host}")] == [{host}]
+    world.write(*(replace(one, is_suspended=True) for one in world.view.records(Executor)))
+    assert hosts_for_memory(world.view, 1.0) == 1
 
 
 def test_load_repeats_no_decision_about_other_tenants() -> None:

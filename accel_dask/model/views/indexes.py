@@ -55,3 +55,5 @@ EXECUTORS_BY_TENANT: Final = Index(
 The index omits the fields of the executor's process. They change often, and each change would
 otherwise invalidate the cached results that were computed from this index.
 """
+RUNNING_EXECUTORS: Final = Index(Executor, lambda e: {} if e.is_suspended else {e.path[1:]: True})
+"""The executors that are not suspended, by host, tenant and generation."""

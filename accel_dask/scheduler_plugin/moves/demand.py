@@ -19,6 +19,7 @@ from accel_dask.model.member import Gateway, Worker
 from accel_dask.model.moves import spread_of
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import Tenant
+from accel_dask.model.views.indexes import EXECUTORS_BY_TENANT, RUNNING_EXECUTORS
 from accel_dask.model.views.view import derived
 
 _LOAD_SECONDS: Final = 60.0
@@ -29,7 +30,7 @@ _HOLD_SECONDS: Final = 300.0
 
 @dataclass(frozen=True, slots=True)
 class _Needs:
-    """What one tenant's serving epochs need."""
+    """What one tenant's serving epochs need. Suspended executors need nothing."""
 
     memory_bytes: int = 0
     min_hosts: int = 0
@@ -59,7 +60,9 @@ def _needs_of(view: ClusterView, tenant: TenantId, /) -> _Needs:
     quota = declared.quota
     by_quota = 0 if is_together else math.ceil(shard_bytes / max(1, quota.shard_bytes_per_host))
     hosts = max(replicas, by_quota)
-    memory_bytes = shard_bytes + hosts * quota.executor_memory_bytes
+    on = view.names(EXECUTORS_BY_TENANT, tenant)
+    is_suspended = on and not any(view.names(RUNNING_EXECUTORS, worker, tenant) for worker in on)
+    memory_bytes = shard_bytes + (0 if is_suspended else hosts * quota.executor_memory_bytes)
     return _Needs(memory_bytes, hosts, replicas if is_together else math.inf)
 
 

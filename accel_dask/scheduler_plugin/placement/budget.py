@@ -30,11 +30,11 @@ from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.moves import draining_hosts, open_hosts
 from accel_dask.model.rollup_files import free_disk_bytes, rollup_bytes_on
-from accel_dask.model.serving.executor import ExecutorKind
+from accel_dask.model.serving.executor import Executor, ExecutorKind
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.rollups import EpochRollups
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT
+from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT, RUNNING_EXECUTORS
 from accel_dask.model.views.view import Index, derived
 
 COLD_HOSTS: Final = 2
@@ -208,7 +208,7 @@ class Ledger:
         The result can be negative. Use it only to compare hosts.
         """
         promised = self._promised(host)
-        running = promised.executor_bytes
+        running = promised.executor_bytes - _suspended_bytes(self._view, host)
         return self._capacity(host) - promised.file_bytes - running
 
     def room(self, host: WorkerId) -> int:
@@ -273,7 +273,10 @@ class Ledger:
             ), ("lower cpu_guarantee_percent", *remedies)
         remedies += ["raise [host] memory_bytes", "lower executor_memory_bytes"]
         others = (needs for tenant, needs in now.tenants.items() if tenant != self.tenant)
-        if not record.has_shard_store and not all(needs.is_pinned for needs in others):
+        can_release = not all(needs.is_pinned for needs in others)
+        if can_release and record.shard_store_problem:
+            remedies.append("repair the shard store, so that idle tenants can release their shards")
+        elif can_release and not record.has_shard_store:
             remedies.append(
                 "set [shard_store] store_dir (without a shard store, idle tenants keep their "
                 "shards in memory)"
@@ -325,6 +328,15 @@ class Ledger:
         self._tenant_bytes[host] += self.bytes_of(added)
         self._total_bytes += self.bytes_of(added)
         self._promises[host] = self._with_shards(host, added)
+
+
+@derived(Worker)
+def _suspended_bytes(view: ClusterView, worker: WorkerId, /) -> int:
+    """Return the memory that a host's suspended tenants would need for their executors."""
+    tenants = promises_of(view, worker).tenants
+    running = set(view.names(RUNNING_EXECUTORS, worker))
+    suspended = set(view.names(Executor, worker)).intersection(tenants) - running
+    return sum(n.executor_bytes + n.cold_bytes for t, n in tenants.items() if t in suspended)
 
 
 @derived()

@@ -52,6 +52,7 @@ from accel_dask.worker_plugin.agent.hand_over import hand_over
 from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
+from accel_dask.worker_plugin.agent.releases import Releases
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.agent.rollups import HostRollups
 from accel_dask.worker_plugin.agent.storage import rough_space, with_storage
@@ -74,13 +75,13 @@ from accel_dask.worker_plugin.desired import (
 )
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.executors.activator import Activator, Endpoint
-from accel_dask.worker_plugin.executors.capacity import Resources
+from accel_dask.worker_plugin.executors.capacity import TURN_SECONDS, Resources
 from accel_dask.worker_plugin.executors.confined import ConfinedExecutors
 from accel_dask.worker_plugin.executors.keeper import ExecutorKeeper, key_of
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.executors.ports import Listener
 from accel_dask.worker_plugin.executors.records import ExecutorRecords
-from accel_dask.worker_plugin.executors.room import HostRoom
+from accel_dask.worker_plugin.executors.room import FINISH_SECONDS, HostRoom
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
@@ -157,6 +158,7 @@ class HostAgent:
         self.downloads = Downloads(
             self.worker, shard_dir, lambda: self._mirror.view, self.uploads, read_peer
         )
+        self._releases = Releases(record, self, self._files, self.uploads, self.downloads)
         self.loads = HostLoads(
             store,
             settings,
@@ -167,6 +169,7 @@ class HostAgent:
             self._file_changed,
             enforcer,
             downloads=self.downloads,
+            releases=self._releases,
         )
         self._direct_loads = HostDirectLoads(store, self.worker, self.loads.load)
         self._merges = HostMerges(store, self.loads)
@@ -416,7 +419,11 @@ class HostAgent:
             grace_seconds=self.serve_until() - time.monotonic(),
             statement_hook=os.environ.get(HOOK_VARIABLE, ""),
         )
-        with self._starts:
+        shards = {attachment.shard_id for attachment in plan.attachments if not is_cold}
+        with self._releases.using(plan.tenant, shards) as lost, self._starts:
+            if lost is not None:
+                self._wake.set()
+                raise lost
             running = self._confined.launch(spec, _START_SECONDS, endpoint.listener)
         running.link_of = partial(self._sources.link, self._mirror.view, plan)
         return running
@@ -439,6 +446,21 @@ class HostAgent:
         with self._keepers_lock:
             self._keepers.pop(key_of(keeper), None)
         self._wake.set()
+
+    # The `Tenants` interface, used by `Releases`
+
+    def running_bytes(self) -> dict[TenantId, int]:
+        return self._confined.running_bytes()
+
+    def last_uses(self) -> dict[TenantId, float]:
+        keepers = sorted(self._all_keepers(), key=lambda keeper: keeper.used_at)
+        return {keeper.plan.tenant: keeper.used_at for keeper in keepers}
+
+    def suspend(self, tenant: TenantId) -> None:
+        for keeper in self._keepers_of(tenant):
+            # An executor that has just resumed must first receive the query that resumed it.
+            if time.monotonic() - keeper.claim(0.0).since >= TURN_SECONDS:
+                keeper.suspend(FINISH_SECONDS)
 
     # Methods that run on the agent's thread
 
@@ -541,7 +563,7 @@ class HostAgent:
                 if self._files.begin_check(shard_id):
                     self._checkers.submit(self._check, shard_id)
             case RegisterReplica(shard_id):
-                manifest = self._files.manifest(shard_id)
+                manifest = self._files.last_manifest(shard_id)
                 if manifest is not None:
                     because = f"its shard file on {self.worker} matches its manifest"
                     because += manifest.origin and f", and was copied from {manifest.origin}"

@@ -14,7 +14,7 @@ import re
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from accel_dask.errors import (
     LoadError,
     NoUsableCopy,
     QuotaExceeded,
+    ResourceExhausted,
     ShardDamaged,
     StoreError,
     error_class,
@@ -48,6 +49,7 @@ from accel_dask.model.memory_limits import loader_limit_bytes
 from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.system.ownership import make_own_directory
+from accel_dask.worker_plugin.agent.releases import Releases
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.agent.storage import as_disk_full
 from accel_dask.worker_plugin.copies.choices import DatasetFile
@@ -96,6 +98,7 @@ class HostLoads:
         enforcer: Enforcer,
         *,
         downloads: Downloads,
+        releases: Releases,
     ) -> None:
         self._store = store
         self._settings = settings
@@ -107,6 +110,7 @@ class HostLoads:
         self._enforcer = enforcer
         self.spill_dir = _spill_dir(settings, worker)
         self._downloads = downloads
+        self._releases = releases
         self._numbers = itertools.count(1)
         self._is_closing = False
 
@@ -157,7 +161,13 @@ class HostLoads:
         for shard_id in ids:
             self._replicas.load_started(shard_id, placement, f"loading {order} on {self._worker}")
         try:
-            self._copy_or_build(order, partial(self._is_wanted, order, placement))
+            parts = {part for task in order.tasks for part in task.made_of}.difference(ids)
+            expected = sum(task.source_bytes for task in order.tasks)
+            with self._releases.using(order.tenant, parts, min(expected, order.max_file_bytes)):
+                self._copy_or_build(order, partial(self._is_wanted, order, placement))
+            # The files can be larger than their source files.
+            with suppress(ResourceExhausted), self._releases.using(order.tenant, ()):
+                pass
             return self._files.shard_dir.manifest(order.task.shard_id)
         except AccelError as error:
             logger.warning("Worker %s failed to load %s: %s", self._worker, order, error)
@@ -258,7 +268,8 @@ class HostLoads:
             try:
                 if missing:
                     left = replace(order, rollups=missing, max_file_bytes=room)
-                    self._run_rollups(left, is_awaited=is_awaited)
+                    with self._releases.using(order.tenant, _inputs_of_rollups(left)):
+                        self._run_rollups(left, is_awaited=is_awaited)
             except AccelError as error:
                 for wanted in missing:
                     self._files.load_failed(wanted.shard_id, error)
@@ -460,6 +471,11 @@ def _is_reload(view: ClusterView, order: LoadOrder) -> bool:
     epoch, dataset = view.epoch(key, order.epoch), view.dataset(key)
     is_old = epoch is not None and epoch.state not in OPEN_STATES
     return not order.is_merge and (is_old or (dataset is not None and dataset.hold is not None))
+
+
+def _inputs_of_rollups(order: LoadOrder) -> set[ShardId]:
+    tables = (table for wanted in order.rollups for table in wanted.rollup.tables)
+    return {order.task.shard_id, *(shard_id for table in tables for shard_id in table.shards)}
 
 
 def _spill_dir(settings: HostSettings, worker: WorkerId) -> Path:

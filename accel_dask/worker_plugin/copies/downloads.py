@@ -91,6 +91,14 @@ class Downloads:
         """Return the names of the store and the peers that might now have `file`."""
         return {name for name, _ in self._origins(file)}
 
+    def is_in_store(self, file: DatasetFile) -> bool:
+        """Ask the store whether it has an intact copy of `file`. Return False if it fails."""
+        try:
+            return _in_time(partial(self._uploads.confirm, file))
+        except (AccelError, OSError) as error:
+            self._uploads.read_failed(file, error)
+            return False
+
     def _origins(self, file: DatasetFile) -> Iterator[tuple[str, Callable[[], OpenCopy | None]]]:
         if self._uploads.is_readable:
             yield STORE, partial(self._uploads.open_stored, file)

@@ -130,6 +130,23 @@ class Uploads:
         entry = self._entries.get(file)
         return entry is not None and entry.is_stored and self.is_readable
 
+    def confirm(self, file: DatasetFile) -> bool:
+        """Return whether the copy of `file` is unchanged now, and else have it written soon.
+
+        This method can block.
+        """
+        if (entry := self._entries.get(file)) is None:
+            return False
+        if self.is_stored(file) and entry.seen is not None:
+            if self._list({file.dataset}).get(file) == entry.seen:
+                return True
+            entry.is_stored = False
+        if not entry.is_stored:
+            with self._changed:
+                entry.due_at = min(entry.due_at, time.monotonic())
+                self._changed.notify_all()
+        return False
+
     def open_stored(self, file: DatasetFile) -> OpenCopy | None:
         """Start to read the copy of `file`, as `ShardStore.get` does. This method can block."""
         return self._store.get(*file, key) if self._store and (key := self._key()) else None

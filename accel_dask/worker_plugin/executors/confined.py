@@ -100,6 +100,12 @@ class ConfinedExecutors:
             )  # fmt: skip
         self._enforcer.release(confinement)
 
+    def running_bytes(self) -> dict[TenantId, int]:
+        """Return the executor memory of each tenant that has a process, or is starting one."""
+        with self._lock:
+            specs = [spec for spec, _ in self._confinements.values()]
+        return {spec.tenant: spec.quota.executor_memory_bytes for spec in specs}
+
     def follow(self, view: ClusterView) -> None:
         """Apply changed quotas to the running executors."""
         tenants = view.of(Tenant)

@@ -15,7 +15,13 @@ from collections import deque
 from dataclasses import replace
 from typing import Final, Protocol
 
-from accel_dask.errors import AccelError, ExecutorUnavailable, ResourceExhausted, StoreUnavailable
+from accel_dask.errors import (
+    AccelError,
+    ExecutorUnavailable,
+    NoUsableCopy,
+    ResourceExhausted,
+    StoreUnavailable,
+)
 from accel_dask.executor.spec import ExecutorSecrets
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import EpochState
@@ -314,6 +320,8 @@ class ExecutorKeeper:
             self._launch()
         except StoreUnavailable as error:  # Recording a failure would fail the epoch.
             logger.warning("The %s cannot read its load plans yet: %s", self, error)
+        except (NoUsableCopy, ResourceExhausted) as error:  # The files will be back.
+            logger.warning("The %s cannot get its files back yet: %s", self, error)
         except Exception as error:
             expected = isinstance(error, AccelError)
             logger.error("The %s could not be started: %s", self, error, exc_info=not expected)

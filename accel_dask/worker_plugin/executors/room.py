@@ -11,7 +11,7 @@ from accel_dask.worker_plugin.executors.capacity import Claim, Resources, decide
 
 _RETRY_SECONDS: Final = 0.05
 """The interval between decisions while an executor is waiting."""
-_FINISH_SECONDS: Final = 5.0
+FINISH_SECONDS: Final = 5.0
 """How long a busy executor holds new queries back while it waits for the running ones to finish."""
 
 
@@ -79,6 +79,6 @@ class HostRoom:
             self._changed.notify_all()
         for claim, occupant in running.items() if may_suspend else ():
             if claim.tenant in decision.finish:
-                occupant.suspend(_FINISH_SECONDS)
+                occupant.suspend(FINISH_SECONDS)
             elif claim.tenant in decision.suspend:
                 occupant.suspend(0.0)
