@@ -568,7 +568,7 @@ def test_inventory_lists_shards_and_executors(site: Site) -> None:
 def test_restarted_host_takes_over_its_registration(site: Site) -> None:
     agent = site.agent()
     before = site.store.lease(60)  # The lease of the killed process.
-    create_record(site.store, agent._registration._record, before.lease_id)
+    create_record(site.store, agent._registration.record, before.lease_id)
     dead = Executor(
         worker=US, tenant=TENANT, generation=1, incarnation="x", state=ExecutorState.READY
     )
