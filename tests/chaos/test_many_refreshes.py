@@ -151,7 +151,8 @@ class Soak:
         """
         self.cluster.mirror.wait_for(_is_merged, 120, "one epoch of one shard")
         wait_until(lambda: shard_files(self.cluster) == 1)
-        wait_until(lambda: len(list_blobs(self.cluster.store)) == 1)
+        epochs = 1 + self.cluster.settings.shard_store.keep_epochs
+        wait_until(lambda: len(list_blobs(self.cluster.store)) == epochs)
         ratios = []
         with (
             flight_runner(self.cluster, TENANT, self.token) as run_query,

@@ -19,6 +19,7 @@ from accel_dask.access import check
 from accel_dask.access.changes import column_error
 from accel_dask.admin.access import find_role
 from accel_dask.cli import access, connection, tenants
+from accel_dask.cli.dataset import holds
 from accel_dask.errors import ConfigError, SchemaIncompatible
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import put_record, read_view
@@ -34,6 +35,7 @@ APP = typer.Typer()  # Building all commands for every call would take most of t
 APP.add_typer(access.roles, name="role")
 APP.add_typer(access.views, name="view")
 APP.add_typer(tenants.users, name="user")
+APP.command()(holds.rollback)
 
 
 class Store(MemoryStore):
@@ -295,6 +297,12 @@ def test_rollback_to_an_epoch_without_a_masked_column_fails(store: Store) -> Non
     assert read_view(store).serving(FLIGHTS).epoch == 2
     admin.revoke(store, "acme", "eu", "flights")
     assert [epoch.number for epoch in admin.roll_back(store, FLIGHTS)] == [1]
+
+
+@pytest.mark.parametrize("where", ["day IN (SELECT f.day FROM flights f)", "day IS NOT NULL"])
+def test_rollback_of_a_permissions_table_warns(store: Store, where: str) -> None:
+    run("role", "grant", "acme.eu", "days", "--where", where)
+    assert ("revoked" in run("rollback", "acme.flights")) == ("flights" in where)
 
 
 def test_a_column_that_a_mapping_dataset_loses_does_not_bind_to_the_granted_table(

@@ -14,6 +14,7 @@ from typing import Final
 
 import duckdb
 import pytest
+from iceberg_deletes import add_equality_deletes
 from keyed_queries import KEYED_TABLES, KEYS, REPLICATED, KeyedQueryWriter
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.table import Table
@@ -181,6 +182,27 @@ def test_unsuitable_key_fails_and_another_key_makes_a_new_epoch(site: Site) -> N
         site.client.ask(JOIN)
     site.set_key("sales", "k")
     site.check(JOIN)
+
+
+def test_deleted_rows_leave_their_buckets_and_return_with_a_rollback(site: Site) -> None:
+    site.append("refunds", LARGE.format(3, 3))
+    publish_all(
+        site.cluster, [site.lakehouse.dataset("acme", "refunds", distribute_by="k", buckets=6)]
+    )
+    queries = (JOIN.replace("sales", "refunds"), "SELECT k, v FROM refunds WHERE k IN (-1497, 8)")
+    gone = site.plain.sql("SELECT v FROM refunds WHERE v % 3 = 0").to_arrow_table()
+    site.commit("refunds", lambda table: add_equality_deletes(table, gone))
+    site.cluster.publish("acme", "refunds")
+    site.plain.execute("DELETE FROM refunds WHERE v % 3 = 0")
+    for sql in queries:
+        site.check(sql)
+    config = ["--config", str(site.cluster.directory / "accel.toml")]
+    outcome = CliRunner().invoke(app, ["rollback", "acme.refunds", *config])
+    assert outcome.exit_code == 0, outcome.output
+    assert site.cluster.view.serving_epoch(DatasetId("acme", "refunds")).restored_from == 1
+    site.plain.execute(f"CREATE OR REPLACE TABLE refunds AS {LARGE.format(3, 3)}")
+    for sql in queries:
+        site.check(sql)
 
 
 def test_advice_of_a_refusal_makes_the_query_run(site: Site) -> None:

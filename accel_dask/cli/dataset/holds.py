@@ -9,6 +9,7 @@ import typer
 from rich.table import Table
 
 from accel_dask import admin
+from accel_dask.access.changes import delays_permissions
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_held, publish_now
 from accel_dask.cli.dataset.sources import CheckOption, no_history_advice, snapshot_advice
@@ -93,6 +94,7 @@ def rollback(
             view = read_view(store)
             for epoch in restored:
                 _report(view, epoch)
+            _warn_of_permissions(view, dataset_id)
             console.print(
                 f"The dataset is held until you run: accel-dask dataset release {dataset_id}"
             )
@@ -109,6 +111,7 @@ def rollback(
             )
         wanted = snapshot or _previous_snapshot(view, dataset_id)
         publish_held(store, dataset_id, wanted, because, check=check, timeout=timeout)
+        _warn_of_permissions(view, dataset_id)
 
 
 def _restore(
@@ -143,6 +146,15 @@ def _report(view: ClusterView, epoch: Epoch) -> None:
     console.print(f"Rolled back to {epoch}, snapshot {_snapshot_name(epoch.snapshot_id)}.")
     for problem in check_only_copy(view, admin.find_dataset(view, epoch.dataset_id)):
         console.print(f"warning: {problem} -> {problem.advice}", style="yellow")
+
+
+def _warn_of_permissions(view: ClusterView, dataset: DatasetId) -> None:
+    if delays_permissions(view, admin.find_dataset(view, dataset)):
+        console.print(
+            "warning: Row policies or views of restricted users read the rolled back data. Any "
+            "access that the newer rows revoked is open again, and stays open during the hold.",
+            style="yellow",
+        )
 
 
 def release(
