@@ -35,7 +35,8 @@ from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.worker_plugin import preload_worker
 
 REFRESHES = int(os.environ.get("ACCEL_CHAOS_REFRESHES", "1000"))
-WARM_UP = 30
+WARM_UP = 120
+"""The number of refreshes that fill the histories, after which the heap has its full size."""
 SPARE_BLOCKS = 1000
 """The allowed growth in Python's allocated blocks. Canceled timers vary by a few hundred."""
 SPARE_RESIDENT_BYTES = 1024 * 1024
