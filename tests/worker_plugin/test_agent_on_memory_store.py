@@ -358,6 +358,23 @@ def test_a_file_that_vanishes_fails_its_replica(site: Site) -> None:
     wait_for("FAILED", lambda: site.replica(shard_id).state is ReplicaState.FAILED)  # type: ignore[union-attr]
 
 
+def test_idle_agent_runs_no_rounds_but_notices_a_vanished_file(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accel_dask.worker_plugin.agent.agent._IDLE_TICK_SECONDS", 0.01)
+    shard_id = site.shard()
+    site.place(shard_id)
+    agent = site.started()
+    wait_for("READY", lambda: site.is_ready(shard_id))
+    events, changed_at, list_ids = [], ShardDir.changed_at, ShardDir.list_ids
+    monkeypatch.setattr(ShardDir, "changed_at", lambda d: events.append("tick") or changed_at(d))
+    monkeypatch.setattr(ShardDir, "list_ids", lambda d: events.append("scan") or list_ids(d))
+    wait_for("ticks without scans", lambda: events[-10:] == ["tick"] * 10)
+    assert not agent.why_not_ready()
+    site.shard_dir.remove(shard_id)
+    wait_for("the loss", lambda: not site.is_ready(shard_id), 30)
+
+
 def test_executor_runs_until_its_plan_is_removed(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)

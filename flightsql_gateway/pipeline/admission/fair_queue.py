@@ -137,6 +137,8 @@ class FairQueue(Generic[W]):
         self.running = 0
         self.lines: Final[dict[TenantId, Line[W]]] = {}
         self._waiting: dict[TenantId, Line[W]] = {}
+        self._busy: set[TenantId] = set()
+        """A superset of the tenants whose lines have a peak."""
         self._limit = limit
         self._users_elsewhere = users_elsewhere
         self._now = 0.0
@@ -165,6 +167,11 @@ class FairQueue(Generic[W]):
         limit = self._limit(line.tenant, line.quota)
         return Capacity(limit) if len(line.slots.running) < limit else self.capacity_of(line, limit)
 
+    def busy(self) -> set[TenantId]:
+        """Return the tenants whose lines have a peak. Idle tenants take no time."""
+        self._busy = {name for name in self._busy if (line := self.lines.get(name)) and line.peak}
+        return set(self._busy)
+
     def enter(self, line: Line[W], query: W, user: str = NO_USER) -> float | None:
         """Take a slot without waiting, and return the query's predicted duration in seconds.
 
@@ -172,6 +179,7 @@ class FairQueue(Generic[W]):
         """
         slots = line.slots
         line.peak = max(line.peak, len(slots.running) + len(slots.waiting) + 1)
+        self._busy.add(line.tenant)
         if self.running < self.slots and slots.try_start(query, user, self._capacity_now(line)):
             return self._begin(line)
         return None
@@ -235,6 +243,7 @@ class FairQueue(Generic[W]):
 
     def _begin(self, line: Line[W]) -> float:
         self.running += 1
+        self._busy.add(line.tenant)
         line.peak = max(line.peak, len(line.slots.running) + len(line.slots.waiting))
         self._now = max(self._now, line.finish)
         seconds = line.durations.mean_seconds

@@ -403,7 +403,7 @@ class AdmissionController:
         A tenant is active if it had a running or waiting query after its last `demand` call.
         """
         with self._lock:
-            return {tenant for tenant, line in self._queue.lines.items() if line.peak}
+            return self._queue.busy()
 
     def load(self, tenant: TenantId) -> tuple[int, int]:
         """Return how many of the tenant's queries are running, and how many are waiting."""
