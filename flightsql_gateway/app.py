@@ -280,6 +280,7 @@ class GatewayApp:
             urls=_advertised(self.urls, self._settings.advertised_host),
             http_port=self._settings.metrics_port,
             report_token=self._report_token,
+            process=self._siblings.index,
             lease_seconds=self._settings.lease_seconds,
             routing=self.routing,
             paths=self._prober.report,

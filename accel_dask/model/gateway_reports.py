@@ -35,6 +35,8 @@ class KnownGateway:
     The token is valid only for this gateway process. If another process later listens on the same
     address and receives the token, it gains no access.
     """
+    process: int = 0
+    """The gateway's index among the processes that share its ports."""
     life_sign_in: str = ""
     """See `Gateway.life_sign_in`."""
     frozen_serving_seconds: float = _DEFAULT_SERVING_SECONDS
@@ -45,8 +47,9 @@ class KnownGateway:
         return (KnownGateway.KIND, self.gateway)
 
     def is_replaced_by(self, others: Collection[KnownGateway]) -> bool:
-        """Return whether one of `others` listens on the same ports as this gateway."""
-        return any((o.address, o.http_port) == (self.address, self.http_port) for o in others)
+        """Return whether one of `others` has taken this gateway's place on its ports."""
+        place = (self.address, self.http_port, self.process)
+        return any((other.address, other.http_port, other.process) == place for other in others)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

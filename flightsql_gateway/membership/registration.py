@@ -75,6 +75,7 @@ class Registration:
         urls: Mapping[WireProtocol, str],
         http_port: int,
         report_token: str,
+        process: int = 0,
         lease_seconds: float,
         routing: RoutingCache,
         paths: Callable[[], PathReport],
@@ -94,6 +95,7 @@ class Registration:
             address=urls[WireProtocol.FLIGHT_SQL],
             http_port=http_port,
             report_token=report_token,
+            process=process,
             life_sign_in=self._liveness.seen_in,
             frozen_serving_seconds=routing.frozen_serving_seconds,
         )

@@ -181,5 +181,7 @@ def test_gateway_without_registration_is_missed_until_it_is_replaced(world: Worl
     assert verdict(world, silent) == (2, {"GATEWAY_LOST", "NO_GATEWAY"})
     world.gateway_applies("h")
     assert verdict(world, silent) == (1, {"GATEWAY_LOST"})
+    world.write(replace(KNOWN, gateway=GatewayId("h"), process=1))
+    assert verdict(world, silent) == (1, {"GATEWAY_LOST"}), "a sibling is no replacement"
     world.write(replace(KNOWN, gateway=GatewayId("h")))
     assert verdict(world, silent) == (0, set())

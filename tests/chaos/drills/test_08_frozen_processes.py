@@ -18,6 +18,7 @@ from waiting import PROMPT_SECONDS, wait_until
 from whole_cluster import is_alive
 
 from accel_dask.local.cluster import LocalOptions
+from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.member import Gateway
 from accel_dask.system.launch import dying_with_parent
 
@@ -49,7 +50,7 @@ def test_serve_restarts_a_frozen_gateway(drill: Drill, processes: int) -> None:
     config = f"--config={cluster.directory / 'accel.toml'}"
     with subprocess.Popen(dying_with_parent((*command, config))) as serve:
         try:
-            wait_until(lambda: len(cluster.view.of(Gateway)) == 1 + processes, 120)
+            wait_until(lambda: len(cluster.view.of(KnownGateway)) == 1 + processes, 120)
             gateways = psutil.Process(serve.pid).children()
             with socket.create_connection(("127.0.0.1", port), PROMPT_SECONDS) as connected:
                 freeze(serve.pid)  # The status must be checked before the restart.
