@@ -168,6 +168,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "share",
         "master",
         "direct_loads",
+        "stored_epoch",
     }
 
 
