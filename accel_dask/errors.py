@@ -2,14 +2,16 @@
 
 AccelError
 ├─ ConfigError              MissingPart · AccessRefused · VersionMismatch · InvalidFiles ·
-│                           ConcurrentChange
+│                           ConcurrentChange · BackupInvalid
 ├─ StoreError               StoreUnavailable · OutcomeUnknown · CommitConflict ·
-│                           WatchCompacted · LeaseLost · StoreMismatch · WaitTimedOut
+│                           WatchCompacted · LeaseLost · StoreMismatch · WaitTimedOut ·
+│                           RestoreUnfinished
 ├─ InvariantViolated        IllegalTransition
 ├─ MalformedData
 ├─ LoadError                SourceUnavailable · SnapshotGone · NotAcceleratable ·
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
-│                           SchemaIncompatible · LoaderCrashed
+│                           SchemaIncompatible · LoaderCrashed · SnapshotRejected ·
+│                           ShardStoreUnavailable · NoUsableCopy
 ├─ AdmissionError           QuotaExceeded · DiskFull · ResourceExhausted
 ├─ AuthError                Unauthenticated · PermissionDenied · ProviderUnavailable
 ├─ QueryError               UnknownTable · UnsupportedQuery · ReadOnly

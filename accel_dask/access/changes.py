@@ -54,8 +54,8 @@ def column_names(view: ClusterView, tenant: TenantId, table: str) -> tuple[str, 
 def delays_permissions(view: ClusterView, dataset: Dataset) -> bool:
     """Return whether a rejected snapshot of `dataset` could keep outdated permissions in use.
 
-    It could if the rows of the dataset, or of another member of its epoch set, can decide what a
-    restricted user sees. See `Schema.controlling`.
+    This applies if the rows of the dataset, or of another member of its epoch set, can decide what
+    a restricted user sees. See `Schema.controlling`.
     """
     tenant = dataset.tenant
     if not view.names(Role, tenant):

@@ -172,7 +172,8 @@ def stored_rollback_commit(
             unchanged(view, target.path),
             UnchangedUnder((Epoch.KIND, *member.dataset_id), view.revision),
         ]
-    if running := switch_of(view, dataset):  # Its canceled epochs would fail the rollback.
+    # The canceled epochs of a running switch would fail the rollback.
+    if running := switch_of(view, dataset):
         changes.append(Delete(running.path))
     return Commit(
         requirements=tuple(requires), changes=tuple(changes), because=f"roll back dataset {dataset}"

@@ -118,7 +118,7 @@ def restore(
         revokes_credentials=revokes_credentials,
         upload_dir=settings.gateway.upload_dir,
     )
-    out = errors if revokes_credentials else console  # Standard output is left to the tokens.
+    out = errors if revokes_credentials else console  # Standard output is reserved for the tokens.
     with _input(file) as source, connection.cluster_store(config) as store:
         with _progress() as report:
             report("Validating the backup")

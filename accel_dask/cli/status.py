@@ -92,7 +92,7 @@ def _print_problems(state: Summary) -> None:
     for number, problem in enumerate(problems[:_SHOWN_PROBLEMS]):
         severity, color = problem.severity, colors[problem.severity]
         message = f"{problem.subject} {problem.problem} -> {problem.advice}"
-        if problem.cause:  # Its own remedy would distract from that of the cause.
+        if problem.cause:  # Only the root cause's remedy is shown.
             console.print(Text.assemble("  as a result, ", (severity, color), f" {problem}"))
         elif number:
             console.print(Text.assemble((severity, color), " ", message))

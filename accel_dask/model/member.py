@@ -272,7 +272,7 @@ class Gateway:
     finished.
     """
     skewed_clocks: tuple[tuple[WorkerId, int], ...] = ()
-    """The hosts whose clocks differ much from the gateway's, and how many seconds each is ahead.
+    """The hosts whose clocks are skewed against the gateway's, and how many seconds each is ahead.
 
     The number is negative for a clock that is behind.
     """

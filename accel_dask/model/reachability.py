@@ -46,7 +46,7 @@ class ProbeReply:
     """The Unix time on the host's clock, or 0 if it is unknown. See `Ticket.clock_offsets_ms`."""
 
     def clock_offset_ms(self, sent_ms: int, received_ms: int) -> int:
-        """Return how far the host's clock is certainly ahead of the clock that timed the probe.
+        """Return the minimum by which the host's clock is ahead of the clock that timed the probe.
 
         The result is negative if the host's clock is behind. A slow probe is not mistaken for an
         offset, so the result is 0 for synchronized clocks.

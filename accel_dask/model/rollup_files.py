@@ -83,7 +83,7 @@ def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
 
 
 def free_disk_bytes(view: ClusterView, worker: WorkerId) -> int | None:
-    """Return the unreserved space in a live host's shard directory, or None if it is no limit."""
+    """Return the unreserved space in a live host's shard directory, or None if it is ample."""
     if (capacity := view.workers[worker].record.shard_dir_bytes) is None:
         return None
     files = promises_of(view, worker).file_bytes

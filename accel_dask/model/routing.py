@@ -475,7 +475,7 @@ class Router:
         if served is None:
             failed = view.last_failure(key) if dataset else None
             reason = failed.reason if failed else None
-            if failed is not None and failed.is_rejected:  # Its reason has values from the rows.
+            if failed is not None and failed.is_rejected:  # The reason can quote row values.
                 reason = "a check rejected the snapshot"
             return _Entry(dataset is not None, fallback=fallback, failure=reason)
         replaced = (

@@ -37,7 +37,7 @@ from causing a failover.
 """
 _TICK_SECONDS: Final = 0.5
 _SOLE_TICK_SECONDS: Final = 2.0
-"""The tick of a registered master that has no standby, and so cannot be replaced."""
+"""The polling interval of a registered master that has no standby, and so cannot be replaced."""
 
 
 class Candidacy:

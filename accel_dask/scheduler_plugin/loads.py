@@ -61,7 +61,7 @@ at least 30 s to notice a network partition.
 """
 _TICK_SECONDS: Final = 0.5
 _IDLE_TICKS: Final = 4
-"""The factor by which the tick is longer while there are no loads."""
+"""The factor by which the polling interval is longer while there are no loads."""
 _MAX_SPAN_ENTRIES: Final = 100
 
 Slot = tuple[WorkerId, ShardId]

@@ -49,7 +49,7 @@ logger = logging.getLogger(__name__)
 _JOB: Final = "store-cleanup"
 _RETRY_SECONDS: Final = 30.0
 _LATE_NS: Final = 3600 * 10**9
-"""Allows for uploads that end after their dataset was deleted, and for the store's own clock."""
+"""A margin for uploads that end after their dataset was deleted, and for the store's clock skew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +131,7 @@ class StoreCleanup:
         self._usage: dict[DatasetId, Usage] = {}
 
     def begin_term(self) -> None:
-        """Make the whole store due, because another leader might have left a cleanup unfinished."""
+        """Schedule a full cleanup, because another leader might have left a cleanup unfinished."""
         self._view = self._due = None
 
     def commit(self, round_: Round) -> Commit | None:
@@ -215,7 +215,7 @@ class StoreCleanup:
         ]
         if obsolete:
             shards.delete(obsolete)
-        # Replicas stand in for the copies that are still being written.
+        # For a copy that is still being written, use the size of the replica's file.
         sizes = {r.shard_id: r.file_bytes for file in loaded for r in view.replicas_of(file)}
         sizes |= {copy.shard_id: copy.size_bytes for copy in copies if copy.is_complete}
         return Usage(
@@ -230,7 +230,7 @@ class StoreCleanup:
                 plan = decode(get_blob(self._store, stored.plan_digest), LoadPlan)
             except StoreUnavailable:
                 raise
-            except StoreError:  # It has just been discarded. Without its plan, it needs no files.
+            except StoreError:  # The epoch has just been discarded, so it needs no files.
                 continue
             bases = [task.shard_id for task in plan.shards]
             files.update(bases, (rollup_shard_id(b, k) for b in bases for k in stored.rollup_keys))

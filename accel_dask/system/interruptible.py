@@ -54,7 +54,7 @@ def wait_for_signal(signalled: threading.Event) -> None:
     """Wait on the main thread until a signal handler sets `signalled` or raises an exception.
 
     Linux can deliver a signal to any thread, but Python runs the handler only when the main thread
-    wakes up. The wakeup descriptor wakes it. `Event.wait` is no alternative, because it would hold
+    wakes up. The wakeup descriptor wakes it. `Event.wait` cannot be used, because it would hold
     a lock that the signal handler needs.
     """
     reader, writer = socket.socketpair()

@@ -1,8 +1,9 @@
 """Distinguishes a process that is slow from one that is stuck or frozen.
 
-A fixed timeout cannot: on an overloaded machine, a healthy process can take any amount of time.
-The classes here ask the kernel what the process is doing instead. They also count only the time
-during which the caller was checking, so a pause of the whole machine or of the caller never counts.
+A fixed timeout cannot do this, because a healthy process can take any amount of time on an
+overloaded machine. The classes here read the process's state from the kernel instead. They count
+only the time during which the caller was checking, so a pause of the whole machine or of the caller
+never counts.
 """
 
 from __future__ import annotations

@@ -144,7 +144,7 @@ class ShardFiles:
     # Files that are only in the shard store
 
     def give_up(self, shard_id: ShardId, stored_for: tuple[DatasetId, ...]) -> bool:
-        """Delete a verified file that the store has for these datasets. Return whether it was."""
+        """Delete a verified file that the store has for these datasets. Return True if deleted."""
         with self._lock:
             if (manifest := self.manifest(shard_id)) is None or shard_id in self._loads:
                 return False

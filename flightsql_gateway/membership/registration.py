@@ -51,7 +51,7 @@ _REFRESH_SECONDS: Final = 2.0
 _IDLE_SECONDS: Final = 15.0
 """A gateway is idle if there has been no query and no change in the cluster for this long."""
 _IDLE_REFRESHES: Final = 5
-"""An idle gateway writes one of this many refreshes, because each write wakes all processes."""
+"""The factor by which an idle gateway writes less often. Each write wakes all processes."""
 _RETRY_SECONDS: Final = 1.0
 _MAX_IDLE_LOADS: Final = 32
 _SKEWED_MS: Final = 5000

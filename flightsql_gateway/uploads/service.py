@@ -232,7 +232,7 @@ class Uploads:
             epoch = published.checked().epoch
         except LoadError as error:
             retry_on_conflict(self._store, lambda latest: self._undo(caller, latest, upload))
-            if published.epoch.is_rejected:  # Its remedy refers to the upload that was undone.
+            if published.epoch.is_rejected:  # The usual remedy does not fit an undone upload.
                 raise SnapshotRejected(
                     f"{published.epoch.reason.rpartition(REJECTION_REMEDY)[0]}Correct the rows and "
                     "upload them again, or ask an operator to change the dataset's checks."

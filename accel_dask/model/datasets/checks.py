@@ -51,4 +51,4 @@ class CheckReport:
     values: tuple[CheckValue, ...] = ()
     """See `Epoch.check_values`."""
     is_temporary: bool = False
-    """Whether all failures have causes that can pass, such as a lost executor or a timeout."""
+    """Whether all failures have transient causes, such as a lost executor or a timeout."""

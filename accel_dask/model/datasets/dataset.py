@@ -282,7 +282,7 @@ class PublishRequest:
         If the two requests name different snapshots, `notice` replaces this request. If they name
         the same snapshot, `notice` is queued behind this request. If a request is already queued
         there, `notice` is dropped, because the queued request will do the same work. A forced
-        request and an ordinary one never stand in for each other.
+        request and an ordinary one never substitute for each other.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)

@@ -81,7 +81,7 @@ class Replica:
     error_code: str = ""
     retryable: bool = False
     reason: str = ""
-    """Why the last load failed. For a READY replica, where its file was copied from, if it was."""
+    """Why the last load failed. For a READY replica whose file was copied, the origin."""
     load_ms: int = 0
     fetched_bytes: int = 0
     """The number of bytes that the load has fetched so far. It is updated periodically."""

@@ -54,7 +54,7 @@ def relocated(
     left = tuple((s, tuple(w for w in on if (w, s) not in failed)) for s, on in placement.hosts)
     reduced = replace(placement, hosts=left, full_hosts=full)
     hosts = (view.workers[worker].record for worker in full if worker in view.workers)
-    # With one byte, a host has no room, but still counts toward the number of replicas.
+    # A host with a capacity of one byte gets no shards, but still counts toward the replicas.
     closed = (Put(replace(host, shard_dir_bytes=1)) for host in hosts if not host.is_full)
     view = apply_commit(view, Commit(requirements=(), changes=(Put(reduced), *closed), because=""))
     try:

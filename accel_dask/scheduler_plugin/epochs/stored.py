@@ -28,7 +28,7 @@ def stored_changes(round_: Round, old: Epoch, new: Epoch) -> Iterator[Change]:
     restriction = restriction_digest(dataset)
 
     def is_undone(other: Epoch | StoredEpoch) -> bool:
-        """Return whether the operator has rolled back past `other`, by way of the source."""
+        """Return whether the operator has rolled back to a source snapshot before `other`."""
         is_same_table = _snapshot(other)[0] == _snapshot(new)[0]
         return dataset.hold is not None and is_same_table and other.sequence >= new.sequence
 

@@ -148,7 +148,7 @@ def _outlook(view: ClusterView, probes: Probes) -> str:
 
 
 def check_clocks(gateways: Sequence[Gateway]) -> Iterator[Problem]:
-    """Yield a warning for each host whose clock differs much from that of a gateway."""
+    """Yield a warning for each host whose clock differs significantly from that of a gateway."""
     skews = {host: (ahead, one.address) for one in gateways for host, ahead in one.skewed_clocks}
     for host, (ahead, address) in sorted(skews.items()):
         yield Condition.CLOCK_SKEW.problem(

@@ -45,7 +45,7 @@ class Tenants(Protocol):
         """Return the monotonic time of each tenant's last query."""
 
     def suspend(self, tenant: TenantId) -> None:
-        """Have the tenant's executors suspended when their running queries have finished."""
+        """Suspend the tenant's executors when their running queries have finished."""
 
 
 class Candidate(NamedTuple):
@@ -219,7 +219,7 @@ class Releases:
             if missing_bytes <= 0:
                 break
             manifest = self._files.manifest(one.shard_id)
-            # The store is asked again, because the host must not delete the only good copy.
+            # Check the store again, because the host must not delete the only good copy.
             if (
                 manifest
                 and self._is_unused(one)

@@ -15,7 +15,7 @@ from accel_dask.model.member import Worker
 from accel_dask.model.tenant import MIB
 
 _MIN_FREE_BYTES: Final = 64 * MIB
-"""A file system with less free space is full. A small one is full at `_TOLERANCE` of its size."""
+"""A file system with less free space is full. A small one needs only the fraction `_TOLERANCE`."""
 _TOLERANCE: Final = 1 / 16
 """Smaller relative differences in capacity are not reported, so that writes to etcd are rare."""
 _NO_SPACE: Final = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT, errno.EROFS)))

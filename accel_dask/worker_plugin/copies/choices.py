@@ -20,7 +20,7 @@ class DatasetFile(NamedTuple):
 
 
 def placed_files(view: ClusterView, worker: WorkerId, *tenant: TenantId) -> dict[DatasetFile, bool]:
-    """Map each file that is assigned to `worker` to whether that host is the file's first host."""
+    """Return the files assigned to `worker`, each with whether `worker` is its first host."""
     files: dict[DatasetFile, bool] = {}
     for placement in view.indexed(PLACEMENTS_BY_HOST, worker, *tenant):
         for hosts, shards in placement.groups.items():

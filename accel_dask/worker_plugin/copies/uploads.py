@@ -29,7 +29,7 @@ _AUDIT_SECONDS: Final = 60.0
 _FOLLOWER_SECONDS: Final = 10.0
 """How long the other hosts of a new file wait for its first host to copy it."""
 _KEEP_SECONDS: Final = 30.0
-"""How long a file that is no longer needed can stay in memory in order to be copied."""
+"""How long a file that is no longer needed can stay in memory while it waits to be copied."""
 _HANG_SECONDS: Final = 60.0
 _CLOSE_SECONDS: Final = 5.0
 _BACKOFF: Final = Backoff(1.0, 30.0)
@@ -131,7 +131,7 @@ class Uploads:
         return entry is not None and entry.is_stored and self.is_readable
 
     def confirm(self, file: DatasetFile) -> bool:
-        """Return whether the copy of `file` is unchanged now, and else have it written soon.
+        """Return whether the copy of `file` is unchanged. If it is not, schedule an upload.
 
         This method can block.
         """

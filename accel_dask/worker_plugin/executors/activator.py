@@ -232,7 +232,7 @@ class Activator:
             endpoint.on_request()
 
     def _end_overdue(self) -> float | None:
-        """End the connections whose time is up. Return the seconds until the next deadline."""
+        """End the connections that have timed out. Return the seconds until the next deadline."""
         now, earliest = time.monotonic(), math.inf
         for descriptor, caller in tuple(self._callers.items()):
             if caller.deadline > now:

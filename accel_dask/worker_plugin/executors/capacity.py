@@ -26,7 +26,7 @@ class Resources(NamedTuple):
 
 
 class Activity(Enum):
-    """What an executor that has room is doing."""
+    """The activity of an executor that has been admitted."""
 
     STARTING = auto()
     BUSY = auto()
@@ -128,9 +128,10 @@ def _victims(
     wanted: Sequence[Claim],
     candidates: Sequence[Claim],
 ) -> frozenset[TenantId]:
-    """Return the first tenants of `candidates` that must leave for `wanted` to fit.
+    """Return the first tenants of `candidates` that must be suspended for `wanted` to fit.
 
-    A tenant is chosen only if all of its executors are candidates, and ranks by the last of them.
+    A tenant is chosen only if all of its executors are candidates. Its position in the order is
+    that of its last executor.
     """
     kept = {c.tenant for c in present if c.is_pinned or c not in candidates}
     kept.update(claim.tenant for claim in wanted[:1])

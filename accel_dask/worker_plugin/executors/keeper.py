@@ -63,7 +63,7 @@ _BACKOFF: Final = Backoff(0.5, 15.0)
 _FIRST_IDLE_SECONDS: Final = 10.0
 """How long a new executor of an idle tenant runs, so that its epoch can be checked and warmed."""
 _BUSY_SECONDS: Final = 0.1
-"""How long an executor that has declined a suspension is not asked again."""
+"""The delay before a suspension is requested again after the executor has declined one."""
 _SERVED: Final = frozenset({EpochState.READY, EpochState.RETAINED, EpochState.RETIRING})
 
 
@@ -228,7 +228,7 @@ class ExecutorKeeper:
         if not seconds:
             running.suspend(unused_since=time.monotonic())
         elif running.suspension_seconds is None:
-            # If its queries take too long, another executor gives up its room next.
+            # If this executor's queries take too long, the host selects another executor next.
             self._turn_since = time.monotonic()
             running.suspend(seconds)
 
@@ -320,7 +320,7 @@ class ExecutorKeeper:
             self._launch()
         except StoreUnavailable as error:  # Recording a failure would fail the epoch.
             logger.warning("The %s cannot read its load plans yet: %s", self, error)
-        except (NoUsableCopy, ResourceExhausted) as error:  # The files will be back.
+        except (NoUsableCopy, ResourceExhausted) as error:  # Both errors are transient.
             logger.warning("The %s cannot get its files back yet: %s", self, error)
         except Exception as error:
             expected = isinstance(error, AccelError)

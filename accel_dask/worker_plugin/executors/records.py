@@ -108,7 +108,7 @@ class ExecutorRecords:
                     self._changed.wait_for(lambda: self._is_closed, _RETRY_SECONDS)
 
     def _next_batch(self) -> dict[Path, Executor | None]:
-        """Wait for records that are due, and return them. Return none once the writer is closed."""
+        """Wait for records that are due, and return them. The result is empty after `close`."""
         with self._changed:
             while not self._is_closed:
                 now = time.monotonic()

@@ -138,7 +138,7 @@ class FairQueue(Generic[W]):
         self.lines: Final[dict[TenantId, Line[W]]] = {}
         self._waiting: dict[TenantId, Line[W]] = {}
         self._busy: set[TenantId] = set()
-        """A superset of the tenants whose lines have a peak."""
+        """A superset of the tenants whose `Line.peak` is not 0."""
         self._limit = limit
         self._users_elsewhere = users_elsewhere
         self._now = 0.0
@@ -168,7 +168,7 @@ class FairQueue(Generic[W]):
         return Capacity(limit) if len(line.slots.running) < limit else self.capacity_of(line, limit)
 
     def busy(self) -> set[TenantId]:
-        """Return the tenants whose lines have a peak. Idle tenants take no time."""
+        """Return the tenants whose `Line.peak` is not 0, without iterating over idle tenants."""
         self._busy = {name for name in self._busy if (line := self.lines.get(name)) and line.peak}
         return set(self._busy)
 

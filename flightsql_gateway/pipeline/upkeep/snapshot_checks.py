@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 _USER: Final = "(checks)"
 """The name under which checks share the tenant's slots with its users."""
 _RETRY_SECONDS: Final = 15.0
-"""How long a check's query is retried after errors that can pass, such as a lost executor."""
+"""How long a check's query is retried after transient errors, such as a lost executor."""
 _PAUSE_SECONDS: Final = 0.25
 _FAILURE_CHARACTERS: Final = 600
 """The length of a failure's description, without the check. It bounds the gateway's record."""
@@ -77,7 +77,7 @@ class SnapshotChecker:
         self._running: set[TenantId] = set()
 
     def serve(self, gateway: GatewayId | None) -> None:
-        """Start evaluating checks whenever it is the turn of `gateway`, or stop if it is None."""
+        """Start evaluating checks whenever `gateway` is responsible, or stop if it is None."""
         with self._lock:
             self._gateway = gateway
             self._start_threads()
