@@ -114,7 +114,7 @@ groups:
           summary: "A snapshot of {{ $labels.subject }} failed a check, so older data is served."
           runbook: docs/how-to/respond-to-alerts.md#accelsnapshotrejected
 
-      # A dataset that has never been served is no outage, so this alert does not page.
+      # A dataset that has never been served is not an outage, so this alert does not page.
       - alert: AccelFirstPublishFailed
         expr: max by (cluster, namespace, code, subject) (accel_condition{code="DATASET_NOT_SERVED"})
         for: 10m

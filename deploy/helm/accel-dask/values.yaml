@@ -16,7 +16,8 @@ secretName: ""
 settings: {}
 
 # The storage that all pods share: the shard store, extracted files and uploads. Set one of the two
-# values. Without either, every load needs the source, and uploads and extracts are unavailable.
+# values. Without either, a shard that no worker has must be loaded from its source, and uploads and
+# extracts are unavailable.
 storage:
   # An object store URL, such as s3://bucket/accel. See serviceAccount and envFrom for credentials.
   url: ""
