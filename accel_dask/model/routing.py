@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from accel_dask.model.access.providers import NO_PROVIDERS, IdentityProvider, Providers
 from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.checks import REJECTION_REMEDY
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
 from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
@@ -475,7 +476,8 @@ class Router:
         if served is None:
             failed = view.last_failure(key) if dataset else None
             reason = failed.reason if failed else None
-            if failed is not None and failed.is_rejected:  # The reason can quote row values.
+            # A rejection has values from the rows, and the rest of an epoch set quotes it.
+            if reason is not None and REJECTION_REMEDY in reason:
                 reason = "a check rejected the snapshot"
             return _Entry(dataset is not None, fallback=fallback, failure=reason)
         replaced = (

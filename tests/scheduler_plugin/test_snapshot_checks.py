@@ -235,6 +235,15 @@ def test_a_reported_failure_fails_the_epoch(is_temporary: bool) -> None:
     assert is_temporary or "4711" not in build_routing(world.view).failures[CHECKED.dataset_id]
 
 
+def test_queries_of_other_set_members_do_not_show_the_values_of_a_rejection() -> None:
+    world = World().begin()
+    other, flights = make_dataset(name="a", epoch_set="s"), replace(CHECKED, epoch_set="s")
+    publish_set(world, 1, {other: 10, flights: 10})
+    report(world, newest(world, flights), "max(delay) = 4711")
+    assert "4711" in newest(world, other).reason
+    assert "4711" not in build_routing(world.view).failures[other.dataset_id]
+
+
 @pytest.mark.parametrize("has_gateway", [False, True])
 def test_checks_without_a_report_time_out(has_gateway: bool) -> None:
     world = World().begin()
