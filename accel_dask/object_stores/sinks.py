@@ -70,7 +70,7 @@ class _Directory(Sink):
         self._root = root.absolute()
 
     def entries(self, prefix: str) -> Iterator[Entry]:
-        for directory, _, names in os.walk(self._root / prefix, onerror=_raise_unless_missing):
+        for directory, _, names in os.walk(self._root / prefix, onerror=_raise_unless_harmless):
             for path in (Path(directory, name) for name in names):
                 with suppress(FileNotFoundError):  # Another process has removed the file.
                     found = path.stat()
@@ -115,7 +115,7 @@ class _Directory(Sink):
                 os.fsync(file.fileno())
             temporary.replace(self._root / name)
         except BaseException:
-            temporary.unlink(missing_ok=True)
+            self.remove([f"{name}{suffix}"])
             raise
 
     def remove(self, names: Sequence[str]) -> None:
@@ -126,8 +126,9 @@ class _Directory(Sink):
                     (self._root / directory).rmdir()
 
 
-def _raise_unless_missing(error: OSError) -> None:
-    if not isinstance(error, FileNotFoundError):
+def _raise_unless_harmless(error: OSError) -> None:
+    # The top directory of a dedicated volume contains lost+found, which only root can read.
+    if not isinstance(error, FileNotFoundError) and Path(error.filename).name != "lost+found":
         raise error
 
 

@@ -14,7 +14,7 @@ import pytest
 from object_store import ObjectStore
 from waiting import wait_until
 
-from accel_dask.errors import NoUsableCopy, ShardDamaged
+from accel_dask.errors import NoUsableCopy, ShardDamaged, ShardStoreUnavailable
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, ShardManifest
@@ -365,3 +365,30 @@ def test_object_store_keeps_small_and_large_copies(
     assert copy.size_bytes == signing.copy_bytes(manifest_of(content))
     store.delete([copy])
     assert [one.dataset.name for one in store.list()] == ["orders_2"]
+
+
+def test_store_can_be_the_top_directory_of_a_volume(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.store.put(OURS, manifest_of(CONTENT), [CONTENT], KEY)
+    (site.root / "lost+found").mkdir()
+    scandir = os.scandir
+
+    def as_ordinary_user(path: str) -> object:
+        if Path(path).name == "lost+found":
+            raise PermissionError(13, "Permission denied", path)
+        return scandir(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", as_ordinary_user)
+        assert [copy.dataset for copy in site.store.list()] == [OURS]
+
+
+def test_failed_write_leaves_no_directory_with_the_name_of_the_dataset(site: Site) -> None:
+    def content() -> Iterator[bytes]:
+        yield CONTENT
+        raise OSError("No space left on device")
+
+    with pytest.raises(ShardStoreUnavailable):
+        site.store.put(OURS, manifest_of(CONTENT), content(), KEY)
+    assert not list(site.root.iterdir())
