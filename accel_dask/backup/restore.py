@@ -116,7 +116,7 @@ def plan_restore(store: StateStore, archive: Archive, options: RestoreOptions) -
     }
     users = backup.records(User) if options.revokes_credentials else ()
     tokens = {user.name: new_token() for user in users}
-    puts = list(kept_copies_ops(backup, now_ms))
+    puts: list[PutOp] = []
     for item in archive.contents.metastore.items:
         entry = backup.get(path) if (path := path_of(item.key)) else None
         record = entry.record if entry else None
@@ -124,6 +124,7 @@ def plan_restore(store: StateStore, archive: Archive, options: RestoreOptions) -
         if item.key != _META_KEY and not is_revoked:
             restored = record and _restored(record, backup.revision, roots, tokens)
             puts.append(PutOp(item.key, item.value if restored == record else encode(restored)))
+    puts += kept_copies_ops(backup, now_ms)  # A list that is older than its dataset is ignored.
     return RestorePlan(
         current=current,
         meta=_restored_meta(backup, current, now_ms // 1000),

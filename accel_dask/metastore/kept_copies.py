@@ -42,10 +42,16 @@ def kept_copies_ops(backup: ClusterView, now_ms: int) -> Iterator[PutOp]:
         yield PutOp(kept_copies_key(key), encode(kept))
 
 
-def kept_copies(store: StateStore, dataset: DatasetId, now_ms: int) -> set[ShardId]:
-    """Return the dataset's shard and rollup files that the latest backup needs."""
+def kept_copies(store: StateStore, dataset: DatasetId, created: int, now_ms: int) -> set[ShardId]:
+    """Return the dataset's shard and rollup files that the latest backup needs.
+
+    `created` is the revision at which the dataset was created. An older list is ignored, because it
+    belongs to a deleted dataset of the same name.
+    """
     item = store.get(kept_copies_key(dataset))
-    if item is None or (kept := decode(item.value, _KeptCopies)).until_ms <= now_ms:
+    if item is None or item.mod_revision < created:
+        return set()
+    if (kept := decode(item.value, _KeptCopies)).until_ms <= now_ms:
         return set()
     rollups = (rollup_shard_id(base, key) for base in kept.shards for key in kept.rollup_keys)
     return {*kept.shards, *rollups}

@@ -41,7 +41,7 @@ from accel_dask.model.datasets.epoch import (
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import IdleDeletes
 from accel_dask.model.guarantees import quotas_unchanged
-from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
+from accel_dask.model.ids import DatasetId, EpochNumber, Path, ShardId, TenantId, WorkerId
 from accel_dask.model.moves import active_move, open_hosts
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
 from accel_dask.model.serving.merge import Merge
@@ -61,6 +61,7 @@ from accel_dask.scheduler_plugin.epochs.checks import (
 )
 from accel_dask.scheduler_plugin.epochs.full_hosts import out_of_space, relocated
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
+from accel_dask.scheduler_plugin.epochs.opening import next_number
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
 from accel_dask.scheduler_plugin.epochs.retention import (
     expiry,
@@ -849,7 +850,12 @@ def _remove_dataset(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
     if view.serving(dataset) is None:
         return
     served = view.serving_epoch(dataset)
-    changes: list[Put | Delete] = [Delete(pointer)]
+    # The deletion is recorded now, because the dataset can be created again before its epochs end.
+    number = EpochNumber(next_number(view, dataset) - 1)
+    last = LastEpoch(
+        tenant=dataset.tenant, dataset=dataset.name, number=number, deleted_ns=round_.now_ns
+    )
+    changes: list[Put | Delete] = [Delete(pointer), Put(last)]
     requires: list[Path] = [pointer, *gone]
     if served is not None:
         because = "its dataset was deleted"

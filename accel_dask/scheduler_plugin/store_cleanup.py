@@ -27,6 +27,7 @@ from accel_dask.metastore.kept_copies import kept_copies
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
 from accel_dask.model.commit import Commit
+from accel_dask.model.datasets.dataset import dataset_path
 from accel_dask.model.datasets.epoch import (
     Epoch,
     EpochState,
@@ -197,9 +198,12 @@ class StoreCleanup:
     ) -> Usage:
         # The view is newer than the listing, so it shows the epoch of every listed copy.
         view = self._latest_view()
+        if view.is_restoring:  # The records are incomplete. The next term cleans up everything.
+            return Usage()
         loaded, before_ns = loaded_files(view, dataset), obsolete_before_ns(view, dataset)
         if is_declared(view, dataset) and any(c.shard_id not in loaded for c in copies):
-            loaded |= kept_copies(self._store, dataset, time.time_ns() // 1_000_000)
+            created = view.entries[dataset_path(dataset)].create_revision
+            loaded |= kept_copies(self._store, dataset, created, time.time_ns() // 1_000_000)
         others = [c for c in copies if c.shard_id not in loaded]
         stored = self._stored_files(view, dataset) if others else set()
         # A writer keeps modifying its temporary file, so only an abandoned one can be old.
