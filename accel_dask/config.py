@@ -651,7 +651,7 @@ def _check_ports(settings: Settings) -> None:
 
 
 def port_range(text: str, name: str) -> range:
-    """Parse `text` as one port or a range of ports, such as `31400-31655`.
+    """Parse `text` as one port or a range of ports, such as `31400-32767`.
 
     The result is empty if `text` is empty. `name` identifies the setting in error messages.
 
@@ -664,7 +664,7 @@ def port_range(text: str, name: str) -> range:
     last = last if dash else first
     if not (first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) < 2**16):
         raise ConfigError(
-            f"{name} must be a range of ports between 1 and 65535, such as 31400-31655, but is "
+            f"{name} must be a range of ports between 1 and 65535, such as 31400-32767, but is "
             f"{text!r}."
         )
     return range(int(first), int(last) + 1)

@@ -10,8 +10,6 @@ import time
 from contextlib import ExitStack, closing
 from typing import Final
 
-from prometheus_client import Gauge
-
 from accel_dask.config import (
     GatewaySettings,
     QueryLogSettings,
@@ -205,11 +203,7 @@ class GatewayApp:
             last_contact=self.routing.last_contact,
         )
         self._metrics.registry.register(HealthCollector(self._health))
-        Gauge(
-            "accel_gateway_serving_seconds_left",
-            "Time until the gateway stops serving if it receives no response from the metastore",
-            registry=self._metrics.registry,
-        ).set_function(self.routing.seconds_left)
+        self._metrics.add_countdown(self.routing.seconds_left)
         self._report_token = secrets.token_urlsafe()
         self._health_server: HealthServer | None = None
         self._flight: FlightEndpoint | None = None

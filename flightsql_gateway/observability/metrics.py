@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import accumulate
 
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, Gauge
 from prometheus_client.core import (
     CounterMetricFamily,
     HistogramMetricFamily,
@@ -57,6 +57,14 @@ class Metrics(Collector):
         self.registry = CollectorRegistry()
         for collector in (self, *collectors):
             self.registry.register(collector)
+
+    def add_countdown(self, seconds_left: Callable[[], float]) -> None:
+        """Add the gauge of the time for which the gateway can serve without the metastore."""
+        Gauge(
+            "accel_gateway_serving_seconds_left",
+            "Time until the gateway stops serving if it receives no response from the metastore",
+            registry=self.registry,
+        ).set_function(seconds_left)
 
     def observe(self, principal: Principal, receipt: Receipt) -> None:
         """Add a receipt to the metrics. One receipt can represent several queries.

@@ -242,11 +242,17 @@ def test_load_progress_has_estimate_and_blockers() -> None:
     world.publish(FLIGHTS, ["a", "b", "c", "d"])
     world.load(WorkerId("host-1"), ShardId("a"), load_ms=60_000)
     busy = "s3://lake answers 503 Slow Down, try 3"
-    world.begin_load("host-1", "b", fetched_bytes=MIB // 2, waits_for=busy)
+    world.begin_load("host-1", "b", fetched_bytes=MIB // 2)
     world.begin_load("host-1", "c", fetched_bytes=MIB // 2)
     (epoch,) = world.view.records(Epoch)
     assert waiting_for(world.view, epoch) == (
-        "1 of 4 replicas are READY (2.0 MiB of 4.0 MiB, about 1 min 0 s left); "
+        "1 of 4 replicas are READY (2.0 MiB of 4.0 MiB, about 1 min 0 s left); to load: 3 on host-1"
+    )
+    # A load that is waiting for its source has no predictable end.
+    (replica,) = world.view.replicas_of(ShardId("b"))
+    world.write(replace(replica, waits_for=busy))
+    assert waiting_for(world.view, epoch) == (
+        "1 of 4 replicas are READY (2.0 MiB of 4.0 MiB); "
         f"to load: 3 on host-1; host-1 is waiting: {busy}"
     )
 

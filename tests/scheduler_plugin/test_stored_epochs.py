@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from invariants import check_invariants
 from simulated_world import COLUMNS, make_dataset
+from stored_copies import copies_in
 from test_controller import FLIGHTS, Bench, FakeSource, bench  # noqa: F401 - a fixture
 from waiting import wait_until
 
@@ -106,7 +107,7 @@ class Site:
         wait_until(lambda: [s.sequence for s in self.view.records(StoredEpoch)] == list(snapshots))
 
     def wait_for_copies(self, copies: list[Path]) -> None:
-        wait_until(lambda: set(self.directory.rglob("*.shard")) == set(copies))
+        wait_until(lambda: set(copies_in(self.directory)) == set(copies))
 
     def break_sources(self) -> None:
         for source in self.bench.sources.values():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from drill import Client, Drill, Source
+from stored_copies import copies_in
 from waiting import wait_until
 
 from accel_dask.model.ids import DatasetId
@@ -31,7 +32,7 @@ def test_rolled_back_epoch_returns_from_the_shard_store(drill: Drill) -> None:
     drill.expect_status()
     (shard,) = cluster.view.serving_epoch(DatasetId(source.tenant, source.name)).shards
     store = cluster.directory / "shard-store"
-    wait_until(lambda: [path.stem for path in store.rglob("*.shard")] == [shard.shard_id])
+    wait_until(lambda: [path.stem for path in copies_in(store)] == [shard.shard_id])
     drill.cut_power()
     with source.down():
         drill.restore_power()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from drill import Drill
+from stored_copies import copies_in
 from waiting import wait_until
 
 from accel_dask.local.cluster import LocalOptions
@@ -51,5 +52,5 @@ def test_peers_repair_and_drain_while_the_source_and_the_store_are_down(drill: D
         assert " left" not in status.text("DATASET_LOST")
     store.unlink()
     client.wait_for()
-    wait_until(lambda: list(store.rglob("*.shard")), 90)
+    wait_until(lambda: copies_in(store), 90)
     wait_until(lambda: drill.status().codes == ["REPLICAS_MISSING"], 120)

@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 from drill import Drill
+from stored_copies import copies_in
 from waiting import wait_until
 
 from accel_dask.model.datasets.dataset import Rollup
@@ -24,7 +25,7 @@ def test_shards_and_rollups_come_back_from_the_store(drill: Drill) -> None:
     store = cluster.directory / "shard-store"
     files = {replica.shard_id for replica in cluster.view.records(Replica)}
     assert len(files) == 4
-    wait_until(lambda: {copy.stem for copy in store.rglob("*.shard")} == files, 60)
+    wait_until(lambda: {copy.stem for copy in copies_in(store)} == files, 60)
 
     def origins() -> list[str]:
         view = cluster.view
@@ -41,13 +42,13 @@ def test_shards_and_rollups_come_back_from_the_store(drill: Drill) -> None:
         # After `down` and a reboot, one tenant's copies have been replaced with another's.
         cluster.close()
         shutil.rmtree(drill.shard_dir(""))
-        for copy in (store / "acme").rglob("*.shard"):
-            shutil.copyfile(next((store / "rival").rglob("*.shard")), copy)
+        for copy in copies_in(store / "acme"):
+            shutil.copyfile(copies_in(store / "rival")[0], copy)
         cluster.start()
         clients[1].wait_for()
         wait_until(lambda: "signature" in drill.status().text("REPAIR_FAILING"), 60)
         assert drill.status().codes[0] == "REPAIR_FAILING"
         assert any(one.state is not ReplicaState.READY for one in cluster.view.records(Replica))
     clients[0].wait_for()
-    wait_until(lambda: len({copy.read_bytes() for copy in store.rglob("*.shard")}) == 4, 60)
+    wait_until(lambda: len({copy.read_bytes() for copy in copies_in(store)}) == 4, 60)
     assert not [one for one in drill.status().codes if one != "SOME_QUERIES_FAILED"]
