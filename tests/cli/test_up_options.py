@@ -14,6 +14,7 @@ from typer.testing import CliRunner
 
 from accel_dask.cli import local_cluster
 from accel_dask.cli.main import app
+from accel_dask.config import ServeSettings
 from accel_dask.errors import ConfigError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.local.ports import Ports, protocol_notices, save_ports
@@ -32,7 +33,9 @@ def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
         if cluster.options.http:
             cluster.protocol_urls["http"] = "http://127.0.0.1:18080"
         cluster.dashboard_url = "http://127.0.0.1:8787"
-        started.append(replace(cluster.options, directory=None))
+        # This option comes from the settings, not from the command line.
+        assert cluster.options.frozen_seconds == ServeSettings().frozen_seconds
+        started.append(replace(cluster.options, directory=None, frozen_seconds=0.0))
 
     monkeypatch.setenv("ACCEL_HOME", str(tmp_path))
     monkeypatch.setattr(LocalAccelCluster, "start", start)

@@ -273,7 +273,7 @@ def test_tenants_take_turns_around_a_pinned_one(host: Host) -> None:
 def test_open_result_is_not_interrupted_and_the_waiting_query_gets_an_error(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room_module, "_FINISH_SECONDS", 0.2)
+    monkeypatch.setattr(room_module, "FINISH_SECONDS", 0.2)
     host.add(suspend_after_ms=0)
     waiting, reading = host.add(), host.add()
     with ResultReader(reading.address, host.ticket(reading, LARGE)) as result:
