@@ -253,7 +253,8 @@ def _removals(facts: LocalFacts, wanted: frozenset[ShardId]) -> Iterator[Instruc
 
 
 def _rollups(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    verified = {shard for shard, state in facts.files if state is ShardFileState.VERIFIED}
+    # A build restores its released inputs.
+    verified = {shard for shard, state in facts.files if state in _AVAILABLE}
     return next_builds(view, worker, verified, facts.loads.union(dict(facts.files)))
 
 

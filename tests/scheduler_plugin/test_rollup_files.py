@@ -19,6 +19,8 @@ from accel_dask.model.serving.rollups import EpochRollups, MissingCause, RollupS
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.survey import room_of
 from accel_dask.scheduler_plugin.status.health import problems
+from accel_dask.worker_plugin.desired import LocalFacts, ShardFileState, decide
+from accel_dask.worker_plugin.rollup_builds import BuildRollups
 
 DAILY = parse_rollup("daily: day; sum(delay)")
 DELAYS = parse_rollup("delays: delay; count(*)")
@@ -95,6 +97,22 @@ def test_executor_is_replaced_once_for_all_files() -> None:
         assert len(build.rollups) == 2
         world.settle()
     assert readable(world, dataset) == readable(world, dataset, "delays") == "abcd"
+
+
+def test_rollups_of_released_shards_are_built() -> None:
+    dataset = make_dataset()
+    world = served(dataset, "a")
+    world.builds_rollups = False
+    change(world, dataset, rollups=(DAILY,))
+    facts = LocalFacts(
+        incarnation=world.view.workers[HOST].create_revision,
+        is_view_fresh=True,
+        files=((ShardId("a"), ShardFileState.RELEASED),),
+        loads=frozenset(),
+        executors=(),
+    )
+    builds = [one for one in decide(world.view, HOST, facts) if isinstance(one, BuildRollups)]
+    assert [(build.base, build.is_cold) for build in builds] == [("a", False)]
 
 
 def test_publish_builds_only_new_rollups_and_waits_for_them() -> None:
