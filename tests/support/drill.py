@@ -252,7 +252,8 @@ class Drill:
     def _kill(self, names: list[str]) -> None:
         roots = [pid for name, pid in self.cluster.pids().items() if name in names]
         # An executor that has survived a restart of its host agent is no descendant of it.
-        roots += [e.pid for e in self.cluster.view.records(Executor) if e.pid and e.worker in names]
+        running = (e for e in self.cluster.view.records(Executor) if not e.is_suspended)
+        roots += [e.pid for e in running if e.pid and e.worker in names]
         victims: list[psutil.Process] = []
         for pid in roots:
             with suppress(psutil.NoSuchProcess, ProcessLookupError):

@@ -222,6 +222,7 @@ class DrillSite:
         return {
             executor.pid: names.get(executor.tenant, "other executors")
             for executor in self.target.mirror.view.records(Executor)
+            if not executor.is_suspended
         }
 
     def take_down(self) -> None:
