@@ -4,6 +4,7 @@
     executor   PART                        a signed ticket for a part of another executor's query
     response   SCHEMA BATCH* (END|ERROR)   or only ERROR
                RESEND                      the ticket was not run; send it on a new connection
+               WAIT (RESEND|ERROR)         the ticket waits for a suspended executor
     ping       PING                        the reply is PING with a `ProbeReply`, unauthenticated
 
 A frame consists of a header (kind and length, both little-endian u32) and a payload. SCHEMA and
@@ -15,7 +16,7 @@ ticket states the sender's protocol version, and the response uses only the kind
 exist in that version.
 
 While an executor is suspended, its host accepts the connections. The host responds to pings itself.
-It responds to a ticket with RESEND once it has resumed the executor.
+It acknowledges a ticket with WAIT, and responds with RESEND once it has resumed the executor.
 
 The resources that an unauthenticated caller can consume are strictly limited. A large ticket is
 authenticated from its first bytes before a buffer is allocated, and a connection that sends no
@@ -65,6 +66,7 @@ class FrameKind(IntEnum):
     PART = 6
     PING = 7
     RESEND = 8
+    WAIT = 9
 
 
 class Frame(Struct, frozen=True):

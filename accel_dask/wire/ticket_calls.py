@@ -51,6 +51,12 @@ LOST_SECONDS: Final = 2.0
 """How long a caller waits for an unresponsive executor before giving up."""
 PING_SECONDS: Final = 0.5
 """The ping timeout, after which the executor is considered unresponsive."""
+_WAITING_TOLERANCE: Final = 5
+"""The factor for `PATIENCE_SECONDS` and `LOST_SECONDS` while a request waits for a resumption.
+
+One thread of the host responds to the pings for all suspended executors. It is slowest when many of
+them resume at once, and frequent pings would slow it down further.
+"""
 _SEND_SECONDS: Final = 1.0
 _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
@@ -81,6 +87,8 @@ class TicketCall:
     resume_ms = 0.0
     """How long the request waited for a suspended executor to resume."""
     was_resent = False
+    tolerance = 1
+    """The factor for `PATIENCE_SECONDS` and `LOST_SECONDS` that currently applies to this call."""
 
     def __init__(
         self, pool: Connections, address: str, sock: socket.socket, *, is_pooled: bool = False
@@ -177,8 +185,13 @@ class TicketCall:
             if self._is_pooled and has_hung_up and not self._is_canceled and self._resend():
                 return None
             raise
-        if found is not None and found.kind is FrameKind.RESEND:
+        if found is not None and found.kind is FrameKind.WAIT and self.tolerance == 1:
+            self.tolerance = _WAITING_TOLERANCE
+            return self.poll()
+        if found is not None and (found.kind is FrameKind.RESEND or self.tolerance > 1):
             self.resume_ms = round((time.monotonic() - self._sent_at) * 1000, 3)
+            self.tolerance = 1
+        if found is not None and found.kind is FrameKind.RESEND:
             if self._resend():
                 return None
             raise ExecutorUnavailable("Cannot reconnect to the executor.")
@@ -413,11 +426,11 @@ class Connections:
 
     # Liveness
 
-    def silence(self, address: str, since: float) -> float:
+    def silence(self, address: str, since: float, tolerance: int = 1) -> float:
         """Return how many seconds the executor at `address` has been unresponsive.
 
         Return 0 unless a ping has failed. `since` is the monotonic time when the caller last
-        received data from the executor.
+        received data from the executor. See `TicketCall.tolerance` for `tolerance`.
 
         Callers poll this method while they wait for a result. The method sends a ping when
         necessary. All callers share the outcome of a ping, so an executor is not pinged once per
@@ -426,7 +439,7 @@ class Connections:
         now = time.monotonic()
         succeeded_at, failed_at = self._pings.get(address, _NEVER)
         heard_at = max(since, succeeded_at)
-        if now - heard_at <= PATIENCE_SECONDS:
+        if now - heard_at <= PATIENCE_SECONDS * tolerance:
             return 0.0
         is_silent = failed_at > heard_at
         if not is_silent or now - failed_at > _REPING_SECONDS:

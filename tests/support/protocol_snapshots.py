@@ -128,6 +128,7 @@ def sample_frames() -> dict[str, bytes]:
         "END": frames.end_frame(b""),
         "ERROR": frames.error_frame(StaleEpoch("Retry.")),
         "RESEND": frames.frame(FrameKind.RESEND, b""),
+        "WAIT": frames.frame(FrameKind.WAIT, b""),
         "PING": frames.frame(FrameKind.PING, b""),
     }
     return {kind: b"".join(map(bytes, buffers)) for kind, buffers in samples.items()}

@@ -318,7 +318,7 @@ def test_frames_are_reassembled_from_any_split(
     assert got == sent
 
 
-@pytest.mark.parametrize("head", [(9, 4), (0, 4), (3, 2**32 - 1)])
+@pytest.mark.parametrize("head", [(99, 4), (0, 4), (3, 2**32 - 1)])
 def test_invalid_header_is_rejected_before_allocation(head: tuple[int, int]) -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:

@@ -76,7 +76,7 @@ def raw_peers() -> Iterator[list[RawPeer]]:
 
 NONSENSE = {
     "another protocol": b"HTTP/1.1 400 Bad Request\r\n\r\n",
-    "a kind that is none": struct.pack("<II", 9, 4) + b"1234",
+    "a kind that is none": struct.pack("<II", 99, 4) + b"1234",
     "a length that is none": struct.pack("<II", FrameKind.BATCH, 2**32 - 1),
     "a ticket": raw(frame(FrameKind.TICKET, b"x")),
     "a part": raw(frame(FrameKind.PART, b"x")),

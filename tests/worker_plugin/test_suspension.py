@@ -42,6 +42,7 @@ from accel_dask.model.serving.ticket import (
 )
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.system.pem import Pem
+from accel_dask.wire.frames import FrameKind
 from accel_dask.wire.results import Incoming
 from accel_dask.wire.ticket_calls import Connections
 from accel_dask.wire.tls import ExecutorTls
@@ -283,6 +284,22 @@ def test_open_result_is_not_interrupted_and_the_waiting_query_gets_an_error(
         assert host.query(reading) == 0
         assert result.next() is not None
     assert host.query(waiting) > 0
+
+
+def test_host_acknowledges_a_waiting_query(
+    either_host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host, may_launch, launch = either_host, threading.Event(), either_host.agent.launch
+    executor = host.add(suspend_after_ms=1)
+    host.wait_suspended()
+    monkeypatch.setattr(
+        host.agent, "launch", lambda *args: may_launch.wait(PROMPT_SECONDS) and launch(*args)
+    )
+    with closing(host.pool.send(executor.address, host.ticket(executor))) as call:
+        wait_until(lambda: call.poll() is None and call.tolerance > 1)
+        may_launch.set()
+        assert call.read().kind is FrameKind.SCHEMA
+        assert call.tolerance == 1
 
 
 def test_tenant_that_is_never_idle_does_not_lock_others_out(host: Host) -> None:

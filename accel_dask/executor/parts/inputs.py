@@ -386,8 +386,10 @@ class Fetch:
             call = piece_fetch.call
             if call is None:
                 continue
-            silent = self._peers.connections.silence(call.source.address, call.last_activity)
-            if silent > (0 if piece_fetch.sources else LOST_SECONDS):
+            silent = self._peers.connections.silence(
+                call.source.address, call.last_activity, call.tolerance
+            )
+            if silent > (0 if piece_fetch.sources else LOST_SECONDS * call.tolerance):
                 self._close_call(call)
                 self._fail_over(piece_fetch, call.unavailable())
 

@@ -142,6 +142,11 @@ class PartCall:
         """How long the request waited for the other executor to resume."""
         return self._call.resume_ms if self._call else 0.0
 
+    @property
+    def tolerance(self) -> int:
+        """See `TicketCall.tolerance`."""
+        return self._call.tolerance if self._call else 1
+
     def advance(
         self,
         on_schema: Callable[[pa.Schema], bool],

@@ -55,6 +55,7 @@ _WAIT_SHARE: Final = 0.9
 _HANDSHAKE_SEND_SECONDS: Final = 0.01
 _ACCEPT_PAUSE_SECONDS: Final = 0.1
 _RESEND: Final = frame(FrameKind.RESEND, b"")
+_WAIT: Final = frame(FrameKind.WAIT, b"")
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -226,6 +227,7 @@ class Activator:
                 "does not resume it."
             )
         else:
+            send_now(caller.connection, _WAIT)
             self._unauthenticated.pop(descriptor, None)
             caller.deadline = time.monotonic() + _WAIT_SHARE * ticket.timeout_ms / 1000
             endpoint.waiting.add(descriptor)

@@ -103,7 +103,7 @@ class Execution:
             DeadlineExceeded, QueryCancelled: If `scope` has ended.
         """
         run = _Run(order, scope, self._routing, self._clients, self._is_gone)
-        give_up_at = min(time.monotonic() + self.retry_seconds, scope.deadline)
+        retry_until = time.monotonic() + self.retry_seconds
         pause = _FIRST_PAUSE_SECONDS
         while True:
             table = self._routing.current()
@@ -111,6 +111,7 @@ class Execution:
                 return run.attempt(table)
             except (NotResident, StaleEpoch, ExecutorUnavailable) as error:
                 order.on_trouble()
+                give_up_at = min(retry_until + run.resume_seconds, scope.deadline)
                 if time.monotonic() + pause >= give_up_at or run.lost >= MAX_LOST:
                     raise
                 log.info("Query %s is waiting for an executor: %s", order.query_id, error)
@@ -132,6 +133,8 @@ class _Run:
 
     lost = 0
     """The number of executors that crashed or disconnected while running the query."""
+    resume_seconds = 0.0
+    """How long the failed requests waited for resumptions. This time does not limit retries."""
     _sent = 0
     _failure: AccelError | None = None
     """The error to raise if no executor remains."""
@@ -222,6 +225,7 @@ class _Run:
             self._scope.check()  # A cancellation also breaks the connection.
             is_lost = not stream.has_error_frame
             self.lost += is_lost
+            self.resume_seconds += stream.call.resume_ms / 1000
             self._failed(stream.plan, stream.executor, failure, is_gone=is_lost)
             self._send(candidates)
             break
@@ -235,7 +239,7 @@ class _Run:
                 stream.is_hedged = True
                 self._order.on_trouble()
                 self._send(candidates)
-            if seconds > LOST_SECONDS:
+            if seconds > LOST_SECONDS * stream.call.tolerance:
                 log.warning(
                     "Query %s: the executor at %s is not responding.",
                     self._order.query_id,

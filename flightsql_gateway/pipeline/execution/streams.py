@@ -68,7 +68,7 @@ class ExecutorStream(Incoming):
 
     def silent_seconds(self) -> float:
         """Return how long the executor has been unresponsive; see `Connections.silence`."""
-        return self._clients.silence(self.executor.address, self._heard_at)
+        return self._clients.silence(self.executor.address, self._heard_at, self.call.tolerance)
 
     def read(self) -> pa.RecordBatch | None:
         """Return the next batch, or None at the end of the result.

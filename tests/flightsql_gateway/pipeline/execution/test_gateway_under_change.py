@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 import time
 from functools import partial
@@ -20,10 +21,13 @@ from accel_dask.errors import (
     ColdStoreUnavailable,
     ExecutorUnavailable,
     NotResident,
+    StaleEpoch,
     StoreUnavailable,
 )
 from accel_dask.model.tenant import Quota
+from accel_dask.wire import ticket_calls
 from accel_dask.wire.flight_errors import from_flight
+from accel_dask.wire.frames import FrameKind, error_frame, frame, send
 from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.protocols.flight_sql import messages
 
@@ -224,6 +228,36 @@ def test_replica_replaces_lost_executor(world: World, monkeypatch: pytest.Monkey
         started = time.monotonic()
         assert client.do_get(ticket(sql), options).read_all().to_pydict() == {"n": [100]}
         assert time.monotonic() - started < PROMPT_SECONDS
+    client.close()
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_wait_for_a_resumption_on_a_slow_host_fails_no_query(
+    world: World, monkeypatch: pytest.MonkeyPatch, is_replaced: bool
+) -> None:
+    lengthen_timeouts(world)
+    world.app._execution.retry_seconds = 0.5 * is_replaced
+    monkeypatch.setattr("flightsql_gateway.pipeline.execution.execute.LOST_SECONDS", 0.3)
+    monkeypatch.setattr(ticket_calls, "_WAITING_TOLERANCE", 1000)
+    monkeypatch.setattr(ticket_calls, "PATIENCE_SECONDS", 0.0)
+    executor, clients = world.executors[0], world.app._execution._clients
+    monkeypatch.setattr(clients, "_ping", lambda _: False)
+    outcome = error_frame(StaleEpoch("replaced")) if is_replaced else frame(FrameKind.RESEND, b"")
+    server, try_mark_busy = executor.ticket_server, executor.ticket_server.try_mark_busy
+
+    def wait_once(connection: socket.socket, _: FrameKind) -> bool:
+        monkeypatch.setattr(server, "try_mark_busy", try_mark_busy)
+        send(connection, frame(FrameKind.WAIT, b""))
+        time.sleep(0.8)
+        monkeypatch.setattr(clients, "silence", lambda *_: 0.0)
+        send(connection, outcome)
+        raise ConnectionError
+
+    monkeypatch.setattr(server, "try_mark_busy", wait_once)
+    client, options = world.client("acme", "secret-of-acme")
+    table = client.do_get(ticket("select count(*) n from flights"), options).read_all()
+    assert table.to_pydict() == {"n": [100]}
+    assert server.try_mark_busy is try_mark_busy
     client.close()
 
 
