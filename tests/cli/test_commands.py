@@ -151,8 +151,8 @@ def test_checks_are_validated_against_the_source(
     change = ("dataset", "set", "acme.orders")
     assert run(*change, "default_checks=off", "--check", checks[2]).exit_code == 0
     for wrong, shown in (
-        ("count(amont) > 0", "amont"),
-        ("count(*) > previous(count(amont))", "amont"),
+        ("count(amountt) > 0", "amountt"),
+        ("count(*) > previous(count(amountt))", "amountt"),
         ("unique(di)", "di"),
         ("count(*)", "BIGINT"),
         ("amount > 0", "bool_and"),
