@@ -31,7 +31,10 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 TABLE = "facts"
 SQL = CHECK.format(table=TABLE)
-QUOTA = Quota(memory_bytes_per_host=512 * MIB, executor_memory_bytes=128 * MIB, threads=1)
+QUOTA = Quota(
+    memory_bytes_per_host=512 * MIB, executor_memory_bytes=128 * MIB, threads=1, suspend_after_ms=0
+)
+"""The tenants are pinned, because only a pinned tenant has a reservation of its own."""
 
 
 @pytest.fixture(scope="module")
