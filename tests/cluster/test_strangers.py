@@ -40,6 +40,7 @@ from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.channel import Deadlines
 from accel_dask.metastore.etcd.store import EtcdStore
 from accel_dask.metastore.records import read_view
+from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.member import ClusterMeta
 from accel_dask.model.serving.executor import Executor
 
@@ -239,7 +240,8 @@ def test_every_port_requires_credentials(site: Site) -> None:
         port_of(site.cluster.protocol_urls["http"]),
         port_of(site.cluster.dashboard_url),
         *(port_of(executor.address) for executor in executors),
-        # Its pages are disabled. See `test_pages_and_metrics_require_token`.
+        # For the metrics and pages on these ports, see `test_pages_and_metrics_require_token`.
+        *(gateway.http_port for gateway in site.cluster.view.records(KnownGateway)),
         *(port for one in site.dask_workers().values() for port in one["services"].values()),
     }
     directory = site.cluster.directory
