@@ -77,9 +77,10 @@ def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccel
     def samples_of_nanny(dask_worker: Any) -> int:
         return len(dask_worker.monitor.quantities["time"])
 
-    def timers(dask_scheduler: Any = None, dask_worker: Any = None) -> tuple[float, bool]:
+    def timers(dask_scheduler: Any = None, dask_worker: Any = None) -> tuple[float | None, bool]:
         callbacks = (dask_scheduler or dask_worker).periodic_callbacks
-        return callbacks["tick"].callback_time, "profile" in callbacks
+        tick = callbacks.get("tick")
+        return tick and tick.callback_time, "profile" in callbacks
 
     def keys_left(dask_scheduler: Any = None, dask_worker: Any = None) -> tuple[bool, int]:
         from dask.utils import key_split
@@ -95,8 +96,9 @@ def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccel
         assert client.run_on_scheduler(of_scheduler) == (100, 1000, 1000)
         assert list(client.run(of_worker).values()) == [(100, 1000)]
         assert list(client.run(samples_of_nanny, nanny=True).values()) == [1]
-        of_host = [*client.run(timers).values(), *client.run(timers, nanny=True).values()]
-        assert [client.run_on_scheduler(timers), *of_host] == [(500, False)] * 3
+        assert client.run_on_scheduler(timers) == (2000, False)
+        assert list(client.run(timers).values()) == [(2000, False)]
+        assert list(client.run(timers, nanny=True).values()) == [(None, False)]
         assert client.run_on_scheduler(keys_left) == (True, 0)
         assert list(client.run(keys_left).values()) == [(True, 0)]
 
