@@ -40,7 +40,7 @@ from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
 from flightsql_gateway.membership.readiness import has_better_peer
 from flightsql_gateway.membership.registration import Registration
 from flightsql_gateway.observability.load_statistics import LoadStatistics
-from flightsql_gateway.observability.metrics import Metrics
+from flightsql_gateway.observability.metrics import CountdownCollector, Metrics
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.query_log.log import QueryLog
 from flightsql_gateway.observability.query_log.logins import LoginAudit
@@ -203,7 +203,7 @@ class GatewayApp:
             last_contact=self.routing.last_contact,
         )
         self._metrics.registry.register(HealthCollector(self._health))
-        self._metrics.add_countdown(self.routing.seconds_left)
+        self._metrics.registry.register(CountdownCollector(self.routing.seconds_left))
         self._report_token = secrets.token_urlsafe()
         self._health_server: HealthServer | None = None
         self._flight: FlightEndpoint | None = None

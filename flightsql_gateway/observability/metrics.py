@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import accumulate
 
-from prometheus_client import CollectorRegistry, Gauge
+from prometheus_client import CollectorRegistry
 from prometheus_client.core import (
     CounterMetricFamily,
+    GaugeMetricFamily,
     HistogramMetricFamily,
 )
 from prometheus_client.metrics_core import Metric
@@ -57,14 +58,6 @@ class Metrics(Collector):
         self.registry = CollectorRegistry()
         for collector in (self, *collectors):
             self.registry.register(collector)
-
-    def add_countdown(self, seconds_left: Callable[[], float]) -> None:
-        """Add the gauge of the time for which the gateway can serve without the metastore."""
-        Gauge(
-            "accel_gateway_serving_seconds_left",
-            "Time until the gateway stops serving if it receives no response from the metastore",
-            registry=self.registry,
-        ).set_function(seconds_left)
 
     def observe(self, principal: Principal, receipt: Receipt) -> None:
         """Add a receipt to the metrics. One receipt can represent several queries.
@@ -125,3 +118,17 @@ class Metrics(Collector):
             saved.add_metric((tenant,), counters.saved_cpu_seconds)
             shared.add_metric((tenant,), counters.shared)
         yield from (queries, seconds, rows, reuse, saved, shared)
+
+
+class CountdownCollector(Collector):
+    """Reports how long the gateway can continue to serve without the metastore."""
+
+    def __init__(self, seconds_left: Callable[[], float]) -> None:
+        self._seconds_left = seconds_left
+
+    def collect(self) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "accel_gateway_serving_seconds_left",
+            "Time until the gateway stops serving if it receives no response from the metastore",
+            value=self._seconds_left(),
+        )

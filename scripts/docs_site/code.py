@@ -34,7 +34,7 @@ from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth
 from accel_dask.worker_plugin.monitoring import host_registry
-from flightsql_gateway.observability.metrics import Metrics
+from flightsql_gateway.observability.metrics import CountdownCollector, Metrics
 from flightsql_gateway.observability.query_log.log import QueryLog
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.observability.subscription_metrics import SubscriptionMetrics

@@ -121,7 +121,7 @@ def gateway_metrics() -> list[Any]:
     found = code.Metrics((code.SlotCollector(admission), code.FallbackCollector(fallback)))
     found.registry.register(code.ResultCacheCollector(results))
     found.registry.register(code.SubscriptionMetrics())
-    found.add_countdown(float)
+    found.registry.register(code.CountdownCollector(float))
     warmer: Any = SimpleNamespace(counts={})
     verifier: Any = SimpleNamespace(counts=dict)
     found.registry.register(code.UpkeepCollector(warmer, verifier))
