@@ -39,7 +39,8 @@ WARM_UP = 120
 """The number of refreshes that fill the histories, after which the heap has its full size."""
 SPARE_BLOCKS = 1000
 """The allowed growth in Python's allocated blocks. Canceled timers vary by a few hundred."""
-SPARE_RESIDENT_BYTES = 1024 * 1024
+SPARE_RESIDENT_BYTES = 3 * 1024 * 1024
+"""Resident memory varies by about 2 MiB, regardless of the number of refreshes."""
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600 + 2 * REFRESHES)]
 
