@@ -20,7 +20,7 @@ if [ ! -e debian/.done ]; then
     say "installing Docker, containerd and systemd-nspawn from Debian"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-        iproute2 iptables libdevmapper1.02.1 libnetfilter-conntrack3 libseccomp2 \
+        iproute2 iptables libdevmapper1.02.1 libnetfilter-conntrack3 libnftables1 libseccomp2 \
         mmdebstrap openssl systemd-container >/dev/null
     mkdir -p debian
     (cd debian && apt-get download -qq catatonit containerd containernetworking-plugins \
