@@ -99,7 +99,7 @@ class TicketServer:
     def suspend(self, seconds: float) -> bool:
         """Stop serving if the running requests finish within `seconds`. Return whether they did.
 
-        New requests wait in the meantime. They then run, or their callers are told to resend them.
+        New requests wait in the meantime. They then run, or receive a RESEND response.
         """
         with self._lock:
             self._is_holding = True

@@ -2,7 +2,7 @@
 
 This is socket activation, as in systemd, except that the host reads the first request itself. A
 probe, a background query or a caller without a valid ticket therefore resumes nothing. A TLS
-session cannot be passed to another process, so the caller is told to resend its ticket once the
+session cannot be passed to another process, so the host responds with RESEND once the
 executor runs.
 """
 
