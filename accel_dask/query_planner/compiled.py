@@ -295,21 +295,19 @@ class CompiledQuery:
     ) -> Advice:
         """Return the settings with which the statement would transfer less between executors."""
         key = context.quota.max_gather_rows, *[(one.epoch, len(one.executors)) for one in routes]
-        if (known := self._advice.get(key)) is not None:
-            return known
-        with compile_lock():
-            names = distributable(self.names, context)
-            return self._advice.put(key, advise(names, routes, context))
+        return self._advice.compute(
+            key, compile_lock, lambda: advise(distributable(self.names, context), routes, context)
+        )
 
     def printer(self, chosen: Mapping[int, Choice], compile_lock: LockProvider) -> Printer:
         """Return the printer for the statement with the `chosen` rollups."""
         key = tuple([(number, choice.files.key) for number, choice in chosen.items()])
-        if (known := self._printers.get(key)) is not None:
-            return known
-        with compile_lock():
+
+        def compile_printer() -> Printer:
             columns = {number: choice.match.columns for number, choice in chosen.items()}
-            edits = self._rollups.edits(chosen) if chosen else []
-            return self._printers.put(key, Printer(self.names, edits, columns))
+            return Printer(self.names, self._rollups.edits(chosen) if chosen else [], columns)
+
+        return self._printers.compute(key, compile_lock, compile_printer)
 
 
 def _used(

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 
@@ -110,6 +110,17 @@ class Memo(dict[_K, _V]):
         for old in list(self)[: -self._capacity]:
             self.pop(old, None)
         return value
+
+    def compute(self, key: _K, compile_lock: LockProvider, function: Callable[[], _V]) -> _V:
+        """Return the value of `key`, which `function` computes inside `compile_lock` if necessary.
+
+        The tiles of several pages often wait for the lock together. Only the first one computes.
+        """
+        if (known := self.get(key, _ABSENT)) is _ABSENT:
+            with compile_lock():
+                if (known := self.get(key, _ABSENT)) is _ABSENT:
+                    known = self.put(key, function())
+        return cast("_V", known)
 
 
 class StatementCache:

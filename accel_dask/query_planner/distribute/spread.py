@@ -78,11 +78,11 @@ class SpreadQuery:
         scans = run.scans
         assignments = [_assign(scan, route) for scan in scans]
         layout = self._layout(scans, assignments, route)
-        compiled = self._compiled.get(compiled_key := (layout, guard_key(series)))
-        if compiled is None:
-            with compile_lock():
-                compiled = distribute(self._names, context.tenant, layout, series)
-            self._compiled.put(compiled_key, compiled)
+        compiled = self._compiled.compute(
+            (layout, guard_key(series)),
+            compile_lock,
+            lambda: distribute(self._names, context.tenant, layout, series),
+        )
         try:
             _check_gather_limits(compiled.exchanges, scans, assignments, route, context)
         except GatherLimit:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Hashable, Mapping, Sequence, Set
+from functools import partial
 from itertools import filterfalse, repeat
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -69,6 +70,10 @@ class _Match(NamedTuple):
     """The additional cost of the bitmaps in one row of the rollup."""
 
 
+_Matched = tuple[Hashable, tuple[str, ...]]
+"""A table of a statement with the years that it covers, and the keys of the table's rollups."""
+
+
 class _Usable(NamedTuple):
     cost: float
     rows: int
@@ -99,7 +104,7 @@ class RollupChooser:
         self._names = names
         self._text = SplicedText(names.parsed, numbered_marks(names.parsed))
         self._selects = [own_select(table.node) for table in names.parsed.tables]
-        self._matches = Memo[Hashable, list[_Match | Miss] | Miss](2 + 2 * len(self._selects))
+        self._matches = Memo[_Matched, list[_Match | Miss] | Miss](2 + 2 * len(self._selects))
         """For a table and its rollups, the match or the reason for rejecting each rollup."""
 
     def choose(
@@ -124,11 +129,10 @@ class RollupChooser:
             if chosen and any(self._selects[other] is select for other in chosen):
                 continue  # joining two rollups would combine rows that do not match
             rollups = scan.route.derive(rollups_of)
-            key = number, rollups.keys, *map(era, repeat(scan), rollups.time_columns)
-            matches = self._matches.get(key)
-            if matches is None:
-                with compile_lock():
-                    matches = self._matches.put(key, self._match(select, scan))
+            times = rollups.time_columns
+            key = (number, times, *map(era, repeat(scan), times)), rollups.keys
+            match = partial(self._match, select, scan, key[0])
+            matches = self._matches.compute(key, compile_lock, match)
             columns = filtered.get(number, ())
             best = (
                 matches
@@ -147,11 +151,17 @@ class RollupChooser:
         orders = order_edits(self._text, self._names, selects)
         return [*(edit for choice in chosen.values() for edit in choice.match.edits), *orders]
 
-    def _match(self, select: exp.Select, scan: Scan) -> list[_Match | Miss] | Miss:
+    def _match(self, select: exp.Select, scan: Scan, table: Hashable) -> list[_Match | Miss] | Miss:
+        # The advisor replaces one rollup at a time, so most of them have been matched before.
+        known: dict[str, _Match | Miss] = {}
+        for (other, keys), matches in self._matches.copy().items():
+            if other == table and isinstance(matches, list):
+                known.update(zip(keys, matches, strict=True))
         try:
             match = RollupMatch(select, scan, self._text, self._names)
             return [
-                self._matched(match, scan, files) for files in scan.route.derive(rollups_of).files
+                known.get(files.key) or self._matched(match, scan, files)
+                for files in scan.route.derive(rollups_of).files
             ]
         except (NoMatch, RecursionError) as reason:
             return Miss(str(reason))

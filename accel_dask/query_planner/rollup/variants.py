@@ -73,7 +73,7 @@ class Variants(Generic[_Compiled]):
 
     def __init__(self, names: Names, compile_names: Callable[[Names], _Compiled]) -> None:
         self._names, self._compile = names, compile_names
-        self._stars: dict[int, Star | None] = {}
+        self._stars = Memo[int, Star | None](len(names.scans))
         self._removable = Memo[Hashable, list[frozenset[int]]](_MAX_COMBINATIONS)
         self._compiled = Memo[Hashable, tuple[Denormalized, _Compiled] | None](_MAX_VARIANTS)
         self._filters = Memo[Hashable, Filter](_MAX_COMBINATIONS)
@@ -87,10 +87,8 @@ class Variants(Generic[_Compiled]):
         compile_lock: LockProvider,
     ) -> Iterator[Variant[_Compiled]]:
         """Yield the variants that might read a rollup of the table with the index `fact`."""
-        if fact not in self._stars:
-            with compile_lock():
-                self._stars[fact] = star_of(self._names, fact)
-        if (star := self._stars[fact]) is None:
+        star = self._stars.compute(fact, compile_lock, partial(star_of, self._names, fact))
+        if star is None:
             return
         own = scans[fact]
         for removed in self._candidates(star, own.route, arguments):
@@ -98,12 +96,9 @@ class Variants(Generic[_Compiled]):
             usable = [is_current(rollup, routes) for rollup in own.route.rollups]
             if not any(usable):
                 continue
-            if (known := self._compiled.get((fact, removed), False)) is False:
-                with compile_lock():
-                    found = star.without(removed, context.quota)
-                    known = found and (found, self._compile(found.names))
-                    self._compiled.put((fact, removed), known)
-            if not isinstance(known, tuple):
+            compile_variant = partial(self._without, star, removed, context)
+            known = self._compiled.compute((fact, removed), compile_lock, compile_variant)
+            if known is None:
                 continue
             statement, query = known
             route = _denormalized(own.route, statement.attributes, tuple(usable), routes)
@@ -118,6 +113,12 @@ class Variants(Generic[_Compiled]):
                 for place, one, values in arguments.filters
             ]
             yield Variant(query, statement, kept, arguments._replace(filters=filters), routes)
+
+    def _without(
+        self, star: Star, removed: frozenset[int], context: PlanContext
+    ) -> tuple[Denormalized, _Compiled] | None:
+        found = star.without(removed, context.quota)
+        return found and (found, self._compile(found.names))
 
     def _candidates(
         self, star: Star, route: DatasetRoute, arguments: Arguments

@@ -185,7 +185,7 @@ class TileCompiler:
     def __init__(self, names: Names | None, capacity: int) -> None:
         """Take a repeatable statement, and the number of combinations of rollups to keep."""
         self._condition = _condition(names) if names else None
-        self._templates = Memo[Printer, tuple[TileTemplate | None]](capacity)
+        self._templates = Memo[Printer, TileTemplate | None](capacity)
 
     def candidate(
         self, printer: Printer, run: Run, assignment: Assignment, context: PlanContext
@@ -193,23 +193,19 @@ class TileCompiler:
         """Return a candidate if the statement aggregates, and one executor has it all in memory."""
         if self._condition is None or assignment.spread is not None or assignment.cold:
             return None
-        template = partial(self._template, printer, run, context)
+        compile_tile = partial(_template, printer, run, context)
+        template = partial(self._templates.compute, printer, function=compile_tile)
         return Candidate(self._condition.fill(run.values), run, template)
 
-    def _template(
-        self, printer: Printer, run: Run, context: PlanContext, compile_lock: LockProvider
-    ) -> TileTemplate | None:
-        if (known := self._templates.get(printer)) is not None:
-            return known[0]
-        with compile_lock():
-            try:
-                template = _compile(printer.rebound(run.scans, context), run, context.tenant)
-            except (NotMergeable, RewriteRejected, RecursionError):
-                template = None
-            except Exception as error:  # The statement can run alone, so it must not fail.
-                log.exception("Cannot compile a tile for sharing.", exc_info=without_text(error))
-                template = None
-        return self._templates.put(printer, (template,))[0]
+
+def _template(printer: Printer, run: Run, context: PlanContext) -> TileTemplate | None:
+    try:
+        return _compile(printer.rebound(run.scans, context), run, context.tenant)
+    except (NotMergeable, RewriteRejected, RecursionError):
+        return None
+    except Exception as error:  # The statement can run alone, so it must not fail.
+        log.exception("Cannot compile a tile for sharing.", exc_info=without_text(error))
+        return None
 
 
 def _condition(names: Names) -> SqlTemplate | None:

@@ -53,6 +53,10 @@ _ARRIVAL_SECONDS: Final = 0.003
 """A new statement counts as running for this long, even before it has a slot."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
+_QUEUE_POLL_SECONDS: Final = 0.25
+"""The same interval for statements that wait behind others of their user. After a start, there
+can be hundreds of them, and each check takes the GIL from the statement that compiles.
+"""
 
 _this_thread: Final = threading.local()
 """Its attribute `depth` is the number of compile locks that the current thread holds."""
@@ -202,7 +206,7 @@ class CompileLock:
             if entered
             else self._locks.user_lock(self._tenant, self._user, is_large=is_large)
         )
-        while not user_lock.acquire(timeout=_POLL_SECONDS):
+        while not user_lock.acquire(timeout=_QUEUE_POLL_SECONDS):
             self._check_wait(deadline)
         try:
             while (lock := self._locks.try_acquire(self._tenant, is_large=is_large)) is None:
