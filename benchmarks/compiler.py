@@ -21,6 +21,7 @@ import argparse
 import itertools
 import multiprocessing
 import random
+import re
 import socket
 import statistics
 import sys
@@ -46,13 +47,13 @@ import pymysql
 from adbc_driver_flightsql import dbapi
 from dashboard_load import checkouts, workload
 from dashboard_load.checkouts import RESTRICTED_USER, Checkout
-from dashboard_load.client import Pools, connect, error_of, fetch
+from dashboard_load.client import Pools, Request, connect, error_of, fetch
 from dashboard_load.data import DAYS
 from dashboard_load.pages import TODAY, new_periods, random_filters, tile
 from dashboard_load.report import Measurement, check_sample, is_right, note, report
 from dashboard_load.schemas import SCHEMAS, Tables, open_tables
 from dashboard_load.servers import TENANT
-from dashboard_load.workload import FILTERS, POSTGRES, TENANTS, Statement
+from dashboard_load.workload import FILTERS, POSTGRES, TENANTS, Page, Statement
 from dashboards import pgbench
 from gateway_actions import GatewayActions
 from pyarrow import flight
@@ -240,6 +241,19 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
         for name, one in setup.clusters.items()
     }
     length = setup.options.seconds
+
+    def spelled(page: Page) -> Page:
+        texts = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
+        return replace(page, queries=tuple(map(Statement, texts)))
+
+    def send(name: str, pages: Sequence[Page]) -> tuple[list[Request], float]:
+        """Return the requests with their responses, and the gateway's CPU seconds."""
+        checkouts.wait_until_idle()
+        cluster, requests = setup.clusters[name], pools[name].prepare(list(map(spelled, pages)))
+        before = cluster.gateway_cpu_seconds()
+        pools[name].run(requests, patience=10 * length)
+        return requests, cluster.gateway_cpu_seconds() - before
+
     steps = [setup.options.learn_seconds or length, length / 2, length / 2]
     for step, seconds in enumerate(steps):
         if step:
@@ -247,20 +261,19 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
             with ThreadPoolExecutor() as publishers:
                 list(publishers.map(Checkout.publish, setup.clusters.values()))
         pages = workload.realistic_load(setup.options.rate, seconds, step, time.time())
-        for at, page in enumerate(pages):
-            spelled = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
-            pages[at] = replace(page, queries=tuple(map(Statement, spelled)))
         tiles += sum(len(page.queries) for page in pages) * bool(step)
-        for name, cluster in setup.clusters.items():
-            requests, before = pools[name].prepare(pages), cluster.gateway_cpu_seconds()
-            pools[name].run(requests, patience=10 * length)
-            cpu[name] += (cluster.gateway_cpu_seconds() - before) * bool(step)
+        for name in setup.clusters:
+            requests, used = send(name, pages)
+            cpu[name] += used * bool(step)
             if failed := sum(bool(error_of(request.response)) for request in requests):
                 note(f"{name}: {failed} of {len(requests)} tiles failed in step {step}")
             wrong += check_sample(requests, setup.tables.plain) if name == THIS and step else 0
     setup.note_rollup_use(1000)
     ms = {name: 1000 * seconds / tiles for name, seconds in cpu.items()}
     yield from against_baseline(f"CPU ms for each of {tiles} tiles", ms, 0.25)
+    requests, used = send(THIS, workload.days_earlier(pages, 3))
+    floor = ms | {THIS: 1000 * used / len(requests)}
+    yield from against_baseline("floor: the same for tiles that are compiled", floor, None)
     yield Measurement("wrong or failed results", wrong, at_most=0)
 
 
@@ -357,11 +370,17 @@ def unseen(setup: Setup) -> Iterator[Measurement]:
             responses = (timings if is_measured else warm_up).run(
                 name, clients[name], list(map(setup.spell, block)), cluster
             )
+            if name == THIS and is_measured:
+                earlier = [re.sub(r">= DATE '\d{4}", ">= DATE '2000", sql) for sql in block]
+                timings.run("floor", clients[name], list(map(setup.spell, earlier)), cluster)
             filtered = setup.spell(block[0].replace(" WHERE ", f" WHERE {POLICY} AND "))
             wrong += not is_right(filtered, responses[0], setup.expected(filtered))
             wrong += sum(bool(error_of(response)) for response in responses[1:])
     setup.note_rollup_use(100)
-    yield from against_baseline("gateway CPU ms", {n: timings.cpu_ms(n) for n in clients}, 0.5)
+    cpu = {name: timings.cpu_ms(name) for name in clients}
+    yield from against_baseline("gateway CPU ms", cpu, 0.5)
+    floor = cpu | {THIS: timings.cpu_ms("floor")}
+    yield from against_baseline("floor: the same for a compiled statement", floor, None)
     yield from against_baseline("ms", {name: timings.latency_ms(name) for name in clients}, None)
     yield Measurement("wrong or failed results", wrong, at_most=0)
 
@@ -472,7 +491,7 @@ def parse_options() -> argparse.Namespace:
     add("--data", type=Path, metavar="DIRECTORY", help="keep the generated data here for reuse")
     add("--seconds", type=float, default=16, help="length of each part's measurement")
     add("--learn-seconds", type=float, help="declare no rollups, and warm up for this long")
-    add("--rate", type=float, default=2, help="viewers: viewers per second")
+    add("--rate", type=float, default=1, help="viewers: viewers per second")
     add("--verbose", action="store_true", help="spellings: print the times of each spelling")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
@@ -488,7 +507,9 @@ def main() -> int:
         for is_viewers, parts in itertools.groupby(options.parts, "viewers".__eq__):
             layout = (HOURLY_ROLLUPS, TENANTS) if is_viewers else (DAILY_ROLLUPS, [TENANT])
             with set_up(options, *layout) as setup:
-                missed += sum(report(part, PARTS[part](setup)) for part in parts)
+                for part in parts:
+                    checkouts.wait_until_idle()
+                    missed += report(part, PARTS[part](setup))
     return 1 if missed else 0
 
 

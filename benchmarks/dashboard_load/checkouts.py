@@ -24,6 +24,7 @@ from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.tenant import Quota
 
 RESTRICTED_USER: Final = "restricted"
+_IDLE_PERCENT: Final = 20
 
 
 class Checkout:
@@ -52,6 +53,13 @@ class Checkout:
     def gateway_cpu_seconds(self) -> float:
         # This is the clock ID that clock_getcpuclockid(3) returns. /proc counts only whole ticks.
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._gateway_pids)
+
+
+def wait_until_idle(patience_seconds: float = 60) -> None:
+    """Wait for background work, such as automatic rollups, that would slow down another cluster."""
+    deadline = time.monotonic() + patience_seconds
+    while psutil.cpu_percent(1) > _IDLE_PERCENT and time.monotonic() < deadline:
+        pass
 
 
 @contextmanager
