@@ -66,8 +66,10 @@ def hashed(kind: str, values: list[Any]) -> tuple[list[tuple[Any, int]], list[in
         connection.executemany("INSERT INTO t VALUES (?)", [[v and str(v)] for v in values])
         function = BucketFunction(connection, task)
         key = "epoch_us(k)" if "ZONE" in kind else "k"
-        rows = connection.execute(f"SELECT {key}, {function.sql} FROM t").fetchall()
-    return rows, function.counts.tolist()
+        shown = [value for (value,) in connection.execute(f"SELECT {key} FROM t").fetchall()]
+        (keys,) = connection.sql(f"SELECT {function.key_sql} FROM t").to_arrow_reader()
+        buckets = function.buckets(keys[0]).tolist()
+    return list(zip(shown, buckets, strict=True)), function.counts.tolist()
 
 
 @pytest.mark.parametrize("kind", KEYS)

@@ -11,7 +11,6 @@ duplicated or changed.
 # ruff: noqa: S608 - SQL is built from quoted names and numbers
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -49,42 +48,34 @@ _MAX_BATCH_ROWS: Final = 65_536
 
 
 class BucketFunction:
-    """A function in one DuckDB connection that returns the bucket of a row, and counts the rows."""
+    """Computes the bucket of each row from an Arrow array of keys, and counts the rows.
+
+    A function inside DuckDB would be called for every 2,048 rows, which doubles the cost.
+    """
 
     def __init__(self, connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None:
         assert task.distribution is not None
         key = next(column for column in task.columns if column.name == task.distribution.column)
         value, hashed_type = _hashed(quoted(key.name), Type.of(key.type))
-        self.sql: Final = f"coalesce(accel_bucket(CAST({value} AS {hashed_type})), {NULL_BUCKET})"
+        self.key_sql: Final = f"CAST({value} AS {hashed_type})"
+        """The expression whose values `buckets` takes. It must be evaluated in `connection`."""
         self.counts: Final = np.zeros(task.distribution.buckets, np.int64)
-        """The number of rows in each bucket for which `sql` has been evaluated."""
-        self._lock = threading.Lock()
+        """The number of rows in each bucket that `buckets` has seen."""
         connection.execute("SET arrow_lossless_conversion = true")
-        # With side effects, DuckDB calls the function exactly once for each row.
-        connection.create_function(  # type: ignore[call-overload]
-            "accel_bucket",
-            self._buckets,
-            [duckdb.sqltype(hashed_type)],
-            duckdb.sqltype("INTEGER"),
-            type="arrow",
-            null_handling="special",
-            side_effects=True,
-        )
 
-    def _buckets(self, keys: pa.ChunkedArray) -> pa.Array:
-        array = keys.chunk(0) if keys.num_chunks == 1 else keys.combine_chunks()
-        if pa.types.is_timestamp(array.type):
-            array = array.view(pa.int64())
-        elif isinstance(array, pa.ExtensionArray):  # a UUID
-            array = array.storage
-        buckets = transform.bucket(array, len(self.counts))
+    def buckets(self, keys: pa.Array) -> NDArray[np.int32]:
+        """Return the bucket of each of `keys`."""
+        if pa.types.is_timestamp(keys.type):
+            keys = keys.view(pa.int64())
+        elif isinstance(keys, pa.ExtensionArray):  # a UUID
+            keys = keys.storage
+        buckets = transform.bucket(keys, len(self.counts))
         numbers = _numbers(buckets, np.int32)
         if buckets.null_count:
             bits = np.unpackbits(np.frombuffer(buckets.buffers()[0], np.uint8), bitorder="little")
             numbers = np.where(bits[buckets.offset :][: len(buckets)], numbers, NULL_BUCKET)
-        with self._lock:
-            np.add(self.counts, np.bincount(numbers, minlength=len(self.counts)), out=self.counts)
-        return buckets
+        np.add(self.counts, np.bincount(numbers, minlength=len(self.counts)), out=self.counts)
+        return numbers
 
 
 def _hashed(key: str, kind: Type) -> tuple[str, str]:
@@ -169,14 +160,14 @@ def _divide(
     names = ", ".join(f"c{number}" for number in range(len(task.columns)))
     values = ", ".join(f"CAST({quoted(column.name)} AS {column.type})" for column in task.columns)
     query = (
-        f"SELECT bucket, hash({names}), {names} FROM (SELECT {function.sql}, {values} FROM "
-        f"({rows})) AS hashed(bucket, {names}) WHERE bucket IN ({', '.join(map(str, staged))})"
+        f"SELECT key, hash({names}), {names} FROM (SELECT {function.key_sql}, {values} FROM "
+        f"({rows})) AS keyed(key, {names})"
     )
     connection.execute("SET arrow_large_buffer_size = true")
     size, count = sum(f.size_bytes for f in task.files), sum(f.record_count for f in task.files)
     batch_rows = min(max(_BATCH_BYTES * count // max(1, size), _MIN_BATCH_ROWS), _MAX_BATCH_ROWS)
     try:
-        _write(connection.sql(query).to_arrow_reader(batch_rows), staged)
+        _write(connection.sql(query).to_arrow_reader(batch_rows), function, staged)
     except (OSError, pa.ArrowException) as error:
         # Arrow drops the class of DuckDB's errors, so let DuckDB raise such an error again.
         connection.execute(f"SELECT sum(hash({values})) FROM ({rows})").fetchall()
@@ -185,8 +176,10 @@ def _divide(
     return counts
 
 
-def _write(batches: pa.RecordBatchReader, staged: Mapping[int, _Staged]) -> None:
-    """Append each row to its bucket's file. The first columns are its bucket and its hash."""
+def _write(
+    batches: pa.RecordBatchReader, function: BucketFunction, staged: Mapping[int, _Staged]
+) -> None:
+    """Append each row to its bucket's file. The first columns are its key and its hash."""
     schema = batches.schema.remove(0).remove(0)
     with ExitStack() as files:
         writers = {
@@ -194,7 +187,7 @@ def _write(batches: pa.RecordBatchReader, staged: Mapping[int, _Staged]) -> None
             for bucket, one in staged.items()
         }
         for batch in batches:
-            buckets, hashes = _numbers(batch[0], np.int32), _numbers(batch[1], np.uint64)
+            buckets, hashes = function.buckets(batch[0]), _numbers(batch[1], np.uint64)
             rows = batch.select(range(2, batch.num_columns))
             for bucket, one in staged.items():
                 own = np.flatnonzero(buckets == bucket)
@@ -214,7 +207,9 @@ def _build_whole(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> 
     loaded = build(order, file, spill, path_of)
     with new_database(order, file, spill) as connection:
         bucket = BucketFunction(connection, order.task)
-        connection.execute(f"SELECT sum({bucket.sql}) FROM main.data").fetchall()
+        keys = connection.sql(f"SELECT {bucket.key_sql} FROM main.data")
+        for batch in keys.to_arrow_reader(_MAX_BATCH_ROWS):
+            bucket.buckets(batch[0])
     _check_counts(order, bucket.counts.tolist(), loaded.rows)
     return loaded
 

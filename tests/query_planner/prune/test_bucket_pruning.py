@@ -47,10 +47,15 @@ class Keyed:
         task = LoadTask(shard_id=ShardId(""), columns=columns, files=(), distribution=by_key)
         function = BucketFunction(self.connection, task)
         self.connection.execute(
-            f"CREATE OR REPLACE TABLE t AS SELECT k, {function.sql} AS bucket FROM (SELECT "
-            f"CAST({VALUES[kind]} AS {kind}) AS k FROM range(-200, 200) r(i) UNION ALL SELECT NULL)"
+            f"CREATE OR REPLACE TABLE keys AS SELECT CAST({VALUES[kind]} AS {kind}) AS k "
+            "FROM range(-200, 200) r(i) UNION ALL SELECT NULL"
         )
-        self.connection.remove_function("accel_bucket")
+        batches = self.connection.sql(f"SELECT {function.key_sql} FROM keys").to_arrow_reader()
+        buckets = [int(bucket) for batch in batches for bucket in function.buckets(batch[0])]
+        self.connection.execute(
+            "CREATE OR REPLACE TABLE t AS FROM keys POSITIONAL JOIN (SELECT unnest(?) AS bucket)",
+            [buckets],
+        )
         route = DatasetRoute(
             dataset_id=DatasetId(TenantId("acme"), "t"),
             epoch=EpochNumber(1),
