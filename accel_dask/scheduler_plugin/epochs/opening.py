@@ -369,6 +369,29 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
         return True
 
 
+def with_working_store(view: ClusterView) -> ClusterView | None:
+    """Return `view` as it would be if no host had a problem with the shard store.
+
+    Return None if no host has one.
+    """
+    repaired = {
+        host.record.path: replace(host, record=replace(host.record, shard_store_problem=""))
+        for host in view.workers.values()
+        if host.record.shard_store_problem
+    }
+    return view.changed(view.revision, repaired) if repaired else None
+
+
+def fits(view: ClusterView, planned: PlannedPublish) -> bool:
+    """Return whether the planned publish is within the tenant's quota and the hosts' memory."""
+    distribution = planned.plan.tasks[0].distribution
+    try:
+        residency(view, planned.dataset, planned.shards, distribution=distribution)
+    except QuotaExceeded:
+        return False
+    return True
+
+
 def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -> Commit | None:
     """Return a commit that frees memory for the planned publish by retiring an old epoch.
 

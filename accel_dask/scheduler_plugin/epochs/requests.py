@@ -60,6 +60,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     PlannedPublish,
     can_start,
     epoch_to_restore,
+    fits,
     is_current,
     is_short_of_memory,
     load_plan,
@@ -69,6 +70,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     refuse,
     resolve_if_served,
     restored_tasks,
+    with_working_store,
 )
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served, is_blocked_by_merge
@@ -125,6 +127,9 @@ class Publishing:
         self._pins = Pins()
         self._stored: dict[str, tuple[DatasetId, EpochNumber]] = {}
         self._view: ClusterView | None = None
+        self._with_working_store: ClusterView | None = None
+        self._awaiting_store: set[DatasetId] = set()
+        """The datasets whose publish needs memory that idle tenants cannot release at present."""
         self._rows_read: dict[DatasetId, int] = {}
         self._planned_columns: dict[DatasetId, tuple[ActiveRequest, tuple[Column, ...]]] = {}
         self._taken_at: dict[DatasetId, float] = {}
@@ -145,6 +150,7 @@ class Publishing:
     def commits(self, round_: Round) -> Iterator[Commit]:
         """Start planning new publish requests, and yield a commit for each finished plan."""
         view = self._view = round_.view
+        self._with_working_store, self._awaiting_store = with_working_store(view), set()
         self._abandon_overdue(round_)
         cutoff = round_.ages.now - self._settings.tick_seconds
         self._taken_at = {key: at for key, at in self._taken_at.items() if at > cutoff}
@@ -383,6 +389,9 @@ class Publishing:
         except QuotaExceeded as error:
             if freed := make_room(round_, outcome, self._could_evict):
                 return freed
+            if self._with_working_store and fits(self._with_working_store, outcome):
+                self._awaiting_store.add(request.dataset_id)
+                return None
             if self._may_wait(round_, outcome, job):
                 return None
             return refuse(round_, request, error, outcome)
@@ -444,6 +453,8 @@ class Publishing:
                 key
             ):
                 continue
+            elif key in self._awaiting_store:
+                why = "idle tenants can release memory for it only when the shard store works again"
             elif job.is_done:
                 why = "memory is being freed for it"
             else:
