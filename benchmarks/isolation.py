@@ -174,7 +174,7 @@ def stall_report(policy: Policy, rounds: Sequence[Round], stalls: StallMonitor) 
 
 
 def markdown(policy: Policy, rounds: Sequence[Round]) -> Iterator[str]:
-    """Yield rows for the table in docs/explanation/benchmarks.md."""
+    """Yield the rows of a Markdown table of the median round."""
     for number, one in enumerate(median(rounds)):
         p50, p95, p99 = (f"{one.victim.percentile(share):.1f}" for share in (0.5, 0.95, 0.99))
         limit = f"<= {policy.limit:g} x" if policy.limit and one.attack else ""
