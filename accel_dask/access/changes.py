@@ -1,4 +1,4 @@
-"""Finds the roles and views that a change to the cluster would make invalid.
+"""Finds the roles, views and endpoints that a change to the cluster would make invalid.
 
 A role or view can be invalid already, for example after a race between a grant and a publish. Such
 an existing problem must not block unrelated changes, so only new problems are reported.
@@ -7,16 +7,21 @@ an existing problem must not block unrelated changes, so only new problems are r
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from accel_dask.errors import SchemaIncompatible
+from accel_dask.errors import ConfigError, SchemaIncompatible
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.roles import NO_DEFINITIONS, Grant, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
+from accel_dask.model.commit import Commit, Put, UnchangedUnder, unchanged
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.sets import members_of
+from accel_dask.model.tenant import tenant_path
 
 if TYPE_CHECKING:
     from accel_dask.access.check import Problem
@@ -26,19 +31,21 @@ Columns = Mapping[str, Sequence[Column] | None]
 
 MAX_REPORTED: Final = 5
 """The maximum number of problems in one error message."""
-
-
-def definitions_of(view: ClusterView, tenant: TenantId) -> TenantAccess:
-    return TenantAccess.of(view.records(Role, tenant), view.records(SqlView, tenant))
+MAX_ENDPOINTS: Final = 200
+"""The maximum number of endpoints of a tenant."""
+MAX_ENDPOINT_BYTES: Final = 16_000
+"""The maximum size of an endpoint's record, which every gateway and master keeps in memory."""
+_MAX_ENDPOINT_NAME: Final = 55
+"""With its prefix, the name of an MCP tool has at most 64 characters."""
 
 
 def has_definitions(view: ClusterView, tenant: TenantId) -> bool:
-    return bool(view.names(Role, tenant) or view.names(SqlView, tenant))
+    return any(view.names(kind, tenant) for kind in (Role, SqlView, Endpoint))
 
 
 def current_problems(view: ClusterView, tenant: TenantId) -> list[Problem]:
     """Check the tenant's views and grants against the served columns, and return any problems."""
-    definitions, served = definitions_of(view, tenant), _served_columns(view, tenant)
+    definitions, served = view.access_of(tenant), _served_columns(view, tenant)
     return _added(tenant, NO_DEFINITIONS, {}, definitions, served)
 
 
@@ -46,7 +53,7 @@ def column_names(view: ClusterView, tenant: TenantId, table: str) -> tuple[str, 
     """Return the current columns of a dataset or view, or None if the table cannot be read."""
     from accel_dask.access.schema import FullSchema
 
-    schema = FullSchema(tenant, definitions_of(view, tenant), _served_columns(view, tenant))
+    schema = FullSchema(tenant, view.access_of(tenant), _served_columns(view, tenant))
     relation = schema.relations.get(folded(table))
     return tuple(column.name for column in relation.columns) if relation else None
 
@@ -62,7 +69,7 @@ def delays_permissions(view: ClusterView, dataset: Dataset) -> bool:
         return False
     from accel_dask.access.schema import FullSchema
 
-    definitions = definitions_of(view, tenant)
+    definitions = view.access_of(tenant)
     full = FullSchema(tenant, definitions, _served_columns(view, tenant))
     members = {dataset.dataset_id, *(m.dataset_id for m in members_of(view, dataset.dataset_id))}
     schemas = (full.restricted_to([role]) for role in definitions.roles)
@@ -73,7 +80,7 @@ def added_problems(before: ClusterView, after: ClusterView, tenant: TenantId) ->
     """Return the problems that a change to the tenant's roles, views or datasets would add."""
     if not has_definitions(after, tenant):
         return []
-    old, new = definitions_of(before, tenant), definitions_of(after, tenant)
+    old, new = before.access_of(tenant), after.access_of(tenant)
     was, now = _served_columns(before, tenant), _served_columns(after, tenant)
     problems = _added(tenant, old, was, new, now)
     if not problems and {*was, *old.views} - {*now, *new.views}:
@@ -98,7 +105,8 @@ def column_error(view: ClusterView, tenant: TenantId, new: Columns) -> SchemaInc
     ]
     if not changed:
         return None
-    definitions = definitions_of(view, tenant)
+    # The master must not spend its time on SQL that a tenant's administrator can write.
+    definitions = replace(view.access_of(tenant), endpoints={})
     problems = _added(tenant, definitions, served, definitions, {**served, **new})
     if not problems:
         return None
@@ -110,17 +118,76 @@ def column_error(view: ClusterView, tenant: TenantId, new: Columns) -> SchemaInc
     )
 
 
+def endpoint_commit(view: ClusterView, endpoint: Endpoint, *, may_replace: bool) -> Commit:
+    """Return the commit that stores `endpoint`, with the parameter types that can be inferred.
+
+    Raises:
+        ConfigError: If the tenant does not exist or the endpoint is invalid. Also raised if the
+            endpoint exists and `may_replace` is False.
+    """
+    from accel_dask.access.check import endpoint_problem
+    from accel_dask.access.endpoints import with_inferred_types
+    from accel_dask.access.parameters import normalized
+    from accel_dask.access.schema import FullSchema
+
+    tenant, label = endpoint.tenant, f"{endpoint.tenant}.{endpoint.name}"
+    if view.tenant(tenant) is None:
+        raise ConfigError(f"Tenant {tenant} does not exist.")
+    check_endpoint_limits(view, endpoint)
+    if view.get(endpoint.path) is not None and not may_replace:
+        raise ConfigError(f"Endpoint {label} already exists. Replace it, or choose another name.")
+    schema = FullSchema(tenant, view.access_of(tenant), _served_columns(view, tenant))
+    endpoint = normalized(with_inferred_types(normalized(endpoint), schema))
+    check_endpoint_limits(view, endpoint)
+    if (problem := endpoint_problem(endpoint, schema)).message:
+        raise ConfigError(explain(tenant, problem))
+    kinds = (Dataset, SqlView, Endpoint)
+    return Commit(
+        requirements=(
+            unchanged(view, tenant_path(tenant)),
+            *(UnchangedUnder((kind.KIND, tenant), view.revision) for kind in kinds),
+        ),
+        changes=(Put(endpoint),),
+        because=f"define endpoint {label}",
+    )
+
+
+def check_endpoint_limits(view: ClusterView, endpoint: Endpoint) -> None:
+    """Raise `ConfigError` if `endpoint` has an invalid name, or exceeds a limit."""
+    name = endpoint.name
+    is_word = name.isidentifier() and name.isascii() and not name.startswith("_")
+    if not is_word or len(name) > _MAX_ENDPOINT_NAME:
+        raise ConfigError(
+            f"{name[:100]!r} is not a valid endpoint name. Use up to {_MAX_ENDPOINT_NAME} letters, "
+            "digits and underscores, and start with a letter."
+        )
+    if (size := len(encode(endpoint))) > MAX_ENDPOINT_BYTES:
+        raise ConfigError(
+            f"The definition of endpoint {name} has {size:,} bytes, which exceeds the limit of "
+            f"{MAX_ENDPOINT_BYTES:,}. Move a part of its statement into a view."
+        )
+    if len({name, *view.names(Endpoint, endpoint.tenant)}) > MAX_ENDPOINTS:
+        raise ConfigError(
+            f"Tenant {endpoint.tenant} is at its limit of {MAX_ENDPOINTS} endpoints. Drop one with "
+            "`accel-dask endpoint drop`."
+        )
+
+
 def explain(tenant: TenantId, problem: Problem) -> str:
-    """Describe `problem` in a sentence that names the affected view or role."""
-    subject = f"View {tenant}.{problem.name}"
+    """Describe `problem` in a sentence that names the affected view, role or endpoint."""
+    subject = f"{problem.kind.capitalize()} {tenant}.{problem.name}"
     if problem.kind == Role.KIND:
         subject = f"The grant of role {tenant}.{problem.name} on {problem.table}"
     message = " ".join(problem.message.split())
     return f"{subject} would be invalid: {message}{'' if message.endswith(('.', '?')) else '.'}"
 
 
-def definition_with(definitions: TenantAccess, problem: Problem) -> Grant | SqlView | None:
-    """Return the grant or view that `problem` refers to, if it is in `definitions`."""
+def definition_with(
+    definitions: TenantAccess, problem: Problem
+) -> Grant | SqlView | Endpoint | None:
+    """Return the definition that `problem` refers to, if it is in `definitions`."""
+    if problem.kind == Endpoint.KIND:
+        return definitions.endpoints.get(problem.name)
     if problem.kind == SqlView.KIND:
         return definitions.views.get(problem.name)
     role = definitions.roles.get(problem.name)

@@ -1,4 +1,4 @@
-"""Checks a tenant's views and grants against its datasets."""
+"""Checks a tenant's views, grants and endpoints against its datasets."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
+from accel_dask.access.endpoints import check_endpoint, parse_endpoint
 from accel_dask.access.grants import parse_expression
 from accel_dask.access.relations import parse_definition
 from accel_dask.access.result_types import result_types
@@ -15,6 +16,7 @@ from accel_dask.access.rewrite import rewrite
 from accel_dask.access.schema import FullSchema
 from accel_dask.access.views import parse_view
 from accel_dask.errors import InvalidQuery, NotResident, QueryError, UnknownTable
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.roles import Grant, SqlView, TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
@@ -25,19 +27,19 @@ from accel_dask.sql.tree import TableReference
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A view or a grant that cannot be applied."""
+    """A view, a grant or an endpoint that cannot be applied."""
 
-    kind: Literal["role", "view"]
+    kind: Literal["role", "view", "endpoint"]
     name: str
     table: str
-    """The table of the grant, or empty for a view."""
+    """The table of the grant, or empty for a view or an endpoint."""
     message: str
 
 
 def find_problems(
     tenant: TenantId, definitions: TenantAccess, columns: Mapping[str, Sequence[Column] | None]
 ) -> list[Problem]:
-    """Check every view and grant of a tenant.
+    """Check every view, grant and endpoint of a tenant.
 
     `columns` has the columns of each of the tenant's datasets, or None for a dataset that has never
     been published. If a definition reads an unpublished dataset, only the definition's syntax and
@@ -54,7 +56,18 @@ def find_problems(
         for role in definitions.roles.values()
         for grant in role.grants
     )
-    return [problem for problem in (*views, *grants) if problem.message]
+    endpoints = (endpoint_problem(one, schema) for one in definitions.endpoints.values())
+    return [problem for problem in (*views, *grants, *endpoints) if problem.message]
+
+
+def endpoint_problem(endpoint: Endpoint, schema: FullSchema) -> Problem:
+    """Check an endpoint. The message of the result is empty if the endpoint is valid."""
+
+    def check() -> None:
+        _check_tables(parse_endpoint(endpoint).tables, schema)
+        check_endpoint(endpoint, schema)
+
+    return Problem("endpoint", endpoint.name, "", _failure(check))
 
 
 def _failure(check: Callable[[], None]) -> str:

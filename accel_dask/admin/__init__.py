@@ -6,7 +6,18 @@ command line and `LocalAccelCluster` are built on this package.
 
 from __future__ import annotations
 
-from accel_dask.admin.access import create_role, create_view, drop_role, drop_view, grant, revoke
+from accel_dask.admin.access import (
+    create_endpoint,
+    create_role,
+    create_view,
+    drop_endpoint,
+    drop_role,
+    drop_view,
+    grant,
+    grant_endpoint,
+    revoke,
+    revoke_endpoint,
+)
 from accel_dask.admin.datasets import (
     change_dataset,
     change_fallback,
@@ -55,6 +66,7 @@ __all__ = [
     "change_user",
     "check_dataset",
     "create_dataset",
+    "create_endpoint",
     "create_provider",
     "create_role",
     "create_tenant",
@@ -65,11 +77,13 @@ __all__ = [
     "delete_tenant",
     "delete_user",
     "drain_workers",
+    "drop_endpoint",
     "drop_provider",
     "drop_role",
     "drop_view",
     "find_dataset",
     "grant",
+    "grant_endpoint",
     "hold_at_stored",
     "hold_dataset",
     "holdings",
@@ -79,6 +93,7 @@ __all__ = [
     "restorable_epochs",
     "resume_workers",
     "revoke",
+    "revoke_endpoint",
     "roll_back",
     "rotate_key",
     "rotate_token",

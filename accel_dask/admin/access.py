@@ -1,4 +1,4 @@
-"""Manage roles, their grants, and views.
+"""Manage roles, their grants, views and endpoints.
 
 Every operation computes its changes, validates the state that would result (`access_errors`), and
 writes the changes in one transaction. The operation starts over if another command has changed the
@@ -16,9 +16,10 @@ from itertools import islice
 from accel_dask.access.changes import (
     MAX_REPORTED,
     added_problems,
+    check_endpoint_limits,
     column_names,
     definition_with,
-    definitions_of,
+    endpoint_commit,
     explain,
 )
 from accel_dask.admin.checks import FieldError, check_name, failures
@@ -26,6 +27,7 @@ from accel_dask.admin.tenants import require_tenant
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.changes import change_several
+from accel_dask.model.access.endpoints import Endpoint, endpoint_path
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Grant, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
@@ -44,17 +46,29 @@ from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.tenant import User, tenant_path
 
-AccessError = tuple[Role | SqlView | User | IdentityProvider, FieldError]
+AccessError = tuple[Role | SqlView | Endpoint | User | IdentityProvider, FieldError]
 """A record that a change would make invalid, paired with the invalid field and its error."""
 
 
-def create_role(store: StateStore, tenant: str, name: str, grants: Iterable[Grant] = ()) -> None:
+def create_role(
+    store: StateStore,
+    tenant: str,
+    name: str,
+    grants: Iterable[Grant] = (),
+    *,
+    endpoints_only: bool = False,
+) -> None:
     """Create a role. Its grants are completed as in `grant`.
 
     Raises:
         ConfigError: If the tenant does not exist, the role exists, or the role is invalid.
     """
-    role = Role(tenant=TenantId(tenant), name=name, grants=sorted_grants(grants))
+    role = Role(
+        tenant=TenantId(tenant),
+        name=name,
+        grants=sorted_grants(grants),
+        endpoints_only=endpoints_only,
+    )
 
     def decide(view: ClusterView) -> Sequence[Change]:
         require_tenant(view, tenant)
@@ -178,6 +192,69 @@ def drop_view(store: StateStore, tenant: str, name: str) -> None:
     change_access(store, TenantId(tenant), f"drop view {tenant}.{name}", decide)
 
 
+def create_endpoint(store: StateStore, endpoint: Endpoint, *, may_replace: bool = False) -> None:
+    """Create or replace an endpoint. A replaced endpoint stays granted to its roles.
+
+    A placeholder without a declared type gets the type of the value that it is compared with.
+
+    Raises:
+        ConfigError: If the endpoint is invalid, or it exists and `may_replace` is False.
+    """
+    change_several(store, partial(endpoint_commit, endpoint=endpoint, may_replace=may_replace))
+
+
+def drop_endpoint(store: StateStore, tenant: str, name: str) -> None:
+    """Delete an endpoint and revoke it from all roles, or raise `ConfigError` if it is unknown."""
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        roles = (role for role in view.records(Role, tenant) if name in role.endpoints)
+        revoked = (Put(_with_endpoints(role, {*role.endpoints} - {name})) for role in roles)
+        return [Delete(find_endpoint(view, tenant, name).path), *revoked]
+
+    change_access(store, TenantId(tenant), f"drop endpoint {tenant}.{name}", decide)
+
+
+def grant_endpoint(store: StateStore, tenant: str, role: str, name: str) -> None:
+    """Let a role call an endpoint, or raise `ConfigError` if either does not exist."""
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        before, endpoint = find_role(view, tenant, role), find_endpoint(view, tenant, name)
+        return [Put(_with_endpoints(before, {*before.endpoints, endpoint.name}))]
+
+    change_access(store, TenantId(tenant), f"grant endpoint {name} to role {tenant}.{role}", decide)
+
+
+def revoke_endpoint(store: StateStore, tenant: str, role: str, name: str) -> None:
+    """Stop a role from calling an endpoint, or raise `ConfigError` if it has no such grant."""
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        before = find_role(view, tenant, role)
+        if name not in before.endpoints:
+            raise ConfigError(
+                f"Role {tenant}.{role} has no grant on endpoint {name}. Run `accel-dask role show "
+                f"{tenant}.{role}` to see its grants."
+            )
+        return [Put(_with_endpoints(before, {*before.endpoints} - {name}))]
+
+    because = f"revoke endpoint {name} from role {tenant}.{role}"
+    change_access(store, TenantId(tenant), because, decide)
+
+
+def _with_endpoints(role: Role, names: Iterable[str]) -> Role:
+    return replace(role, endpoints=tuple(sorted(names)))
+
+
+def find_endpoint(view: ClusterView, tenant: str, name: str) -> Endpoint:
+    """Return an endpoint, or raise `ConfigError` if it does not exist."""
+    found = view.find(Endpoint, endpoint_path(TenantId(tenant), name))
+    if found is None:
+        raise ConfigError(
+            f"Endpoint {tenant}.{name} does not exist. Run `accel-dask endpoint list` to see all "
+            "endpoints."
+        )
+    return found
+
+
 def table_deletion(view: ClusterView, table: Dataset | SqlView) -> Sequence[Change]:
     """Return the changes that delete `table` and all grants on it."""
     roles = roles_with_grant(view, table.tenant, table.name)
@@ -272,7 +349,7 @@ def change_access(
                 unchanged(view, tenant_path(tenant)),
                 *(
                     UnchangedUnder((k.KIND, tenant), view.revision)
-                    for k in (Dataset, SqlView, Role, IdentityProvider)
+                    for k in (Dataset, SqlView, Endpoint, Role, IdentityProvider)
                 ),
                 UnchangedUnder((User.KIND,), view.revision),
             ),
@@ -290,15 +367,15 @@ def change_access(
 def deletion_markers(view: ClusterView, changes: Sequence[Change]) -> list[Put]:
     """Return writes that let concurrent commands detect the deletions in `changes`.
 
-    etcd can detect a write within a range of keys, but not a deletion. Whenever a dataset, view or
-    role is deleted, its tenant's record is therefore written again with the same content. That
-    write marks the deletion.
+    etcd can detect a write within a range of keys, but not a deletion. Whenever a dataset, view,
+    endpoint or role is deleted, its tenant's record is therefore written again with the same
+    content. That write marks the deletion.
 
     A command that adds a reference to a table or role must commit only if the tenant's record has
     not been written since the command read it. The caller must put the same condition on its own
     commit.
     """
-    kinds = {Dataset.KIND, SqlView.KIND, Role.KIND}
+    kinds = {Dataset.KIND, SqlView.KIND, Endpoint.KIND, Role.KIND}
     deleted = (change.path for change in changes if isinstance(change, Delete))
     paths: set[Path] = {tenant_path(TenantId(path[1])) for path in deleted if path[0] in kinds}
     entries = map(view.get, sorted(paths - set(map(path_of, changes))))
@@ -309,19 +386,20 @@ def access_errors(
     before: ClusterView, after: ClusterView, tenant: TenantId
 ) -> Iterator[AccessError]:
     """Yield the errors that a change would add to the tenant's roles, views and users."""
-    old, new = definitions_of(before, tenant), definitions_of(after, tenant)
+    old, new = before.access_of(tenant), after.access_of(tenant)
     malformed = list(_malformed(before, after, tenant))
     yield from malformed
     reported = {(record.path, field) for record, (field, _) in malformed}
     for problem in added_problems(before, after, tenant):
-        record: Role | SqlView
+        record: Role | SqlView | Endpoint
         field: tuple[str, ...]
         if problem.kind == Role.KIND:
             record, field = new.roles[problem.name], ("grants", problem.table)
             remedy = " Change or revoke that grant first."
         else:
-            record, field = new.views[problem.name], ("sql",)
-            remedy = " Change or drop that view first."
+            is_view = problem.kind == SqlView.KIND
+            record, field = (new.views if is_view else new.endpoints)[problem.name], ("sql",)
+            remedy = f" Change or drop that {problem.kind} first."
         is_unchanged = definition_with(old, problem) == definition_with(new, problem)
         if reported.isdisjoint({(record.path, field), (record.path, ())}):
             message = explain(tenant, problem) + (remedy if is_unchanged else "")
@@ -344,12 +422,19 @@ def access_errors(
 
 
 def _malformed(before: ClusterView, after: ClusterView, tenant: TenantId) -> Iterator[AccessError]:
-    """Yield the errors in new and changed roles and views. Their SQL is not parsed."""
+    """Yield the errors in new and changed definitions. Their SQL is not parsed."""
+    for endpoint in after.records(Endpoint, tenant):
+        if before.find(Endpoint, endpoint.path) != endpoint:
+            for error in failures([((), partial(check_endpoint_limits, after, endpoint))]):
+                yield endpoint, error
     for view in after.records(SqlView, tenant):
         if before.get(view.path) is None:
             for error in failures([((), partial(_check_view_name, after, view))]):
                 yield view, error
     for role in after.records(Role, tenant):
+        granted = (partial(find_endpoint, after, tenant, name) for name in role.endpoints)
+        for error in failures((("endpoints",), check) for check in granted):
+            yield role, error
         if (old := before.find(Role, role.path)) != role:
             changed = (g for g in role.grants if old is None or g not in old.grants)
             grants = ((("grants", g.table), partial(_check_grant, role, g)) for g in changed)

@@ -28,6 +28,7 @@ from accel_dask.admin.tenants import (
 from accel_dask.errors import ConcurrentChange, ConfigError
 from accel_dask.metastore.base import MAX_REQUEST_BYTES, StateStore
 from accel_dask.metastore.changes import commit_records, retry_on_conflict
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView
@@ -49,7 +50,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.principal import Claims
 from accel_dask.model.tenant import Quota, Tenant, User, tenant_path
 
-Declared = Tenant | User | Dataset | SqlView | Role | IdentityProvider
+Declared = Tenant | User | Dataset | SqlView | Endpoint | Role | IdentityProvider
 
 DATASET_STATE: Final = ("hold", "automatic_rollups")
 """The fields of `Dataset` that change at run time and are not part of a configuration."""
@@ -58,7 +59,9 @@ MAX_BATCH: Final = 240
 
 etcd allows `MAX_TRANSACTION_OPS` conditions in a transaction, and each change needs up to two.
 """
-_KINDS: Final[tuple[type[Declared], ...]] = (Tenant, Dataset, SqlView, Role, IdentityProvider, User)
+_KINDS: Final[tuple[type[Declared], ...]] = (
+    Tenant, Dataset, SqlView, Endpoint, Role, IdentityProvider, User,
+)  # fmt: skip
 """The kinds of records in dependency order. A record refers only to earlier kinds."""
 
 
@@ -80,12 +83,13 @@ class DeclaredUser:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Configuration:
-    """The tenants, users, roles, views and datasets that a cluster should have."""
+    """The tenants, users, roles, views, endpoints and datasets that a cluster should have."""
 
     tenants: tuple[Tenant, ...] = ()
     users: tuple[DeclaredUser, ...] = ()
     datasets: tuple[Dataset, ...] = ()
     views: tuple[SqlView, ...] = ()
+    endpoints: tuple[Endpoint, ...] = ()
     roles: tuple[Role, ...] = ()
     providers: tuple[IdentityProvider, ...] = ()
     without_quota: frozenset[str] = frozenset()
@@ -131,11 +135,13 @@ class Difference:
 
     @property
     def lifted_restrictions(self) -> list[str]:
-        """The row policies, column lists and masks that this change removes from grants."""
+        """The restrictions that this change removes from a role, such as a row policy."""
         if not isinstance(self.before, Role) or not isinstance(self.after, Role):
             return []
-        return [
-            f"{restriction} on {new.table} from role {self.after.tenant}.{self.after.name}"
+        role = f"role {self.after.tenant}.{self.after.name}"
+        allows_sql = self.before.endpoints_only and not self.after.endpoints_only
+        return [f"endpoints_only from {role}"] * allows_sql + [
+            f"{restriction} on {new.table} from {role}"
             for old, new in product(self.before.grants, self.after.grants)
             if folded(old.table) == folded(new.table)
             for restriction in old.lifted_by(new)
@@ -166,7 +172,7 @@ class Plan:
 
 
 def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
-    """Return the tenants, datasets, views, roles, providers and users that `policy` covers.
+    """Return the records of a configuration that `policy` covers.
 
     Uploaded datasets are omitted, because they are users' data and not part of a configuration.
     """
@@ -193,6 +199,7 @@ def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy
         *(kept.get(tenant.tenant, tenant) for tenant in configuration.tenants),
         *(_dataset_after(view, dataset) for dataset in configuration.datasets),
         *configuration.views,
+        *configuration.endpoints,
         *configuration.roles,
         *configuration.providers,
         *(
@@ -303,7 +310,7 @@ def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:
         yield from failures([((), partial(check_user, view, record)), roles])
     elif isinstance(record, IdentityProvider):
         yield from provider_errors(view, record)
-    elif isinstance(record, Role | SqlView):
+    elif isinstance(record, Role | SqlView | Endpoint):
         yield from failures([((), partial(require_tenant, view, record.tenant))])
     else:
         yield from failures([((), partial(check_tenant_name, record.tenant))])

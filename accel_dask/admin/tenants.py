@@ -21,6 +21,7 @@ from accel_dask.metastore.changes import (
     delete_record,
 )
 from accel_dask.metastore.records import read_view
+from accel_dask.model.access.endpoints import Endpoint, endpoint_path
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, IdentityProvider, provider_path
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
@@ -407,11 +408,12 @@ class Holdings:
     datasets: tuple[DatasetId, ...]
     roles: tuple[str, ...]
     views: tuple[str, ...]
+    endpoints: tuple[str, ...]
     providers: tuple[str, ...]
 
 
 def holdings(store: StateStore, tenant: str) -> Holdings:
-    """Return the users, identity providers, datasets, roles and views of `tenant`.
+    """Return the users, identity providers, datasets, roles, views and endpoints of `tenant`.
 
     Raises:
         ConfigError: If the tenant does not exist.
@@ -428,12 +430,13 @@ def _holdings(view: ClusterView, tenant: str) -> Holdings:
         datasets=tuple(sorted(d.dataset_id for d in view.records(Dataset) if d.tenant == tenant)),
         roles=view.names(Role, tenant),
         views=view.names(SqlView, tenant),
+        endpoints=view.names(Endpoint, tenant),
         providers=view.names(IdentityProvider, tenant),
     )
 
 
 def delete_tenant(store: StateStore, tenant: str) -> Holdings:
-    """Delete `tenant` with its users, roles, views and datasets, and return what was deleted.
+    """Delete `tenant` with all of its `holdings`, and return what was deleted.
 
     The deletion is not atomic. Users are deleted first, to end their access immediately. After a
     failure, call this function again to finish.
@@ -457,6 +460,8 @@ def _delete_all(store: StateStore, tenant: TenantId, resources: Holdings) -> Non
         delete_record(store, provider_path(tenant, provider))
     for role in resources.roles:
         delete_record(store, role_path(tenant, role))
+    for endpoint in resources.endpoints:
+        delete_record(store, endpoint_path(tenant, endpoint))
     for view in resources.views:
         delete_record(store, view_path(tenant, view))
     for dataset in resources.datasets:

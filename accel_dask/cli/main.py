@@ -16,7 +16,7 @@ from rich.text import Text
 
 from accel_dask import __version__
 from accel_dask.cli import terminal
-from accel_dask.cli.access import roles, views
+from accel_dask.cli.access import endpoints, roles, views
 from accel_dask.cli.apply.commands import (
     APPLY_EXAMPLES,
     DIFF_EXAMPLES,
@@ -122,6 +122,7 @@ app.add_typer(providers, name="provider")
 app.add_typer(roles, name="role")
 app.add_typer(datasets, name="dataset")
 app.add_typer(views, name="view")
+app.add_typer(endpoints, name="endpoint")
 app.add_typer(sources, name="source")
 app.add_typer(workers, name="worker")
 app.add_typer(audits, name="audit")

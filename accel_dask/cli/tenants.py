@@ -231,7 +231,7 @@ def tenant_delete(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Delete a tenant with its users, roles, views and datasets.
+    """Delete a tenant with its users, roles, views, endpoints and datasets.
 
     The data at the sources is not affected.
     """
@@ -242,6 +242,7 @@ def tenant_delete(
             for kind, names in (
                 ("role", resources.roles),
                 ("view", resources.views),
+                ("endpoint", resources.endpoints),
                 ("provider", resources.providers),
             )
             if names

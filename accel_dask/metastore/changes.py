@@ -27,9 +27,12 @@ Decided = tuple[Record, tuple[Requirement, ...]]
 """A record to write, and the preconditions of the write."""
 
 
-def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
+def commit_records(
+    store: StateStore, commit: Commit, *, idempotent: bool = False, actor: Actor | None = None
+) -> Revision:
     """Apply `commit` together with its audit event. See `records.commit_records`."""
-    return records.commit_records(audited(store, commit.because), commit, idempotent=idempotent)
+    store = audited(store, commit.because, actor)
+    return records.commit_records(store, commit, idempotent=idempotent)
 
 
 def delete_record(store: StateStore, path: Path) -> Revision:
@@ -57,10 +60,12 @@ def change(
     return retry_on_conflict(store, attempt)
 
 
-def change_several(store: StateStore, decide: Callable[[ClusterView], Commit]) -> Revision:
+def change_several(
+    store: StateStore, decide: Callable[[ClusterView], Commit], actor: Actor | None = None
+) -> Revision:
     """Apply the commit that `decide` computes. Conflicts are handled as in `change`."""
     return retry_on_conflict(
-        store, lambda view: commit_records(store, decide(view), idempotent=True)
+        store, lambda view: commit_records(store, decide(view), idempotent=True, actor=actor)
     )
 
 

@@ -7,8 +7,9 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Any, Final, get_args
 
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.providers import IdentityProvider
-from accel_dask.model.access.roles import Role, SqlView
+from accel_dask.model.access.roles import Role, SqlView, TenantAccess
 from accel_dask.model.certificate_warnings import CertificateWarnings
 from accel_dask.model.datasets.dataset import (
     Dataset,
@@ -74,6 +75,7 @@ Record = (
     | Dataset
     | DirectLoads
     | Drain
+    | Endpoint
     | Epoch
     | EpochRollups
     | Executor
@@ -129,6 +131,11 @@ class ClusterView(View):
     @property
     def meta(self) -> ClusterMeta | None:
         return self.find(ClusterMeta, META_PATH)
+
+    def access_of(self, tenant: TenantId) -> TenantAccess:
+        """Return the tenant's roles, views and endpoints."""
+        roles, views = self.records(Role, tenant), self.records(SqlView, tenant)
+        return TenantAccess.of(roles, views, self.records(Endpoint, tenant))
 
     @property
     def is_restoring(self) -> bool:

@@ -25,6 +25,8 @@ class Principal:
     claims: Claims = ()
     impersonator: str = ""
     """The administrator who is impersonating `user`. Empty if there is none."""
+    endpoint: str = ""
+    """The endpoint whose stored statement runs. Empty if the user has sent the statement."""
 
     @property
     def owner(self) -> tuple[TenantId, str]:
@@ -35,6 +37,11 @@ class Principal:
     def is_admin(self) -> bool:
         """Whether the user is allowed to see other users' queries in the same tenant."""
         return ADMIN in self.roles
+
+    @property
+    def hides_statement(self) -> bool:
+        """Whether a restricted user is calling an endpoint, and must see nothing but its result."""
+        return bool(self.endpoint) and self.is_restricted
 
     @property
     def is_restricted(self) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView
@@ -21,7 +22,16 @@ from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import Tenant, User
 
-CONFIGURATION: Final = (ClusterMeta, Tenant, User, IdentityProvider, Role, SqlView, Dataset)
+CONFIGURATION: Final = (
+    ClusterMeta,
+    Tenant,
+    User,
+    IdentityProvider,
+    Role,
+    SqlView,
+    Endpoint,
+    Dataset,
+)
 """The types of the records that administrators write and that gateways enforce."""
 
 

@@ -11,6 +11,7 @@ from copy import copy
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, TypeVar
 
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.providers import NO_PROVIDERS, IdentityProvider, Providers
 from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
@@ -237,7 +238,7 @@ class RoutingTable:
         self.users = users
         self.providers: Providers = NO_PROVIDERS
         self.access: Mapping[TenantId, TenantAccess] = {}
-        """The roles and views of each tenant that has any."""
+        """The roles, views and endpoints of each tenant that has any."""
         self.ticket_key = ticket_key
         """The cluster's secret key, or empty if it has not been created yet. `tenant_key` uses it
         to derive the keys that sign tickets.
@@ -380,7 +381,7 @@ class RoutingTable:
         )
 
     def access_of(self, tenant: TenantId) -> TenantAccess:
-        """Return the tenant's roles and views. The same object is returned until they change."""
+        """Return the tenant's definitions. The same object is returned until they change."""
         return self.access.get(tenant, NO_DEFINITIONS)
 
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
@@ -453,9 +454,7 @@ class Router:
             table.providers = Providers.of(view.records(IdentityProvider))
         if any(view.changes_since(self._view, User)):
             table.users = {user.name: user for user in view.records(User)}
-        if any(view.changes_since(self._view, Role)) or any(
-            view.changes_since(self._view, SqlView)
-        ):
+        if any(any(view.changes_since(self._view, kind)) for kind in (Role, SqlView, Endpoint)):
             table.access = _access(view, table.access)
         self._view, self._table = view, table
         return table
@@ -536,10 +535,10 @@ class Router:
 def _access(
     view: ClusterView, before: Mapping[TenantId, TenantAccess]
 ) -> dict[TenantId, TenantAccess]:
-    """Return each tenant's roles and views, reusing the objects in `before` that are unchanged."""
+    """Return each tenant's definitions, reusing the objects in `before` that are unchanged."""
     access = {}
-    for tenant in map(TenantId, {*view.names(Role), *view.names(SqlView)}):
-        latest = TenantAccess.of(view.records(Role, tenant), view.records(SqlView, tenant))
+    for tenant in map(TenantId, {*view.names(Role), *view.names(SqlView), *view.names(Endpoint)}):
+        latest = view.access_of(tenant)
         access[tenant] = before[tenant] if before.get(tenant) == latest else latest
     return access
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -26,7 +27,12 @@ class Authenticator:
     Rate-limited methods block until it is the caller's turn. They raise ResourceExhausted if the
     wait would be too long. Methods that look up users raise StoreUnavailable if the routing table
     is too old to be trusted.
+
+    Methods that return a login or a principal raise PermissionDenied for a user who may only call
+    endpoints. A protocol therefore never sees such a user, unless it uses `for_endpoints`.
     """
+
+    _admits_all = False
 
     def __init__(
         self,
@@ -48,6 +54,23 @@ class Authenticator:
         self._sessions = SessionTokens(routing.accepted_keys, session_seconds, clock)
         self._limiter = LoginRateLimiter(tenants=tenants)
 
+    def for_endpoints(self) -> Authenticator:
+        """Return an authenticator that also accepts the users who may only call endpoints."""
+        lenient = copy.copy(self)
+        lenient._admits_all = True  # noqa: SLF001 - a copy of this object
+        return lenient
+
+    def admitted(self, principal: Principal) -> Principal:
+        """Return `principal`, or raise `PermissionDenied` if it may only call endpoints."""
+        if principal.is_restricted and not self._admits_all:
+            access = self._routing.current().access_of(principal.tenant)
+            if access.allows_only_endpoints(principal.roles):
+                raise PermissionDenied(
+                    f"The roles of user {principal.user} allow only calls of endpoints. They are "
+                    "listed at /v1/endpoints on the gateway's HTTP port."
+                )
+        return principal
+
     def authenticate(self, credential: Credential) -> Login:
         """Verify `credential` and return the login.
 
@@ -59,10 +82,12 @@ class Authenticator:
             Unauthenticated: If the credential is not valid.
         """
         try:
-            return credential.verify(self._users, self._sessions)
+            login = credential.verify(self._users, self._sessions)
         except Unauthenticated:
             self._limiter.throttle_failure()
             raise
+        self.admitted(login.principal)
+        return login
 
     def log_in(self, credential: Credential, *, is_handshake: bool = False) -> Login:
         """Verify `credential` and count one login against the tenant's rate limit.
@@ -99,14 +124,14 @@ class Authenticator:
         known = login.principal
         if login.verified is not None:
             if (principal := self._users.web_tokens.principal_of(login.verified)) is not None:
-                return principal
+                return self.admitted(principal)
         elif (
             (user := self._users.get(known.user)) is not None
             and user.tenant == known.tenant
             and login.token_hash in self._users.token_hashes(user)
         ):
             is_same = user.roles == known.roles and user.claims == known.claims
-            return known if is_same else principal_of(user)
+            return self.admitted(known if is_same else principal_of(user))
         raise Unauthenticated("The token of this connection is no longer valid. Log in again.")
 
     def impersonate(self, login: Login, name: str) -> Principal:
@@ -129,7 +154,7 @@ class Authenticator:
                 f"Cannot run statements as {name[:100]!r}, because tenant {caller.tenant} has no "
                 "such user. Choose a user from `accel-dask user list`."
             )
-        return replace(principal_of(user), impersonator=caller.user)
+        return self.admitted(replace(principal_of(user), impersonator=caller.user))
 
     def current(self, login: Login, known: Principal) -> Principal:
         """Return the current form of `known`, the principal of a request. Never blocks.

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct, structs
 
 from accel_dask.errors import GatherLimit
+from accel_dask.model.access.endpoints import DIALECT as ENDPOINT
 from accel_dask.model.datasets.fallback import FallbackReason
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
@@ -82,7 +83,10 @@ class Receipt(Struct, frozen=True, kw_only=True):
     sql: str
     """The statement as the client sent it."""
     dialect: str = "duckdb"
-    """The SQL dialect of `sql`: `duckdb`, `postgres` or `mysql`."""
+    """The SQL dialect of `sql`: `duckdb`, `postgres` or `mysql`.
+
+    For a call of an endpoint, it is `endpoint`, and `sql` is the endpoint's name.
+    """
     translated_sql: str = ""
     """The statement in DuckDB's SQL, or empty if it was not translated."""
     outcome: str
@@ -197,7 +201,7 @@ class Receipt(Struct, frozen=True, kw_only=True):
             impersonator=self.impersonator,
             sql=self.sql,
             dialect=self.dialect,
-            translated_sql=self.translated_sql,
+            translated_sql="" if self.dialect == ENDPOINT else self.translated_sql,
             outcome=self.outcome,
             reason=self.public_reason,
             public_reason=self.public_reason,

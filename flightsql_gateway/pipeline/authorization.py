@@ -225,7 +225,8 @@ class AuthorizationStage:
         table, _ = seen_by(table, tenant, self.own_pins(principal, table, pins), transaction)
         if not principal.is_restricted and not table.access_of(tenant).views:
             return table
-        snapshot, roles = self._snapshot(tenant, table), _roles_of(principal)
+        snapshot = self._snapshot(tenant, table)
+        roles = _roles_of(principal, snapshot.schema)
         visible = snapshot.visible.get(roles)
         if visible is None:
             visible = _visible_table(self._schema(principal, snapshot.schema), table)
@@ -288,7 +289,7 @@ class AuthorizationStage:
         return latest
 
     def _schema(self, principal: Principal, full: FullSchema) -> Schema:
-        roles = _roles_of(principal)
+        roles = _roles_of(principal, full)
         if roles is None:
             return full
         schemas = self._caches[full.tenant].schemas
@@ -413,8 +414,11 @@ def _check_view_versions(relations: Sequence[Relation], pins: Pins, table: Routi
             )
 
 
-def _roles_of(principal: Principal) -> tuple[str, ...] | None:
-    return principal.roles if principal.is_restricted else None
+def _roles_of(principal: Principal, full: FullSchema) -> tuple[str, ...] | None:
+    """Return the roles whose grants apply to the statement, or None if the user can read all."""
+    if not principal.is_restricted:
+        return None
+    return full.definitions.in_effect(principal.roles, principal.endpoint)
 
 
 def _columns_of(table: RoutingTable, tenant: TenantId) -> DatasetColumns:

@@ -188,7 +188,8 @@ class Pipeline:
             try:
                 return self._run_authorized(running)
             except QueryError as error:
-                if query.is_protected and not isinstance(error, DeadlineExceeded):
+                is_explained = query.is_protected and not query.principal.hides_statement
+                if is_explained and not isinstance(error, DeadlineExceeded):
                     running.release_slot()
                     if kept_slot is not None:
                         kept_slot.release()

@@ -45,12 +45,16 @@ def redact(error: AccelError, query: Query, *, has_tried_fallback: bool) -> None
     """Replace the message of `error` with a generic one if it could reveal hidden data.
 
     The message is replaced regardless of the error's class if `query` tried a fallback engine.
+    The caller of an endpoint learns nothing about the statement, even if it is granted its tables.
     """
-    kind = type(error)
-    is_harmless = kind in _ABOUT_REQUEST or (kind in _ABOUT_STATEMENT and not query.is_protected)
-    if error.is_public or (is_harmless and not has_tried_fallback):
+    kind, is_hidden = type(error), query.principal.hides_statement
+    is_own = kind in _ABOUT_STATEMENT and not query.is_protected and not is_hidden
+    is_harmless = (kind in _ABOUT_REQUEST or is_own) and not has_tried_fallback
+    if is_harmless or (error.is_public and not is_hidden):
         return
-    if kind is errors.InvalidQuery and query.authorization and not has_tried_fallback:
+    if is_hidden and kind in _ABOUT_STATEMENT:
+        message = f"Endpoint {query.principal.endpoint} failed."
+    elif kind is errors.InvalidQuery and query.authorization and not has_tried_fallback:
         message = without_details(error, query.authorization.statement) or _run_time_message(error)
     elif kind is errors.UnsupportedQuery and query.is_protected:
         message = "A construct or value in the query, such as a time zone, is not supported."

@@ -17,6 +17,7 @@ from accel_dask.errors import (
     SchemaUnsupported,
     UnknownTable,
 )
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import (
@@ -168,7 +169,7 @@ def guarded(view: ClusterView, dataset: DatasetId, because: str, *changes: Chang
             *(unchanged(view, path) for path in paths),
             *(
                 UnchangedUnder((kind.KIND, dataset.tenant), view.revision)
-                for kind in (Dataset, SqlView, Role)
+                for kind in (Dataset, SqlView, Endpoint, Role)
             ),
         ),
         changes=changes,
@@ -181,7 +182,7 @@ def deletion(view: ClusterView, dataset: DatasetId) -> Commit:
 
     Raises:
         UnknownTable: If the dataset does not exist.
-        PermissionDenied: If it was not uploaded, or an operator's view or role depends on it.
+        PermissionDenied: If it was not uploaded, or a view, endpoint or role depends on it.
     """
     declared, tenant = _uploaded(view, dataset), view.tenant(dataset.tenant)
     # etcd cannot detect a deletion in a range of keys. Concurrent commands notice the rewritten

@@ -23,6 +23,7 @@ from accel_dask.cli.dataset import holds
 from accel_dask.errors import ConfigError, SchemaIncompatible
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import put_record, read_view
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.codec import decode
 from accel_dask.model.ids import DatasetId, TenantId
@@ -34,6 +35,7 @@ ON_DAYS = Grant(table="flights", where="day IN (SELECT d.day FROM days d)")
 APP = typer.Typer()  # Building all commands for every call would take most of the tests' time.
 APP.add_typer(access.roles, name="role")
 APP.add_typer(access.views, name="view")
+APP.add_typer(access.endpoints, name="endpoint")
 APP.add_typer(tenants.users, name="user")
 APP.command()(holds.rollback)
 
@@ -321,3 +323,68 @@ def test_no_sql_is_checked_without_definitions_or_changed_columns(
     monkeypatch.setattr(check, "find_problems", lambda *_: pytest.fail("checked"))
     assert column_error(world.view, ACME, {"flights": COLUMNS[:1]}) is None
     assert column_error(read_view(store), ACME, {"flights": COLUMNS, "days": None}) is None
+
+
+def create_endpoint(sql: str, *options: str) -> str:
+    return run("endpoint", "create", "acme.late", "--sql", sql, *options)
+
+
+def test_endpoint_is_created_granted_and_dropped(store: Store) -> None:
+    sql = "FROM flights WHERE day IN ($Days) AND delay > $least AND $to::DATE > day LIMIT $n"
+    options = ("--default", "n=5", "--optional", "least", "--type", "least=decimal(4, 1)")
+    assert "/v1/endpoints/late?Days=...&to=..." in create_endpoint(f"{sql}; -- end", *options)
+    shown = json.loads(run("endpoint", "show", "acme.late", "--json"))
+    assert shown["sql"] == sql
+    assert [tuple(one.values()) for one in shown["parameters"]] == [
+        ("Days", "DATE[]", None),
+        ("least", "DECIMAL(4,1)", []),
+        ("n", "UINTEGER", ["5"]),
+        ("to", "DATE", None),
+    ]
+    run("role", "create", "acme.web", "--endpoints-only")
+    assert "role grant acme.web flights" in run("role", "grant", "acme.web", "--endpoint", "late")
+    assert "Endpoints only: late" in run("role", "show", "acme.web")
+    with pytest.raises(ConfigError, match="late"):
+        create_endpoint("FROM days")
+    create_endpoint("FROM days", "--replace")
+    assert [one["roles"] for one in json.loads(run("endpoint", "list", "--json"))] == [["web"]]
+    with pytest.raises(ConfigError, match=r"acme\.late"):
+        admin.delete_dataset(store, DAYS)
+    with pytest.raises(ConfigError, match="--endpoint"):  # The policy would silently be ignored.
+        run("role", "grant", "acme.eu", "--endpoint", "late", "--where", "false")
+    run("role", "grant", "acme.eu", "--endpoint", "late")
+    run("role", "revoke", "acme.eu", "--endpoint", "late")
+    assert find_role(read_view(store), "acme", "eu").endpoints == ()
+    run("endpoint", "drop", "acme.late", "--yes")
+    assert find_role(read_view(store), "acme", "web").endpoints == ()
+    create_endpoint("FROM days")
+    assert admin.delete_tenant(store, "acme").endpoints == ("late",)
+    assert read_view(store).of(Endpoint) == ()
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("DELETE FROM flights",),
+        ("FROM absent",),
+        ("FROM system.queries",),
+        ("SELECT absent FROM flights",),
+        ("FROM flights WHERE delay = ?",),
+        ("SELECT $untyped",),
+        ("FROM flights", "--type", "unused=DATE"),
+        ("SELECT $a", "--type", "a=MAP(x)"),
+        ("SELECT $a", "--type", "a=DATE) FROM days --"),
+        ("SELECT $a", "--type", "a=DATE", "--default", "a=today"),
+        ("FROM $a", "--type", "a=VARCHAR"),
+        ("SELECT f.$a FROM flights f", "--type", "a=VARCHAR"),
+        ("SELECT 1 AS $a", "--type", "a=VARCHAR"),
+        ("SELECT COLUMNS('d' || $a) FROM flights", "--type", "a=VARCHAR"),
+        ("SELECT * LIKE $a FROM flights", "--type", "a=VARCHAR"),
+        (f"SELECT '{'x' * 20_000}'",),
+    ],
+    ids=lambda arguments: " ".join(arguments)[:50],
+)
+def test_invalid_endpoint_is_rejected(store: Store, arguments: tuple[str, ...]) -> None:
+    with pytest.raises(ConfigError, match="late"):
+        create_endpoint(*arguments)
+    assert read_view(store).of(Endpoint) == ()

@@ -36,6 +36,7 @@ from accel_dask.cli.apply.schema import json_schema
 from accel_dask.errors import ConcurrentChange, ConfigError, InvalidFiles
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import delete_record, put_record, read_view
+from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.access.providers import SEPARATOR, IdentityProvider
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import (
@@ -290,9 +291,54 @@ def test_every_field_is_in_the_format_and_in_the_property_test() -> None:
     }  # fmt: skip
     provider_fields = {setting.field for setting in file_settings.PROVIDER.values()}
     assert names(IdentityProvider) == {"tenant", "name", "group_roles", *provider_fields}
-    assert names(Role) == {"tenant", "name", "grants"}
+    assert names(Role) == {"tenant", "name", *file_settings.ROLE_KEYS}
     assert names(Grant) == {"table", *file_settings.GRANT_KEYS}
     assert names(SqlView) == {"tenant", "name", "sql"}
+    assert names(Endpoint) == {"tenant", "name", "sql", "description", "parameters"}
+    assert names(Parameter) == {"name", "type", "default"}
+
+
+WITH_ENDPOINT = f"""{FILE}\
+    roles:
+      web: {{grants: {{orders: }}, endpoints: [top], endpoints_only: true}}
+    endpoints:
+      top:
+        description: The largest orders.
+        sql: FROM orders WHERE city IN ($cities) AND day > $since AND note = $note LIMIT $rows;
+        parameters:
+          since: {{type: date, default: null}}
+          rows: {{type: int, default: 10}}
+          cities: {{type: "text[]", default: [Lyon, "null"]}}
+          note: {{type: VARCHAR}}
+"""
+
+
+def test_endpoints_are_applied_exported_and_pruned(site: Site) -> None:
+    assert "parameters.rows: INTEGER, default '10'" in site.apply(WITH_ENDPOINT)
+    (endpoint,) = read_view(site.store).records(Endpoint)
+    assert [(one.name, one.type, one.default) for one in endpoint.parameters] == [
+        ("cities", "VARCHAR[]", ("Lyon", "null")),
+        ("note", "VARCHAR", None),
+        ("rows", "INTEGER", ("10",)),
+        ("since", "DATE", ()),
+    ]
+    exported = site.run("export").stdout
+    VALIDATOR.validate(yaml.safe_load(exported))
+    assert site.diff(exported, "--prune").exit_code == 0
+    revision = site.revision
+    for refused, options in (
+        (WITH_ENDPOINT.replace(", endpoints_only: true", ""), ()),  # It needs confirmation.
+        (WITH_ENDPOINT.replace("endpoints_only: true", "endpoints_only: "), ("--yes",)),
+        (WITH_ENDPOINT.replace("default: 10", "default: ten"), ("--yes",)),
+        (WITH_ENDPOINT.replace("note: {type: VARCHAR}", ""), ("--yes",)),
+        (WITH_ENDPOINT.replace("FROM orders", "FROM absent"), ("--yes",)),
+        (WITH_ENDPOINT.partition("    endpoints:\n")[0], ("--prune", "--yes")),
+    ):
+        done = site.try_apply(refused, *options)
+        assert isinstance(done.exception, ConfigError | SystemExit), refused
+    assert site.revision == revision
+    site.apply(FILE, "--prune", "--yes")
+    assert read_view(site.store).of(Endpoint) == ()
 
 
 def test_export_uses_units_and_omits_defaults(site: Site) -> None:

@@ -33,6 +33,7 @@ SLOW = {
     "publish-a-dataframe",
     "query-over-http",
     "restrict-access",
+    "serve-endpoints",
 }
 """The pages that run too many commands for `make test`."""
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -113,7 +114,7 @@ def test_blocks_of_page_run(tutorial: tuple[Reader, Seen], page: Path) -> None:
         token = re.search(r"user ann.*, token (\S+)", printed)
         if token:
             reader.set("TOKEN", token[1])
-        if token := re.search(r"user (webapp|pipeline) .*, token (\S+)", printed):
+        if token := re.search(r"user (webapp|pipeline|shop) .*, token (\S+)", printed):
             reader.set(f"{token[1].upper()}_TOKEN", token[2])
 
 

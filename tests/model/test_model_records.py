@@ -18,6 +18,7 @@ from accel_dask.errors import (
     StaleEpoch,
     Unauthenticated,
 )
+from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Role, SqlView
 from accel_dask.model.cluster import RECORD_TYPES, ClusterView
@@ -145,6 +146,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         Move(tenant="acme", source="host-1", cause=MoveCause.DRAIN, units=units),
         Role(tenant="acme", name="eu", grants=(Grant(table="all", columns=("day",)),)),
         SqlView(tenant="acme", name="all", sql="FROM flights"),
+        Endpoint(tenant="acme", name="e", sql="SELECT $a", parameters=(Parameter(name="a"),)),
         IdentityProvider(
             tenant="acme", name="sso", issuer="i", audience="a", group_roles=(("g", "eu"),)
         ),

@@ -78,7 +78,8 @@ PruneOption = Annotated[
     bool,
     typer.Option(
         "--prune",
-        help="Delete the tenants, quotas, users, identity providers, roles, datasets and views "
+        help="Delete the tenants, quotas, users, identity providers, roles, datasets, views and "
+        "endpoints "
         "that are in no file. Uploaded datasets are deleted only with their tenant.",
     ),
 ]
@@ -110,12 +111,12 @@ def apply(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create and change tenants, users, roles, datasets and views to match YAML files.
+    """Create and change tenants, users, roles, datasets, views and endpoints to match YAML files.
 
     All files are validated before anything is changed. A setting that a file omits is reset to its
-    default, and an omitted grant is revoked. Undeclared tenants, quotas, users, roles, datasets and
-    views are kept, unless you pass --prune. Deleting an object requires confirmation. So does
-    removing a grant's row policy, column list or mask.
+    default, and an omitted grant is revoked. Undeclared objects and quotas are kept, unless you
+    pass --prune. Deleting an object requires confirmation. So does removing a grant's row policy,
+    column list or mask, or a role's endpoints_only.
     """
     policy = Policy(
         prune=prune,
@@ -194,7 +195,7 @@ def export(
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Print the tenants, users, roles, datasets and views as a YAML file for `accel-dask apply`.
+    """Print the tenants and everything declared in them as a YAML file for `accel-dask apply`.
 
     The file omits secrets and default values.
     """

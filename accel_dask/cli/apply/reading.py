@@ -12,12 +12,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from accel_dask.access.parameters import normalized
 from accel_dask.admin.access import sorted_grants, trimmed_sql
 from accel_dask.admin.configuration import Configuration, Declared, DeclaredUser
 from accel_dask.admin.tenants import new_token, sorted_claims, sorted_roles
 from accel_dask.cli.apply import settings
 from accel_dask.cli.apply.nodes import Keys, Place, Value, Walker
 from accel_dask.cli.apply.settings import Setting, ValueType
+from accel_dask.cli.dataset.settings import parse_switch
 from accel_dask.cli.options import parse_names
 from accel_dask.config import read_file_text
 from accel_dask.connectors.connector import Connector
@@ -26,6 +28,7 @@ from accel_dask.connectors.olap.settings import OPTIONS as FALLBACK_OPTIONS
 from accel_dask.connectors.registry import connector_names, load_connector
 from accel_dask.connectors.secret_options import base_name
 from accel_dask.errors import ConfigError
+from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec, check_spread
@@ -62,6 +65,7 @@ class Reader(Walker):
         self._providers: list[IdentityProvider] = []
         self._roles: list[Role] = []
         self._views: list[SqlView] = []
+        self._endpoints: list[Endpoint] = []
 
     def read(self, paths: Iterable[Path]) -> Configuration:
         """Read the given files, and all YAML files in the given directories.
@@ -83,13 +87,14 @@ class Reader(Walker):
             datasets=tuple(self._datasets),
             roles=tuple(self._roles),
             views=tuple(self._views),
+            endpoints=tuple(self._endpoints),
             providers=tuple(self._providers),
         )
 
     def report_field(self, record: Declared, field: tuple[str, ...], message: object) -> None:
         """Record an error at the line that declares a field of `record`."""
         keys: Keys = ("tenants", record.tenant)
-        if isinstance(record, User | Role | SqlView | IdentityProvider):
+        if isinstance(record, User | Role | SqlView | Endpoint | IdentityProvider):
             keys += (f"{record.KIND}s", record.name)
         elif isinstance(record, Dataset):
             names = {setting.field: name for name, setting in settings.DATASET.items()}
@@ -148,12 +153,12 @@ class Reader(Walker):
                 self._dataset(tenant, name, dataset)
         for name, role in self.entries(sections.get("roles")).items():
             if self._is_first(role, "role", f"{tenant}.{name}"):
-                grants = self.entries(self.fields(role, ("grants",)).get("grants"))
-                ordered = sorted_grants(self._grant(*entry) for entry in grants.items())
-                self._roles.append(Role(tenant=tenant, name=name, grants=ordered))
+                self._roles.append(self._role(tenant, name, role))
         for name, view in self.entries(sections.get("views")).items():
             if self._is_first(view, "view", f"{tenant}.{name}"):
                 self._view(tenant, name, view)
+        for name, endpoint in self.entries(sections.get("endpoints")).items():
+            self._endpoint(tenant, name, endpoint)
         for name, provider in self.entries(sections.get("providers")).items():
             self._provider(tenant, name, provider)
 
@@ -177,6 +182,43 @@ class Reader(Walker):
                 group_roles=tuple(sorted(group_roles)),
             )
         )
+
+    def _role(self, tenant: TenantId, name: str, value: Value) -> Role:
+        # `endpoints_only:` without a value is an error, because omitting the key would allow SQL.
+        fields = self.fields(value, settings.ROLE_KEYS, with_nulls=True)
+        grants = (self._grant(*entry) for entry in self.entries(fields.get("grants")).items())
+        role = Role(tenant=tenant, name=name, grants=sorted_grants(grants))
+        if (endpoints := fields.get("endpoints")) is not None:
+            with self.reporting(endpoints.place):
+                role = replace(role, endpoints=tuple(sorted(set(_names(endpoints)))))
+        if (only := fields.get("endpoints_only")) is not None:
+            with self.reporting(only.place):
+                role = replace(role, endpoints_only=parse_switch("endpoints_only", only.text()))
+        return role
+
+    def _endpoint(self, tenant: TenantId, name: str, value: Value) -> None:
+        if not self._is_first(value, "endpoint", f"{tenant}.{name}"):
+            return
+        fields = self.fields(value, ("sql", "description", "parameters"))
+        declared = self.entries(fields.pop("parameters", None))
+        parameters = tuple(self._parameter(*entry) for entry in declared.items())
+        if "sql" not in fields:
+            self.report(value.place, "The field 'sql' is required.")
+        elif "sql" in (texts := self._options(fields)):
+            endpoint = Endpoint(tenant=tenant, name=name, parameters=parameters, **texts)
+            self._endpoints.append(normalized(endpoint))
+
+    def _parameter(self, name: str, value: Value) -> Parameter:
+        parameter = Parameter(name=name)
+        fields = self.fields(value, ("type", "default"), with_nulls=True)
+        if (kind := fields.get("type")) is not None:
+            with self.reporting(kind.place):
+                parameter = replace(parameter, type=kind.text())
+        if (default := fields.get("default")) is not None:
+            with self.reporting(default.place):
+                values = default.strings() if default.is_list else (default.text(),)
+                parameter = replace(parameter, default=() if default.is_null else values)
+        return parameter
 
     def _grant(self, table: str, value: Value) -> Grant:
         # A key without a value is not treated as omitted, because that would grant everything.

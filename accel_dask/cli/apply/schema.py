@@ -11,6 +11,7 @@ from accel_dask.cli.apply.settings import Setting, ValueType
 from accel_dask.connectors.connector import Connector
 from accel_dask.connectors.olap.settings import OPTIONS as FALLBACK_OPTIONS
 from accel_dask.connectors.registry import working_connectors
+from accel_dask.model.access.endpoints import Parameter
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackSpec
@@ -60,6 +61,7 @@ def json_schema() -> Schema:
             "roles": _by_name(_role(), "The tenant's roles, by name."),
             "datasets": _by_name(dataset, "The tenant's datasets, by name."),
             "views": _by_name(view, "The tenant's views, by name."),
+            "endpoints": _by_name(_endpoint(sql), "The tenant's endpoints, by name."),
         }
     )
     return {
@@ -101,7 +103,29 @@ def _role() -> Schema:
         "columns": columns | _TYPES[ValueType.LIST],
         "masks": _by_name(_SCALAR, "The SQL expression that replaces each masked column."),
     }
-    return _object({"grants": _by_name(_object(grant), "The grants, by dataset or view.")})
+    only = "Whether the grants apply only to the role's endpoints, and not to a user's own SQL."
+    return _object(
+        {
+            "grants": _by_name(_object(grant), "The grants, by dataset or view."),
+            "endpoints": {"description": "The endpoints that the role can call."}
+            | _TYPES[ValueType.LIST],
+            "endpoints_only": {"description": only} | _TYPES[ValueType.BOOLEAN],
+        }
+    )
+
+
+def _endpoint(sql: Schema) -> Schema:
+    default = "The value if the caller omits the parameter. Without this key, it is required."
+    parameter: dict[str, Schema] = {
+        "type": {"description": attribute_docstrings(Parameter)["type"], "type": "string"},
+        "default": {"description": default, "type": [*_SCALAR["type"], "array"], "items": _SCALAR},
+    }
+    properties = {
+        "sql": sql,
+        "description": {"description": "The text for OpenAPI and MCP clients.", "type": "string"},
+        "parameters": _by_name(_object(parameter, "type"), "One entry for each `$name` in `sql`."),
+    }
+    return _object(properties, "sql")
 
 
 def _object(properties: Mapping[str, Schema], *required: str) -> Schema:

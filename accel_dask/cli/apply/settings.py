@@ -126,7 +126,7 @@ PROVIDER: Final = _settings(
 )
 DATASET_SECTIONS: Final = ("source", "rollups", "fallback")
 """The keys that hold nested mappings in a dataset's declaration."""
-TENANT_SECTIONS: Final = ("quota", "users", "providers", "roles", "datasets", "views")
+TENANT_SECTIONS: Final = ("quota", "users", "providers", "roles", "datasets", "views", "endpoints")
 USER_KEYS: Final = MappingProxyType(
     {
         "token_env": "The name of an environment variable that contains the user's token.",
@@ -136,5 +136,6 @@ USER_KEYS: Final = MappingProxyType(
 USER_ACCESS: Final = ("roles", "claims")
 """The keys in a user's declaration that control access to data."""
 GRANT_KEYS: Final = ("where", "columns", "masks")
+ROLE_KEYS: Final = ("grants", "endpoints", "endpoints_only")
 ANCHOR_PREFIX: Final = "x-"
 """Top-level keys with this prefix are ignored, so that they can define YAML anchors."""

@@ -15,12 +15,13 @@ from typing import Any
 import yaml
 
 from accel_dask.admin.configuration import Declared, Difference
-from accel_dask.cli.access import describe_grant
+from accel_dask.cli.access import describe_grant, describe_parameter
 from accel_dask.cli.apply import settings
 from accel_dask.cli.apply.settings import Setting
 from accel_dask.cli.dataset.settings import masked
 from accel_dask.connectors.declaration import plain_secrets
 from accel_dask.connectors.secret_options import ENV_SUFFIX, VARIABLE_PREFIX
+from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Role, SqlView
 from accel_dask.model.codec import digest
@@ -57,7 +58,9 @@ def export_yaml(records: Iterable[Declared], warn: Callable[[str], None]) -> str
             tenant.setdefault("users", {})[record.name] = _user(record)
         elif isinstance(record, Role):
             grants = {grant.table: _grant(grant) for grant in record.grants}
-            tenant.setdefault("roles", {})[record.name] = {"grants": grants}
+            tenant.setdefault("roles", {})[record.name] = {"grants": grants} | _rights(record)
+        elif isinstance(record, Endpoint):
+            tenant.setdefault("endpoints", {})[record.name] = _endpoint(record, _parameter)
         elif isinstance(record, IdentityProvider):
             tenant.setdefault("providers", {})[record.name] = _provider(record)
         elif isinstance(record, SqlView):
@@ -84,6 +87,27 @@ def _provider(provider: IdentityProvider, *, with_defaults: bool = False) -> dic
     for group, role in provider.group_roles:
         written.setdefault("group_roles", {}).setdefault(group, []).append(role)
     return written
+
+
+def _rights(role: Role) -> dict[str, Any]:
+    written = {"endpoints": list(role.endpoints), "endpoints_only": role.endpoints_only}
+    return {key: value for key, value in written.items() if value}
+
+
+def _endpoint(endpoint: Endpoint, write: Callable[[Parameter], object]) -> dict[str, Any]:
+    written = {
+        "sql": _Lines(endpoint.sql),
+        "description": _Lines(endpoint.description),
+        "parameters": {one.name: write(one) for one in endpoint.parameters},
+    }
+    return {key: value for key, value in written.items() if value}
+
+
+def _parameter(parameter: Parameter) -> dict[str, Any]:
+    if (values := parameter.default) is None:
+        return {"type": parameter.type}
+    default = (list(values) if parameter.is_list else values[0]) if values else None
+    return {"type": parameter.type, "default": default}
 
 
 def _grant(grant: Grant) -> dict[str, Any]:
@@ -153,7 +177,7 @@ def _exportable(dataset: Dataset, warn: Callable[[str], None]) -> Dataset:
 
 def label(record: Declared) -> str:
     """Return the kind and name of a record, such as `dataset acme.orders`."""
-    if isinstance(record, Dataset | Role | SqlView | IdentityProvider):
+    if isinstance(record, Dataset | Role | SqlView | Endpoint | IdentityProvider):
         return f"{record.KIND} {record.tenant}.{record.name}"
     if isinstance(record, User):
         return f"user {record.name} of tenant {record.tenant}"
@@ -196,7 +220,10 @@ def _flat(record: Declared | None, *, with_defaults: bool) -> dict[str, object]:
         short = replace(record, public_keys=tuple(digest(pem)[:12] for pem in record.public_keys))
         return dict(_leaves(_provider(short, with_defaults=with_defaults)))
     if isinstance(record, Role):
-        return {f"grants.{grant.table}": describe_grant(grant) for grant in record.grants}
+        grants = {f"grants.{grant.table}": describe_grant(grant) for grant in record.grants}
+        return {**grants, **_rights(record)}
+    if isinstance(record, Endpoint):
+        return dict(_leaves(_endpoint(record, describe_parameter)))
     return {"sql": record.sql} if record else {}
 
 
@@ -216,6 +243,7 @@ def _shown(record: Declared, key: str) -> str:
         return "***"
     if isinstance(value, list):
         return f"[{', '.join(value)}]"
-    if isinstance(record, Role | SqlView):  # Reviewers need to see the SQL as it is.
-        return str(value).replace("\n", "\n        ")
+    if isinstance(record, Role | SqlView | Endpoint) and isinstance(value, str):
+        # Reviewers need to see the SQL as it is.
+        return value.replace("\n", "\n        ")
     return masked(key, value) if isinstance(value, str) else json.dumps(value)

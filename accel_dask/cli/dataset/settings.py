@@ -41,7 +41,8 @@ def choice(kind: type[StrEnum]) -> Callable[[str, str], StrEnum]:
     return read
 
 
-def _switch(name: str, text: str) -> bool:
+def parse_switch(name: str, text: str) -> bool:
+    """Parse the Boolean setting `name`, or raise `ConfigError`."""
     if text not in {"on", "off", "true", "false"}:
         raise ConfigError(f"{name} must be on or off, not {text!r}.")
     return text in {"on", "true"}
@@ -72,7 +73,7 @@ SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingPr
         "epoch_set": ("epoch_set", lambda _, text: text),
         "watermark": ("watermark", lambda _, text: text),
         "checks": ("checks", lambda _, text: (text,) if text else ()),
-        "default_checks": ("has_default_checks", _switch),
+        "default_checks": ("has_default_checks", parse_switch),
         "retain_epochs": ("retain_epochs", parse_integer),
         "retain_for": ("retain_seconds", seconds_or_duration),
         "cold": ("cold", choice(ColdPolicy)),
@@ -82,7 +83,7 @@ SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingPr
         ),
         "pin_where": ("pin_where", lambda _, text: text or None),
         "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: parse_size(name, text or "0")),
-        "automatic_rollups": ("allows_automatic_rollups", _switch),
+        "automatic_rollups": ("allows_automatic_rollups", parse_switch),
     }
 )
 _OTHER_COMMANDS: Final = MappingProxyType(

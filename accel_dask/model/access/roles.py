@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
+from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.names import folded
 
@@ -69,6 +70,10 @@ class Role:
     tenant: TenantId
     name: str
     grants: tuple[Grant, ...] = ()
+    endpoints: tuple[str, ...] = ()
+    """The names of the endpoints that the role can call, sorted."""
+    endpoints_only: bool = False
+    """Whether `grants` apply only to the statements of `endpoints`, and not to a user's own SQL."""
 
     @property
     def path(self) -> Path:
@@ -95,15 +100,45 @@ class SqlView:
 
 @dataclass(frozen=True, slots=True)
 class TenantAccess:
-    """The roles and views of one tenant, by name."""
+    """The roles, views and endpoints of one tenant, by name."""
 
     roles: Mapping[str, Role] = field(default_factory=dict)
     views: Mapping[str, SqlView] = field(default_factory=dict)
+    endpoints: Mapping[str, Endpoint] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, roles: Iterable[Role], views: Iterable[SqlView]) -> TenantAccess:
-        """Return the collection of `roles` and `views`, which must belong to one tenant."""
-        return cls({role.name: role for role in roles}, {view.name: view for view in views})
+    def of(
+        cls, roles: Iterable[Role], views: Iterable[SqlView], endpoints: Iterable[Endpoint] = ()
+    ) -> TenantAccess:
+        """Return the collection of these records, which must belong to one tenant."""
+        return cls(
+            {role.name: role for role in roles},
+            {view.name: view for view in views},
+            {endpoint.name: endpoint for endpoint in endpoints},
+        )
+
+    def in_effect(self, roles: Iterable[str], endpoint: str = "") -> tuple[str, ...]:
+        """Return those of `roles` that apply to a call of `endpoint`, or else to a user's SQL."""
+        return tuple(
+            name
+            for name in roles
+            if name in BUILT_IN_ROLES
+            or (
+                (role := self.roles.get(name)) is not None
+                and (not role.endpoints_only or endpoint in role.endpoints)
+            )
+        )
+
+    def allows_only_endpoints(self, roles: Sequence[str]) -> bool:
+        """Return whether a user with `roles` may call endpoints, and do nothing else."""
+        return not self.in_effect(roles) and not self.roles.keys().isdisjoint(roles)
+
+    def may_call(self, roles: Iterable[str], endpoint: str) -> bool:
+        """Return whether `endpoint` exists, and a user with `roles` is allowed to call it."""
+        return endpoint in self.endpoints and any(
+            name in BUILT_IN_ROLES or endpoint in self.roles[name].endpoints
+            for name in self.in_effect(roles, endpoint)
+        )
 
 
 NO_DEFINITIONS: Final = TenantAccess()

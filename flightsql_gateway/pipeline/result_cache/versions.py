@@ -31,7 +31,7 @@ def result_version(query: Query, plan: QueryPlan, key: bytes) -> str:
         or plan.fragments[0].kind is FragmentKind.OLAP
     ):
         return ""
-    if query.is_protected:
+    if query.is_protected or query.principal.hides_statement:
         # Pruning depends on hidden rows, so a version that survives a refresh would reveal them.
         data: object = sorted(
             (route.dataset_id, route.epoch, route.served_from) for route in plan.routes

@@ -101,7 +101,9 @@ class SharedScans:
         query, principal, claims = running.query, running.query.principal, None
         if principal.is_restricted:
             claims = only_claims(principal, self._access.claims_used(principal, running.table))
-        return principal.roles, claims, query.is_rewritten, query.options.limits
+        access = running.table.access_of(principal.tenant)
+        roles = access.in_effect(principal.roles, principal.endpoint)
+        return roles, claims, query.is_rewritten, query.options.limits
 
     def _shared(
         self,

@@ -28,6 +28,7 @@ from flightsql_gateway.protocols.http.calls import (
 )
 from flightsql_gateway.protocols.http.console import console_routes
 from flightsql_gateway.protocols.http.datasets import dataset, datasets, me
+from flightsql_gateway.protocols.http.endpoints import call_endpoint, create_endpoint, endpoints
 from flightsql_gateway.protocols.http.mcp.endpoint import McpEndpoint
 from flightsql_gateway.protocols.http.openapi import openapi_route
 from flightsql_gateway.protocols.http.problems import problem_response
@@ -66,19 +67,27 @@ class Application:
         self.routes: Final[list[BaseRoute]] = [
             self._route("/v1/query", query, "POST", "GET"),
             self._route("/v1/batch", batch, "POST"),
-            self._route("/v1/me", me, "GET"),
+            self._route("/v1/me", me, "GET", serves_endpoints=True),
+            self._route("/v1/endpoints", endpoints, "GET", serves_endpoints=True),
+            self._route("/v1/endpoints", partial(create_endpoint, self._publisher), "POST"),
+            self._route("/v1/endpoints/{name}", call_endpoint, "GET", serves_endpoints=True),
             self._route("/v1/datasets", datasets, "GET"),
             self._route("/v1/datasets/{name}", dataset, "GET"),
             self._route(
                 "/v1/subscriptions", partial(subscribe, self._subscriptions), "POST", limit=streams
             ),
-            self._route("/mcp", McpEndpoint().handle, "POST", "GET", "DELETE"),
+            self._route(
+                "/mcp", McpEndpoint().handle, "POST", "GET", "DELETE", serves_endpoints=True
+            ),
             self._route("/v1/datasets/{name}/publish", self._publisher.publish, "POST"),
             self._route("/v1/queries", queries, "GET"),
             self._route("/v1/queries/{query_id}", receipt, "GET"),
             Route("/v1/version", _version),
         ]
-        self.routes.append(openapi_route(self.routes))
+        for_all = partial(
+            Authenticated, callers=self._callers, limit=self._requests, serves_endpoints=True
+        )
+        self.routes.append(openapi_route(self.routes, for_all))
         # Only the console uses these routes, so they are not part of the API.
         routes = [*self.routes, *SignIn(parts.routing).routes, *console_routes()]
         self.asgi: Final = _with_cors(
@@ -98,9 +107,14 @@ class Application:
         self._publisher.stop()
 
     def _route(
-        self, path: str, handler: Handler, *methods: str, limit: RequestLimit | None = None
+        self,
+        path: str,
+        handler: Handler,
+        *methods: str,
+        limit: RequestLimit | None = None,
+        serves_endpoints: bool = False,
     ) -> Route:
-        endpoint = Authenticated(handler, self._callers, limit or self._requests)
+        endpoint = Authenticated(handler, self._callers, limit or self._requests, serves_endpoints)
         return Route(path, endpoint, methods=methods)
 
 

@@ -29,6 +29,7 @@ from accel_dask.model.fair_slots import has_room
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql.cache import BoundedCache, CacheBudget
+from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import MISMATCH, BearerToken, Login
 from flightsql_gateway.pipeline.requests.options import AS_USER, Options, read_options
 from flightsql_gateway.protocols.base import GatewayParts
@@ -54,9 +55,9 @@ class Caller:
     Use this class only on the event loop.
     """
 
-    def __init__(self, parts: GatewayParts, login: Login) -> None:
+    def __init__(self, parts: GatewayParts, authenticator: Authenticator, login: Login) -> None:
         self.login: Final = login
-        check = partial(parts.authenticator.check, login)
+        check = partial(authenticator.check, login)
         self.session: Final = Session(parts.pipeline, login.principal, check)
         self.shortcuts: Final = Shortcuts(self.session, PROTOCOL)
 
@@ -146,6 +147,7 @@ class Callers:
 
     def __init__(self, parts: GatewayParts) -> None:
         self._parts = parts
+        self._authenticator = parts.authenticator.for_endpoints()  # See `Authenticated`.
         self._known = BoundedCache[bytes, Caller](_LOGINS)
         self._threads = CapacityLimiter(math.inf)  # `RequestLimit` bounds the number of threads.
 
@@ -168,7 +170,7 @@ class Callers:
             login = await to_thread.run_sync(
                 self._log_in, authorization.decode("latin-1"), peer, limiter=self._threads
             )
-            caller = Caller(self._parts, login)
+            caller = Caller(self._parts, self._authenticator, login)
             self._known.put(key, caller, 1024 + 3 * len(authorization))
         try:
             caller.session.refresh()
@@ -178,7 +180,7 @@ class Callers:
         principal, connection = caller.session.principal, connection_of(request.scope)
         if AS_USER in headers:
             login = replace(caller.login, principal=principal)
-            principal = self._parts.authenticator.impersonate(login, ",".join(headers[AS_USER]))
+            principal = self._authenticator.impersonate(login, ",".join(headers[AS_USER]))
         quota = self._parts.routing.current().quota_of(principal.tenant)
         connection.write_seconds = quota.client_idle_ms / 1000
         options = read_options(headers, principal.tenant)
@@ -192,7 +194,7 @@ class Callers:
             )
         credential = BearerToken(token.strip())
         try:
-            login = self._parts.authenticator.log_in(credential)
+            login = self._authenticator.log_in(credential)
             # `Authenticator.check` does not notice when a session's token expires.
             if login.session_id or login.is_temporary:
                 raise Unauthenticated(
@@ -269,11 +271,15 @@ class Authenticated:
     handler: Handler
     callers: Callers
     limit: RequestLimit
+    serves_endpoints: bool = False
+    """Whether the users who may only call endpoints can use the handler."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         connection = connection_of(scope)
         try:
             call = await self.callers.call_of(HttpRequest(scope, receive))
+            if not self.serves_endpoints:
+                call.parts.authenticator.admitted(call.principal)
             with self.limit.counting(call.caller.login):
                 await (await self.handler(call))(scope, receive, send)
                 await connection.drained()  # An unread response still counts against the limit.

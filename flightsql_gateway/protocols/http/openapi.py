@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import datetime as dt
 import inspect
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, is_dataclass
 from functools import cache, partial
 from typing import Annotated, Any, Final, get_args, get_type_hints
@@ -16,23 +16,32 @@ from typing import Annotated, Any, Final, get_args, get_type_hints
 import msgspec
 from anyio import to_thread
 from msgspec import Meta, Struct, structs
-from starlette.requests import Request
+from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from accel_dask import __version__
+from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.tenant import Quota
 from accel_dask.system.docstrings import attribute_docstrings
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.requests import limits, options
 from flightsql_gateway.protocols.http import batch, problems
-from flightsql_gateway.protocols.http.calls import Authenticated
+from flightsql_gateway.protocols.http.calls import Authenticated, Handler, HttpCall, json_response
 from flightsql_gateway.protocols.http.datasets import (
     DatasetColumn,
     DatasetInfo,
     DatasetPage,
     Identity,
     PageFields,
+)
+from flightsql_gateway.protocols.http.endpoints import (
+    EndpointDefinition,
+    EndpointInfo,
+    EndpointList,
+    callable_endpoints,
+    parameter_schema,
 )
 from flightsql_gateway.protocols.http.formats.negotiation import FORMATS
 from flightsql_gateway.protocols.http.messages import (
@@ -114,7 +123,7 @@ STATUSES: Final = {
     400: "The request or its SQL is not valid.",
     401: "The token is missing, invalid or expired.",
     403: "The user's roles do not allow the request.",
-    404: "The table, receipt or route does not exist, or is hidden from the user.",
+    404: "The table, endpoint, receipt or route does not exist, or is hidden from the user.",
     406: "The header `Accept` allows no supported format.",
     409: "The dataset is not in memory.",
     410: "The requested epoch is no longer served.",
@@ -224,6 +233,7 @@ _PROBLEM: Final = Problem(
     retryable=False,
     position=Position(1, 15, 6),
 )
+_ENDPOINT: Final = EndpointInfo("by_carrier", "", (Parameter(name="carrier", type="VARCHAR"),))
 _OPERATIONS: Final = {
     "POST /v1/query": _Operation("query", {200: _RESULT}, _STATEMENT, statuses=_QUERY_STATUSES),
     "GET /v1/query": _Operation(
@@ -235,6 +245,16 @@ _OPERATIONS: Final = {
     ),
     "POST /v1/batch": _Operation(
         "batch", {200: _LINE}, batch.Statements({"total": _STATEMENT}), statuses=(413,)
+    ),
+    "GET /v1/endpoints": _Operation("listEndpoints", {200: EndpointList((_ENDPOINT,))}),
+    "POST /v1/endpoints": _Operation(
+        "createEndpoint",
+        {200: _ENDPOINT},
+        EndpointDefinition(_ENDPOINT.name, _STATEMENT.sql.replace("?", "$carrier")),
+        statuses=(413,),
+    ),
+    "GET /v1/endpoints/{name}": _Operation(
+        "callEndpoint", {200: _RESULT}, examples={"name": _ENDPOINT.name}, statuses=_QUERY_STATUSES
     ),
     "GET /v1/me": _Operation("getMe", {200: Identity("ann", "acme", ("reader",), is_admin=False)}),
     "GET /v1/datasets": _Operation(
@@ -268,17 +288,55 @@ _OPERATIONS: Final = {
 }
 
 
-def openapi_route(routes: Sequence[BaseRoute]) -> Route:
-    """Return the route that serves the OpenAPI document for `routes`.
+def openapi_route(
+    routes: Sequence[BaseRoute], authenticated: Callable[[Handler], ASGIApp]
+) -> Route:
+    """Return the route that serves the OpenAPI document for `routes`."""
+    return Route("/openapi.json", _Documents(routes, authenticated), methods=["GET"])
 
-    The document is built when it is first requested.
-    """
-    encoded = cache(lambda: msgspec.json.encode(document(routes)))
 
-    async def describe(_: Request) -> Response:
-        return Response(await to_thread.run_sync(encoded), media_type=_JSON)
+class _Documents:
+    """Serves the document. With a token, it includes the endpoints that the user can call."""
 
-    return Route("/openapi.json", describe)
+    def __init__(
+        self, routes: Sequence[BaseRoute], authenticated: Callable[[Handler], ASGIApp]
+    ) -> None:
+        self._document = cache(partial(document, routes))  # It is built when it is first requested.
+        self._encoded = cache(lambda: msgspec.json.encode(self._document()))
+        self._for_user = authenticated(lambda call: call.in_thread(self._with_endpoints, call))
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        response = self._for_user
+        if "authorization" not in Headers(scope=scope):
+            body = await to_thread.run_sync(self._encoded)
+            response = Response(body, headers={"vary": "Authorization"}, media_type=_JSON)
+        await response(scope, receive, send)
+
+    def _with_endpoints(self, call: HttpCall) -> Response:
+        call.parts.pipeline.count_step(call.principal)
+        public = self._document()
+        general = public["paths"]["/v1/endpoints/{name}"]["get"]
+        paths = {
+            f"/v1/endpoints/{one.name}": {"get": _endpoint_operation(one, general)}
+            for one in callable_endpoints(call)
+        }
+        return json_response(public | {"paths": public["paths"] | paths})
+
+
+def _endpoint_operation(endpoint: Endpoint, general: Json) -> Json:
+    """Describe one endpoint. `general` describes the route of all endpoints."""
+    fields = [
+        {"name": one.name, "in": "query", "required": one.default is None}
+        | {"schema": parameter_schema(one)}
+        for one in endpoint.parameters
+    ]
+    description = endpoint.description or f"Call the endpoint {endpoint.name}."
+    return general | {
+        "operationId": f"endpoint_{endpoint.name}",
+        "summary": description.partition("\n")[0],
+        "description": description,
+        "parameters": fields + [one for one in general["parameters"] if one["in"] == "header"],
+    }
 
 
 def document(routes: Sequence[BaseRoute]) -> Json:

@@ -6,7 +6,8 @@ import asyncio
 import datetime as dt
 import time
 from collections.abc import Callable
-from typing import Annotated, Final
+from functools import partial
+from typing import Annotated, Final, TypeVar
 
 from msgspec import Meta, Struct
 from starlette.responses import Response
@@ -38,6 +39,8 @@ from flightsql_gateway.observability.query_log.log import user_id_of
 from flightsql_gateway.protocols.http.calls import PROTOCOL, HttpCall, decoded, json_response
 from flightsql_gateway.protocols.http.datasets import exact_name
 from flightsql_gateway.protocols.http.provenance import data_as_of
+
+T = TypeVar("T")
 
 MAX_WAIT_SECONDS: Final = 3600
 _POLL_SECONDS: Final = 0.05
@@ -107,7 +110,7 @@ class Publisher:
             raise PermissionDenied("Publishing a dataset requires the role admin.")
         options = decoded(await call.body() or b"{}", PublishOptions)
         dataset = await call.in_thread(_named_dataset, call)
-        requested = await self._request(call, dataset, options)
+        requested = await self.write(call, partial(self._request, call, dataset, options))
         if not options.wait_seconds:
             held_at = options.snapshot or _held_at(call.parts.routing.view, dataset)
             return json_response(PublishAccepted(dataset.name, held_at), 202)
@@ -131,30 +134,34 @@ class Publisher:
         )
         return json_response(outcome)
 
-    async def _request(
-        self, call: HttpCall, dataset: DatasetId, options: PublishOptions
-    ) -> Requested:
-        """Write the publish request. Writes are serialized, so a tenant cannot flood etcd."""
-        if not await self._until(call, lambda: dataset.tenant not in self._writing, COMMIT_SECONDS):
-            raise StoreUnavailable(
-                f"The metastore has been busy with other publish requests of tenant "
-                f"{dataset.tenant} for {COMMIT_SECONDS:.0f} s. Retry later."
-            )
-        self._writing.add(dataset.tenant)
-        try:
-            return await call.in_thread(self._write, call, dataset, options)
-        finally:
-            self._writing.remove(dataset.tenant)
+    async def write(self, call: HttpCall, change: Callable[[Actor], T]) -> T:
+        """Call `change`, which writes to the metastore on behalf of the caller, on a thread.
 
-    def _write(self, call: HttpCall, dataset: DatasetId, options: PublishOptions) -> Requested:
-        store, view, client = call.parts.store, call.parts.routing.view, call.request.client
+        The writes of a tenant are serialized, so that the tenant cannot flood etcd.
+        """
+        tenant, client = call.principal.tenant, call.request.client
         user = call.principal.impersonator or call.principal.user
         actor = Actor(
             user=user,
-            user_id=user_id_of(view, dataset.tenant, user),
+            user_id=user_id_of(call.parts.routing.view, tenant, user),
             protocol=PROTOCOL,
             peer=client.host if client else "",
         )
+        if not await self._until(call, lambda: tenant not in self._writing, COMMIT_SECONDS):
+            raise StoreUnavailable(
+                f"The metastore has been busy with other requests of tenant {tenant} for "
+                f"{COMMIT_SECONDS:.0f} s. Retry later."
+            )
+        self._writing.add(tenant)
+        try:
+            return await call.in_thread(change, actor)
+        finally:
+            self._writing.remove(tenant)
+
+    def _request(
+        self, call: HttpCall, dataset: DatasetId, options: PublishOptions, actor: Actor
+    ) -> Requested:
+        store, view, user = call.parts.store, call.parts.routing.view, actor.user
         if options.snapshot is not None:
             check_holdable(view, dataset)
             hold_dataset(store, dataset, options.snapshot, f"published by user {user}", actor)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -58,16 +59,28 @@ _decode_stored: Final = msgspec.msgpack.Decoder(_Complete).decode
 
 async def query(call: HttpCall) -> ASGIApp:
     """Run the statement in the body of a POST request, or in the URL of a GET request."""
-    scope, shortcuts = call.request.scope, call.caller.shortcuts
+    scope = call.request.scope
     body = await call.body() if scope["method"] == "POST" else scope["query_string"]
+    return await result_response(call, body, partial(_run_statement, call, body))
+
+
+async def result_response(
+    call: HttpCall, body: bytes, run: Callable[[Options], QueryResult]
+) -> ASGIApp:
+    """Return the response with the result of `run`, or a stored response to the same request.
+
+    `run` is called on another thread. Its statement may depend only on the request's path, on
+    `body` and on the routing table.
+    """
+    scope, shortcuts = call.request.scope, call.caller.shortcuts
     headers = [b"%s:%s" % pair for pair in scope["headers"] if pair[0].startswith(_REQUEST_HEADERS)]
-    key = RequestKey(b"\n".join([scope["method"].encode(), *headers, b"", body]))
+    key = RequestKey(b"\n".join([scope["method"].encode(), *headers, b"", body]), scope["raw_path"])
     table = call.parts.routing.current()
     # A named or traced request needs a receipt of its own.
     is_repeatable = not (call.options.name or call.options.traceparent)
     if is_repeatable and (stored := shortcuts.find(key, None, table)) is not None:
         return _decode_stored(stored.response)
-    result, response = await call.in_thread(_run, call, body)
+    result, response = await call.in_thread(_run, call, run)
     if isinstance(response, _Complete) and is_repeatable:
         shortcuts.add(key, None, table, result.record, msgspec.msgpack.encode(response))
     # A stored response has no ID, so the header would reveal cache hits to a restricted user.
@@ -76,22 +89,27 @@ async def query(call: HttpCall) -> ASGIApp:
     return response
 
 
-def _run(call: HttpCall, body: bytes) -> tuple[QueryResult, _Complete | _Streamed]:
+def _run(
+    call: HttpCall, run: Callable[[Options], QueryResult]
+) -> tuple[QueryResult, _Complete | _Streamed]:
     """Run the statement and encode the beginning of its result. This function blocks."""
     headers = call.request.headers
-    statement = decoded(body, Statement) if call.request.method == "POST" else _from_url(call)
     form = format_for(",".join(headers.getlist("accept")))
-    options = _conditional(call.options, ",".join(headers.getlist("if-none-match")), form)
-    pipeline = call.parts.pipeline
-    with pipeline.recording_errors(call.principal, "duckdb", statement.sql):
-        request = request_of(statement, call.principal, options)
-    with locating_errors(statement.sql, replacements_of(request)):
-        result = pipeline.run(request, call.connection.is_closed)
+    result = run(_conditional(call.options, ",".join(headers.getlist("if-none-match")), form))
     try:
         return result, _response(call, result, form)
     except BaseException as error:
         result.fail(error)
         raise
+
+
+def _run_statement(call: HttpCall, body: bytes, options: Options) -> QueryResult:
+    statement = decoded(body, Statement) if call.request.method == "POST" else _from_url(call)
+    pipeline = call.parts.pipeline
+    with pipeline.recording_errors(call.principal, "duckdb", statement.sql):
+        request = request_of(statement, call.principal, options)
+    with locating_errors(statement.sql, replacements_of(request)):
+        return pipeline.run(request, call.connection.is_closed)
 
 
 def _from_url(call: HttpCall) -> Statement:

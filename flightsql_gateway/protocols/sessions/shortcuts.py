@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import time
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from accel_dask.model.routing import RoutingTable
@@ -91,7 +92,8 @@ class Shortcuts:
 
         See `ResultCache.add_shortcut`.
         """
-        if is_repeatable(record) and record.query.principal == self._session.principal:
+        principal = record.query.principal
+        if is_repeatable(record) and replace(principal, endpoint="") == self._session.principal:
             key, comment = self._key_of(request, state)
             self._results.add_shortcut(key, comment, table, record, bytes(response), prepared)
 

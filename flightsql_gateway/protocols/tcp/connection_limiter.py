@@ -8,7 +8,7 @@ from collections import Counter
 from typing import Final
 
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import AccelError, ResourceExhausted, Unauthenticated
+from accel_dask.errors import AccelError, PermissionDenied, ResourceExhausted, Unauthenticated
 from accel_dask.model.fair_slots import has_room
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
@@ -98,7 +98,7 @@ class ConnectionLimiter:
         for link, login in self._logins.copy().items():
             try:
                 self._authenticator.check(login)
-            except Unauthenticated:
+            except (Unauthenticated, PermissionDenied):
                 link.hang_up()
             except AccelError:  # The routing table is stale, so every command fails anyway.
                 return

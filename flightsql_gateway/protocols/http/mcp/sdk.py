@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from mcp import types
@@ -21,23 +21,19 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from accel_dask import __version__
 from flightsql_gateway.protocols.http.calls import HttpCall
-from flightsql_gateway.protocols.http.mcp.tools import INSTRUCTIONS, TOOLS, Tool, schema_of
+from flightsql_gateway.protocols.http.mcp.tools import (
+    INSTRUCTIONS,
+    Tool,
+    has_only_endpoints,
+    schema_of,
+    tools_of,
+)
 from flightsql_gateway.protocols.http.problems import problem_of
 
 _MAX_ERROR_CHARACTERS: Final = 4000
-_TOOLS: Final = [
-    types.Tool(
-        name=name,
-        title=tool.title,
-        description=tool.description,
-        input_schema=schema_of(tool.arguments),
-        output_schema=schema_of(tool.result),
-        annotations=types.ToolAnnotations(
-            read_only_hint=True, destructive_hint=False, idempotent_hint=True, open_world_hint=False
-        ),
-    )
-    for name, tool in TOOLS.items()
-]
+_READ_ONLY: Final = types.ToolAnnotations(
+    read_only_hint=True, destructive_hint=False, idempotent_hint=True, open_world_hint=False
+)
 
 # The SDK logs several lines for each request, and a warning for each malformed message.
 logging.getLogger("mcp.server").setLevel(logging.ERROR)
@@ -52,8 +48,8 @@ async def _serve(call: HttpCall, body: bytes, scope: Scope, receive: Receive, se
     server = Server(
         "accel-dask",
         version=__version__,
-        instructions=INSTRUCTIONS,
-        on_list_tools=_list_tools,
+        instructions=None if has_only_endpoints(call) else INSTRUCTIONS,
+        on_list_tools=partial(_list_tools, call),
         on_call_tool=partial(_call_tool, call),
         get_tool_input_schema=lambda _: None,  # No tool takes its arguments from headers.
     )
@@ -73,17 +69,31 @@ async def _serve(call: HttpCall, body: bytes, scope: Scope, receive: Receive, se
         await manager.handle_request(scope, receive_again, send)
 
 
-async def _list_tools(_context: ServerRequestContext[Any], _page: object) -> types.ListToolsResult:
-    return types.ListToolsResult(tools=_TOOLS)
+async def _list_tools(
+    call: HttpCall, _context: ServerRequestContext[Any], _page: object
+) -> types.ListToolsResult:
+    tools = [
+        types.Tool(
+            name=name,
+            title=tool.title,
+            description=tool.description,
+            input_schema=tool.input_schema or schema_of(cast("type", tool.arguments)),
+            output_schema=schema_of(tool.result),
+            annotations=_READ_ONLY,
+        )
+        for name, tool in (await call.in_thread(tools_of, call)).items()
+    ]
+    return types.ListToolsResult(tools=tools)
 
 
 async def _call_tool(
     call: HttpCall, _context: ServerRequestContext[Any], request: types.CallToolRequestParams
 ) -> types.CallToolResult:
-    if (tool := TOOLS.get(request.name)) is None:
+    tools = await call.in_thread(tools_of, call)
+    if (tool := tools.get(request.name)) is None:
         raise MCPError(
             types.INVALID_PARAMS,
-            f"There is no tool {request.name[:100]!r}. The tools are {', '.join(TOOLS)}.",
+            f"There is no tool {request.name[:100]!r}. The tools are {', '.join(tools)}.",
         )
     return await call.in_thread(_run, call, tool, request.arguments or {})
 

@@ -6,8 +6,10 @@ A model reads the descriptions in this module, and has no other documentation.
 from __future__ import annotations
 
 import datetime as dt
+import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cache, partial
 from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
@@ -21,8 +23,10 @@ from accel_dask.errors import (
     UnknownTable,
     UnsupportedQuery,
 )
+from accel_dask.model.access.endpoints import Endpoint
 from flightsql_gateway.pipeline.local import explained, is_analyzed
-from flightsql_gateway.protocols.http import datasets
+from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.protocols.http import datasets, endpoints
 from flightsql_gateway.protocols.http.calls import HttpCall
 from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows
 from flightsql_gateway.protocols.http.formats.parameters import request_of
@@ -175,6 +179,27 @@ def run_query(call: HttpCall, arguments: QueryArguments) -> Rows:
     with pipeline.recording_errors(call.principal, "duckdb", statement.sql):
         request = request_of(statement, call.principal, call.options)
     result = pipeline.run(request, call.connection.is_closed)
+    return _rows(call, result, arguments.max_rows, _advice)
+
+
+def call_endpoint(name: str, call: HttpCall, arguments: dict[str, Any]) -> Rows:
+    """Call an endpoint, and return its first rows. A null argument counts as omitted."""
+    texts = {}
+    for key, value in arguments.items():
+        items = value if isinstance(value, list) else [] if value is None else [value]
+        if value == [] or not all(isinstance(item, str | int | float) for item in items):
+            raise InvalidRequest(
+                f"Parameter {key[:100]!r} must be a string, a number, a boolean or a non-empty "
+                "array of these."
+            )
+        texts[key] = [item if isinstance(item, str) else json.dumps(item) for item in items]
+    result = endpoints.run_endpoint(call, name, texts, call.options)
+    return _rows(call, result, MAX_ROWS, _endpoint_advice)
+
+
+def _rows(
+    call: HttpCall, result: QueryResult, max_rows: int, advise: Callable[[int, int], str]
+) -> Rows:
     try:
         provenance = provenance_of(result.record, call.parts.routing.view)
         columns = columns_of(result.schema)
@@ -183,13 +208,13 @@ def run_query(call: HttpCall, arguments: QueryArguments) -> Rows:
                 f"The names and types of the result's {len(columns)} columns exceed the limit of "
                 f"{MAX_BYTES} bytes. Select fewer columns, or give them short aliases."
             )
-        rows, is_truncated = first_rows(result.batches(), arguments.max_rows, MAX_BYTES - size)
+        rows, is_truncated = first_rows(result.batches(), max_rows, MAX_BYTES - size)
     except BaseException as error:
         result.fail(error)
         raise
     if is_truncated:
         result.fail(QueryCancelled(f"The MCP tool returned only the first {len(rows)} rows."))
-    advice = _advice(len(rows), arguments.max_rows) if is_truncated else None
+    advice = advise(len(rows), max_rows) if is_truncated else None
     return Rows(
         is_truncated,
         advice,
@@ -254,6 +279,13 @@ def _advice(count: int, max_rows: int) -> str:
     )
 
 
+def _endpoint_advice(count: int, _max_rows: int) -> str:
+    return (
+        f"Only the first {count} rows are included. Do not compute totals from these rows. Choose "
+        "arguments that select fewer rows."
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class Tool(Generic[A]):
     """A function that agents can call, with the types of its arguments and its result."""
@@ -263,6 +295,8 @@ class Tool(Generic[A]):
     function: Callable[[HttpCall, A], Struct]
     arguments: type[A]
     result: type[Struct]
+    input_schema: dict[str, Any] | None = None
+    """The JSON Schema of the arguments, if it does not follow from their type."""
 
     def call(self, call: HttpCall, arguments: dict[str, Any]) -> Struct:
         """Validate `arguments`, and run the tool.
@@ -328,6 +362,31 @@ TOOLS: Final[dict[str, Tool[Any]]] = {
 }
 
 
+def tools_of(call: HttpCall) -> dict[str, Tool[Any]]:
+    """Return the tools that the caller may use, by name."""
+    own = {f"endpoint_{one.name}": _tool_of(one) for one in endpoints.callable_endpoints(call)}
+    return own if has_only_endpoints(call) else TOOLS | own
+
+
+def has_only_endpoints(call: HttpCall) -> bool:
+    """Return whether the caller may use no tools other than endpoints."""
+    access = call.parts.routing.current().access_of(call.principal.tenant)
+    return access.allows_only_endpoints(call.principal.roles)
+
+
+def _tool_of(endpoint: Endpoint) -> Tool[dict[str, Any]]:
+    schema = {
+        "type": "object",
+        "properties": {one.name: endpoints.parameter_schema(one) for one in endpoint.parameters},
+        "required": [one.name for one in endpoint.parameters if one.default is None],
+        "additionalProperties": False,
+    }
+    description = endpoint.description or f"Run the stored query {endpoint.name}."
+    function = partial(call_endpoint, endpoint.name)
+    return Tool(endpoint.name, description, function, dict, Rows, schema)
+
+
+@cache
 def schema_of(kind: type) -> dict[str, Any]:
     """Return the JSON Schema of a struct, in a form that simple clients accept.
 

@@ -1,0 +1,137 @@
+"""Checks the statement of an endpoint, and infers the types of its parameters.
+
+A tenant's administrator can define endpoints through a gateway. The statement is therefore only
+parsed and bound here. Unlike a view, it is never given to a DuckDB instance outside an executor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.access.parameters import literals, numbered, parameter_test, placeholder_names
+from accel_dask.access.relations import names_of, parse_definition
+from accel_dask.access.schema import Schema
+from accel_dask.errors import InvalidQuery, NotResident, QueryError
+from accel_dask.model.access.endpoints import Endpoint, Parameter
+from accel_dask.sql.bind.inference import declared_type
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.bind.unknown_columns import check_columns
+from accel_dask.sql.printers.duckdb import placeholders
+from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.types import Kind, Type, without_enums
+
+_COMPARISONS: Final = (
+    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ, exp.In,
+    exp.Between, exp.Like, exp.ILike,
+)  # fmt: skip
+_NAMES: Final = (exp.Table, exp.TableAlias, exp.Column, exp.Dot)
+"""The nodes in which DuckDB could read a string as a name."""
+
+
+def parse_endpoint(endpoint: Endpoint) -> ParsedQuery:
+    """Parse the statement of `endpoint`.
+
+    Raises:
+        QueryError: If the gate rejects it, or a placeholder could select a table or a column.
+    """
+    sql, count = numbered(endpoint.sql)
+    parsed = parse_definition(sql, endpoint.tenant)
+    if parsed.marks and not count:
+        raise InvalidQuery("The placeholders of an endpoint need names, as in $region.")
+    # Values are written where the lexer finds placeholders, so the parser must find the same ones.
+    uses = placeholders(parsed)
+    if not len(uses) == len(parsed.marks) == count or any(_is_name(node) for node, _ in uses):
+        raise InvalidQuery("A placeholder can stand only for a value, not for a table or column.")
+    return parsed
+
+
+def _is_name(node: exp.Expr) -> bool:
+    """Return whether a string in place of `node` could be a name or a pattern for names."""
+    if isinstance(node.parent, _NAMES) or node.arg_key in {"alias", "using"}:
+        return True
+    while (parent := node.parent) is not None and not isinstance(parent, exp.Query):
+        is_pattern = isinstance(parent, exp.Binary) and parent.left.is_star
+        if is_pattern or isinstance(parent, exp.Columns | exp.Star):
+            return True
+        node = parent
+    return False
+
+
+def check_endpoint(endpoint: Endpoint, schema: Schema) -> None:
+    """Check the parameters of `endpoint`, and the columns that its statement names.
+
+    The columns are not checked if the statement reads a dataset that has never been published.
+
+    Raises:
+        QueryError: If the endpoint is invalid.
+    """
+    parsed = parse_endpoint(endpoint)
+    used = {name.lower(): name for name in placeholder_names(endpoint.sql)}
+    for parameter in endpoint.parameters:
+        if used.pop(parameter.name.lower(), None) is None:
+            raise InvalidQuery(
+                f"Parameter {parameter.name!r} is declared twice, or the statement has no "
+                f"placeholder ${parameter.name}."
+            )
+        if parameter.type and parameter_test(parameter.item_type) is None:
+            raise InvalidQuery(
+                f"Parameter {parameter.name!r} has the unsupported type {parameter.type}. Use a "
+                "type such as VARCHAR, BIGINT, DOUBLE, BOOLEAN, DATE, TIMESTAMP or VARCHAR[]."
+            )
+        if parameter.type and parameter.default:
+            literals(parameter, {})
+    with suppress(NotResident):
+        check_columns(_bound(parsed, schema))
+    for name in (*used.values(), *(one.name for one in endpoint.parameters if not one.type)):
+        raise InvalidQuery(f"Parameter {name!r} has no type. Declare one, such as VARCHAR.")
+
+
+def with_inferred_types(endpoint: Endpoint, schema: Schema) -> Endpoint:
+    """Return `endpoint` with a parameter for each placeholder, and the types that can be inferred.
+
+    This function raises no error for an invalid endpoint; see `check_endpoint`.
+    """
+    types: dict[str, str] = {}
+    parameters = list(endpoint.parameters)
+    with suppress(QueryError, NotResident):
+        spelled = placeholder_names(endpoint.sql)
+        declared = {one.name.lower() for one in parameters}
+        parameters += (Parameter(name=name) for name in spelled if name.lower() not in declared)
+        names = _bound(parse_endpoint(endpoint), schema)
+        for node, number in placeholders(names.parsed):
+            for kind in filter(None, _types_of(node, names)):
+                types.setdefault(spelled[number].lower(), kind)
+    typed = (replace(one, type=one.type or types.get(one.name.lower(), "")) for one in parameters)
+    return replace(endpoint, parameters=tuple(typed))
+
+
+def _bound(parsed: ParsedQuery, schema: Schema) -> Names:
+    return names_of(parsed, [schema.lookup(table) for table in parsed.tables])
+
+
+def _types_of(node: exp.Expr, names: Names) -> Iterator[str]:
+    """Yield the types that the context of the placeholder `node` suggests."""
+    parent = node.parent
+    if isinstance(parent, exp.Limit | exp.Offset):
+        yield "UINTEGER"
+    elif isinstance(parent, exp.Cast):
+        yield declared_type(parent.to).name
+    elif isinstance(parent, _COMPARISONS):
+        is_list = isinstance(parent, exp.In) and node.arg_key != "this"
+        suffix = "[]" if is_list and len(parent.expressions) <= 1 else ""
+        for operand in parent.iter_expressions():
+            if operand is not node and (kind := _widened(names.type_of(operand))):
+                yield kind + suffix
+
+
+def _widened(kind: Type) -> str:
+    """Return the type of a parameter that is compared with a value of the type `kind`."""
+    if kind.kind is Kind.INTEGER and kind.name != "UBIGINT":
+        return "BIGINT"
+    # The labels of an ENUM can be hidden from a caller, and can change with each publish.
+    return "DOUBLE" if kind.kind is Kind.FLOAT else without_enums(kind.name)

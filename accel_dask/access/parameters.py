@@ -1,0 +1,190 @@
+"""Checks the arguments of a call to an endpoint, and writes them into its statement.
+
+The planner prunes shards and chooses rollups by a statement's literals, so each value becomes a
+literal. A value is accepted only if it is a plain spelling of the parameter's type, and a string is
+always quoted. `endpoints` has checked that each placeholder is in the position of a value.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from accel_dask.access.claims import value_test
+from accel_dask.errors import InvalidRequest
+from accel_dask.model.access.endpoints import Endpoint, Parameter
+from accel_dask.model.names import did_you_mean, quoted_text
+from accel_dask.sql.lexer.placeholders import placeholders, replaced
+from accel_dask.sql.lexer.tokens import code_tokens, without_terminator
+from accel_dask.sql.types import Kind, Type
+
+MAX_VALUES: Final = 200
+"""The maximum number of values of a list parameter."""
+MAX_CHARACTERS: Final = 1000
+"""The maximum length of one value."""
+_TEXT: Final = re.compile(rf"[^\0\ud800-\udfff]{{0,{MAX_CHARACTERS}}}")
+_FLOAT: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
+_BEFORE_FILTER: Final = (["where", "("], ["and", "("])
+_FORMS: Final = {
+    "BOOLEAN": "true or false",
+    "DATE": "such as 2026-03-01",
+    "TIME": "such as 12:00:00",
+    "TIMESTAMP": "such as 2026-03-01T12:00:00",
+    "TIMESTAMP WITH TIME ZONE": "such as 2026-03-01T12:00:00Z",
+    "VARCHAR": f"at most {MAX_CHARACTERS:,} characters, without NUL",
+}
+
+Arguments = Mapping[str, Sequence[str]]
+"""The values of the parameters that a caller has sent, by name."""
+
+
+def parameter_test(kind: str) -> Callable[[str], bool] | None:
+    """Return a function that tests a value of the type `kind`, or None for an unsupported type."""
+    if kind == "DOUBLE":  # Unlike a claim, a parameter may be rounded.
+        return lambda text: bool(_FLOAT.fullmatch(text)) and math.isfinite(float(text))
+    return None if _is_nested(kind) else value_test(kind)
+
+
+def _is_nested(kind: str) -> bool:
+    return kind.rstrip().endswith("]") or kind.lstrip().upper().startswith(("MAP", "STRUCT"))
+
+
+def normalized(endpoint: Endpoint) -> Endpoint:
+    """Return `endpoint` as it is stored, with sorted parameters and DuckDB's names for types."""
+    parameters = []
+    for one in sorted(endpoint.parameters, key=lambda one: one.name):
+        item = one.item_type if _is_nested(one.item_type) else Type.of(one.item_type).name
+        parameters.append(replace(one, type=item + "[]" * one.is_list))
+    sql, description = without_terminator(endpoint.sql), endpoint.description.strip()
+    return replace(endpoint, sql=sql, description=description, parameters=tuple(parameters))
+
+
+def placeholder_names(sql: str) -> list[str]:
+    """Return the name of each `$name` placeholder, as it is spelled at its first use."""
+    names: dict[str, str] = {}
+    for start, end, key in placeholders(sql):
+        if isinstance(key, str):
+            names.setdefault(key, sql[start + 1 : end])
+    return list(names.values())
+
+
+def numbered(sql: str) -> tuple[str, int]:
+    """Return `sql` with `$1` for the first of its `placeholder_names`, and so on.
+
+    Also return the number of placeholders that were replaced.
+    """
+    if not (names := placeholder_names(sql)):
+        return sql, 0
+    numbers: dict[int | str, str] = {one.lower(): f"${n}" for n, one in enumerate(names, 1)}
+    return replaced(sql, numbers), len(placeholders(sql))
+
+
+def statement_for(endpoint: Endpoint, arguments: Arguments) -> str:
+    """Return the endpoint's statement with a literal in place of each placeholder.
+
+    Raises:
+        InvalidRequest: If a parameter is unknown, missing or invalid. The message names it.
+    """
+    names = [parameter.name for parameter in endpoint.parameters]
+    for name in arguments:
+        if name not in names:
+            listed = f"Its parameters are {', '.join(names)}." if names else "It has no parameters."
+            hint = did_you_mean(name, names) or f". {listed}"
+            raise InvalidRequest(f"Endpoint {endpoint.name} has no parameter {name[:100]!r}{hint}")
+    values = {one.name.lower(): (one, literals(one, arguments)) for one in endpoint.parameters}
+    pieces, position = list[str](), 0
+    for start, last, key, is_in_list, condition in _uses(endpoint.sql):
+        if start < position:  # It is part of a condition that has been removed.
+            continue
+        parameter, items = values[key]
+        sql, end = ", ".join(items) or "NULL", last
+        if condition:  # The planner would neither prune nor use a rollup for an optional filter.
+            sql, end = ("", condition[0]) if items else ("TRUE", condition[1])
+        elif items and parameter.is_list and not is_in_list:
+            sql = f"[{sql}]"
+        # The spaces keep a value from merging with an adjacent token.
+        pieces += endpoint.sql[position:start], " ", sql, " "
+        position = end
+    return "".join(pieces) + endpoint.sql[position:]
+
+
+def literals(parameter: Parameter, arguments: Arguments) -> list[str]:
+    """Return the SQL of each value of `parameter`. The list is empty for NULL.
+
+    Raises:
+        InvalidRequest: If the parameter is missing or invalid.
+    """
+    name, kind = parameter.name, Type.of(parameter.item_type)
+    values = arguments.get(name) or parameter.default
+    if values is None:
+        raise InvalidRequest(f"Parameter {name!r} is required. Send {_expected(kind)}.")
+    if len(values) > (limit := MAX_VALUES if parameter.is_list else 1):
+        raise InvalidRequest(f"Parameter {name!r} has {len(values)} values. Send at most {limit}.")
+    test = parameter_test(parameter.item_type)
+    for value in values:
+        if not (_TEXT.fullmatch(value) and test and test(value)):
+            raise InvalidRequest(
+                f"Parameter {name!r} has the invalid value {value[:100]!r}. Send {_expected(kind)}."
+            )
+    return [_literal(kind, value) for value in values]
+
+
+def _expected(kind: Type) -> str:
+    if kind.labels:
+        return f"one of {', '.join(map(repr, kind.labels))}"
+    form = _FORMS.get(kind.name)
+    if kind.kind is Kind.INTEGER:
+        return f"an integer from {kind.integers[0]} to {kind.integers[-1]}"
+    return f"a value of type {kind} ({form})" if form else f"a value of type {kind}"
+
+
+def _literal(kind: Type, value: str) -> str:
+    if kind.is_exact or kind.kind is Kind.BOOLEAN:
+        # The parentheses keep a cast from applying before the sign.
+        return f"({value})" if value[0] == "-" else value
+    if kind.kind in {Kind.TEXT, Kind.ENUM}:
+        return quoted_text(value)
+    return f"CAST({quoted_text(value)} AS {kind})"
+
+
+class _Use(NamedTuple):
+    """One occurrence of a parameter in a statement."""
+
+    start: int
+    end: int
+    key: str
+    is_in_list: bool
+    """Whether it has the form `IN ($name)`."""
+    condition: tuple[int, int] | None
+    """If it begins `($name IS NULL OR condition)`, the start and end of that condition."""
+
+
+@lru_cache(maxsize=1024)
+def _uses(sql: str) -> list[_Use]:
+    found = list(code_tokens(sql))
+    words = [token.text.lower() for token in found]
+    indexes, uses = {token.start: at for at, token in enumerate(found)}, []
+    for start, end, key in placeholders(sql):
+        at, condition = indexes[start], None  # `$` and the name are separate tokens.
+        before, after = words[max(at - 2, 0) : at], words[at + 2 : at + 5]
+        if before in _BEFORE_FILTER and after == ["is", "null", "or"]:
+            closing = _end_of_expression(words, at + 5)
+            condition = (found[at + 4].end, found[closing].start) if closing else None
+        uses.append(
+            _Use(start, end, str(key), [*before, *after[:1]] == ["in", "(", ")"], condition)
+        )
+    return uses
+
+
+def _end_of_expression(words: Sequence[str], start: int) -> int:
+    """Return the index of the parenthesis that closes one expression, or 0 if a comma follows."""
+    depth = 0
+    for at, word in enumerate(words[start:], start):
+        if depth == 0 and word in {")", ","}:
+            return at if word == ")" else 0
+        depth += (word in {"(", "[", "{"}) - (word in {")", "]", "}"})
+    return 0
