@@ -42,15 +42,8 @@ def rollup_bytes_on(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId,
     }
 
 
-@derived(Tenant)
-def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int]:
-    """Return how many more bytes of rollup files a tenant can store on each of its live hosts.
-
-    A negative value means that the existing files take memory that is needed for something else.
-    """
-    declared = view.tenant(tenant)
-    if declared is None:
-        return {}
+def tenant_file_bytes(view: ClusterView, tenant: TenantId) -> Mapping[WorkerId, int]:
+    """Return the total size of a tenant's shard files and rollup files on each of its hosts."""
     shards: dict[WorkerId, set[ShardId]] = {}
     for record in view.records(EpochRollups, tenant):
         shards |= {worker: set() for worker in record.by_host}
@@ -60,6 +53,19 @@ def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int
     for worker, placed in shards.items():
         files = files_on(view, worker)
         used[worker] = rollup_bytes_on(view, worker).get(tenant, 0) + sum(files[s] for s in placed)
+    return used
+
+
+@derived(Tenant)
+def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int]:
+    """Return how many more bytes of rollup files a tenant can store on each of its live hosts.
+
+    A negative value means that the existing files take memory that is needed for something else.
+    """
+    declared = view.tenant(tenant)
+    if declared is None:
+        return {}
+    used = tenant_file_bytes(view, tenant)
     in_all = declared.quota.memory_bytes_on_all_hosts - sum(used.values())
     return {
         worker: min(declared.quota.shard_bytes_per_host - size, in_all, _free_bytes(view, worker))

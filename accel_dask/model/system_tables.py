@@ -1,4 +1,4 @@
-"""The columns of `system.queries`, `system.audit` and `system.usage`.
+"""The columns of the system tables, which contain the log and the state of a tenant.
 
 docs/reference/system-tables.md describes each column.
 """
@@ -27,14 +27,14 @@ selects a slightly later range when the statement runs than when the rows were f
 
 @dataclass(frozen=True, slots=True)
 class SystemTable:
-    """A table of the log. Its first column is `DAY`."""
+    """A table in the schema `system`. The first column of a table of the log is `DAY`."""
 
     name: str
     columns: tuple[Column, ...]
 
     @property
     def stored(self) -> tuple[Column, ...]:
-        """The columns of the table's files."""
+        """The columns of the files of a table of the log."""
         return self.columns[1:]
 
     @property
@@ -55,14 +55,14 @@ class Selection:
     """The end of the period, in Unix milliseconds. The period includes both of its ends."""
 
 
-def _table(name: str, **types: str) -> SystemTable:
-    columns = {DAY: "DATE", **types}
-    return SystemTable(name, tuple(Column(name=key, type=kind) for key, kind in columns.items()))
+def _table(name: str, /, **types: str) -> SystemTable:
+    return SystemTable(name, tuple(Column(name=key, type=kind) for key, kind in types.items()))
 
 
 _TEXT, _INTEGER, _DOUBLE = "VARCHAR", "BIGINT", "DOUBLE"
 QUERIES: Final = _table(
     "queries",
+    day="DATE",
     started_at=INSTANT,
     query_id=_TEXT,
     user_name=_TEXT,
@@ -92,6 +92,7 @@ QUERIES: Final = _table(
 )
 AUDIT: Final = _table(
     "audit",
+    day="DATE",
     occurred_at=INSTANT,
     event_id=_TEXT,
     event=_TEXT,
@@ -112,6 +113,7 @@ AUDIT: Final = _table(
 )
 USAGE: Final = _table(
     "usage",
+    day="DATE",
     user_name=_TEXT,
     user_id=_TEXT,
     impersonator=_TEXT,
@@ -123,8 +125,47 @@ USAGE: Final = _table(
     result_rows=_INTEGER,
     result_bytes=_INTEGER,
 )
+DATASETS: Final = _table(
+    "datasets",
+    dataset=_TEXT,
+    epoch=_INTEGER,
+    data_as_of=INSTANT,
+    stale_seconds=_DOUBLE,
+    failed_epoch=_INTEGER,
+    held_snapshot=_TEXT,
+    held_since=INSTANT,
+    hold_reason=_TEXT,
+)
+EPOCHS: Final = _table(
+    "epochs",
+    dataset=_TEXT,
+    epoch=_INTEGER,
+    state=_TEXT,
+    changed_at=INSTANT,
+    snapshot=_TEXT,
+    row_count=_INTEGER,
+    load_ms=_DOUBLE,
+    error_message=_TEXT,
+)
+ROLLUPS: Final = _table(
+    "rollups",
+    dataset=_TEXT,
+    name=_TEXT,
+    origin=_TEXT,
+    state=_TEXT,
+    dimensions=_TEXT,
+    measures=_TEXT,
+    row_count=_INTEGER,
+    file_bytes=_INTEGER,
+    missing_reason=_TEXT,
+)
+QUOTA: Final = _table("quota", name=_TEXT, value=_INTEGER, used=_INTEGER)
+STATE_TABLES: Final[Mapping[str, SystemTable]] = {
+    table.name: table for table in (DATASETS, EPOCHS, ROLLUPS, QUOTA)
+}
+"""The tables that are built from the metastore's records. Only administrators can read them."""
 SYSTEM_TABLES: Final[Mapping[str, SystemTable]] = {
-    table.name: table for table in (QUERIES, AUDIT, USAGE)
+    table.name: table for table in (QUERIES, AUDIT, USAGE, *STATE_TABLES.values())
 }
 
 

@@ -39,7 +39,7 @@ from accel_dask.model.access.roles import Grant, Role, SqlView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
-from accel_dask.model.system_tables import DAY_MS, SYSTEM_TABLES
+from accel_dask.model.system_tables import DAY_MS, ROLLUPS, SYSTEM_TABLES
 from accel_dask.model.tenant import Quota, User
 from accel_dask.query_log.files import list_files
 from accel_dask.scheduler_plugin.status.health import _check_query_log
@@ -133,8 +133,8 @@ def test_scans_hits_and_refusals_are_logged_with_their_text(
             "GROUP BY 1, 2, 3, 4, 5, 6, 7 ORDER BY 2, 3",
         )
         for name, table in SYSTEM_TABLES.items():
-            [row] = ask(connection, f"SELECT * FROM system.{name} LIMIT 1")
-            assert len(row) == len(table.columns)
+            found = ask(connection, f"SELECT * FROM system.{name} LIMIT 1")
+            assert list(map(len, found)) == ([] if table is ROLLUPS else [len(table.columns)])
     read = '["orders"]', '{"orders":3}', '["admin"]', 1
     assert rows == [
         (sql, "OK", "hit", *read, 7),

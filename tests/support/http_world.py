@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 from gateway_world import World, flights
 
-from accel_dask.config import GatewaySettings
+from accel_dask.config import GatewaySettings, QueryLogSettings
 from accel_dask.metastore.records import put_record
 from accel_dask.model.access.roles import Grant, Role
 from accel_dask.model.ids import TenantId
@@ -21,9 +21,15 @@ from accel_dask.model.tenant import Quota, User
 
 
 @contextmanager
-def http_world(quota: Quota | None = None, **settings: Any) -> Iterator[World]:
+def http_world(
+    quota: Quota | None = None, query_log: QueryLogSettings | None = None, **settings: Any
+) -> Iterator[World]:
     """Start a gateway for `acme` (flights in two shards, carriers) and `rival` (secrets)."""
-    world = World(settings=GatewaySettings(port=0, **settings), protocol=WireProtocol.HTTP)
+    world = World(
+        settings=GatewaySettings(port=0, **settings),
+        protocol=WireProtocol.HTTP,
+        query_log=query_log,
+    )
     world.tenant("acme", quota)
     world.tenant("rival")
     carriers = pa.table({"carrier": ["C0", "C1", "C2"], "name": ["Ann", "Ben", "Cat"]})

@@ -90,8 +90,8 @@ class CatalogDatabase:
             )
         elif self._system_rows and "Table with name" in str(refusal):
             refusal = UnknownTable(
-                "A statement that reads a system table can read no tables other than "
-                "system.queries, system.audit and system.usage. Use two separate statements."
+                "A statement that reads a system table can read only other system tables. Use "
+                "two separate statements."
             )
         return Reply(error_code=refusal.code, error_text=str(refusal))
 

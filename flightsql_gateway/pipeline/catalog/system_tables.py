@@ -1,8 +1,8 @@
-"""Runs statements on `system.queries`, `system.audit` and `system.usage`.
+"""Runs statements on the system tables, such as `system.queries`.
 
-The gateway reads the log and removes all rows and values that are hidden from the user. The
-statement then runs on the remaining rows, in a new database in the catalog process. That process
-cannot read files.
+The gateway reads the log or the tenant's state, and removes all rows and values that are hidden
+from the user. The statement then runs on the remaining rows, in a new database in the catalog
+process. That process cannot read files.
 """
 
 from __future__ import annotations
@@ -18,16 +18,30 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.errors import AccelError, ByteLimit, SourceUnavailable, UnsupportedQuery
+from accel_dask.errors import (
+    AccelError,
+    ByteLimit,
+    PermissionDenied,
+    SourceUnavailable,
+    UnsupportedQuery,
+)
 from accel_dask.executor.catalog.messages import CatalogRequest
 from accel_dask.model.principal import Principal
-from accel_dask.model.system_tables import AUDIT, MARGIN_MS, SCHEMA, SYSTEM_TABLES, Selection
+from accel_dask.model.system_tables import (
+    AUDIT,
+    MARGIN_MS,
+    SCHEMA,
+    STATE_TABLES,
+    SYSTEM_TABLES,
+    Selection,
+)
 from accel_dask.model.tenant import MIB
 from accel_dask.query_log.files import Partition, partition_of
 from accel_dask.query_log.reader import selected_schema, visible_rows
 from flightsql_gateway.observability.query_log.log import QueryLog, user_id_of
 from flightsql_gateway.pipeline.catalog.processes import CatalogResult, Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import SystemStatement
+from flightsql_gateway.pipeline.catalog.state_tables import state_rows
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.query import Query
 
@@ -68,33 +82,46 @@ class SystemTables:
         """Run a query on system tables. `statement` is the result of `system_statement(query)`.
 
         Raises:
-            UnsupportedQuery: If the gateway has no log.
+            PermissionDenied: If a user who is not an administrator reads one of `STATE_TABLES`.
+            UnsupportedQuery: If the statement reads the log, and the gateway has none.
             ByteLimit: If the statement needs more than `MAX_BYTES` of the log.
             SourceUnavailable: If the log cannot be read.
             AccelError: See `Catalogs.execute`.
         """
-        if self._log.sink is None:
+        principal, tenant = query.principal, query.principal.tenant
+        of_state = [STATE_TABLES[name] for name in statement.tables if name in STATE_TABLES]
+        of_log = tuple(name for name in statement.tables if name not in STATE_TABLES)
+        if of_state and not principal.is_admin:
+            raise PermissionDenied(
+                f"User {principal.user} cannot read {SCHEMA}.{of_state[0].name}, because it "
+                "requires the role admin. Ask an administrator to run the query."
+            )
+        if of_log and self._log.sink is None:
             raise UnsupportedQuery(
-                f"{SCHEMA}.{statement.tables[0]} is not available, because this gateway writes no "
+                f"{SCHEMA}.{of_log[0]} is not available, because this gateway writes no "
                 "query log. An operator can enable it with the setting query_log.log_dir."
             )
-        principal, tenant = query.principal, query.principal.tenant
         view = self._log.view()
         partition, user_id = partition_of(view, tenant), user_id_of(view, tenant, principal.user)
+        state = {}
+        for table in of_state:
+            found = state_rows(table, view, tenant, time.time_ns())
+            state[table.name] = _stream(found.schema, [found])
 
         def run(rows: dict[str, bytes]) -> CatalogResult:
             request = CatalogRequest(
                 sql=statement.sql,
                 parameters=query.parameters,
                 describe_only=query.describe_only,
-                system_rows=rows,
+                system_rows=state | rows,
             )
             return CatalogResult.of(self._catalogs.send(tenant, request, scope))
 
-        if query.describe_only or partition == Partition(tenant):  # The tenant may be deleted.
-            schemas = {name: selected_schema(Selection(table=name)) for name in statement.tables}
+        is_deleted = partition == Partition(tenant)
+        if not of_log or query.describe_only or is_deleted:
+            schemas = {name: selected_schema(Selection(table=name)) for name in of_log}
             return run({name: _stream(schema, []) for name, schema in schemas.items()})
-        survey = CatalogRequest(sql=statement.sql, survey=statement.tables, system_rows={})
+        survey = CatalogRequest(sql=statement.sql, survey=of_log, system_rows={})
         while True:
             minute = _minute()
             selections = self._catalogs.send(tenant, survey, scope).selections
