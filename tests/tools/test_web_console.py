@@ -11,18 +11,23 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
+import duckdb
 import pyarrow as pa
 import pytest
-from browser import browser_page
+from browser import browser_page, screenshot
 from gateway_world import World
-from http_world import http_world
+from http_world import add_user, http_world
+from incidents import HOLD_REASON, REJECTION, ROLLUP_PROBLEM, add_incidents
 from pyarrow import csv, parquet
 
 from accel_dask import admin
+from accel_dask.config import QueryLogSettings
 from accel_dask.errors import InvalidQuery
 from accel_dask.metastore.records import put_record
 from accel_dask.model.access.providers import IdentityProvider
+from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import User
 
@@ -41,8 +46,8 @@ def browser() -> Iterator[Any]:
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
-    with http_world() as made:
+def world(tmp_path: Path) -> Iterator[World]:
+    with http_world(query_log=QueryLogSettings(log_dir=str(tmp_path))) as made:
         yield made
 
 
@@ -85,8 +90,13 @@ def sign_in(page: Any, user: str = "acme") -> None:
     page.get_by_role("button", name=re.compile("^Show rows of")).wait_for()
 
 
+def editor(page: Any) -> Any:
+    """Return the editor of the active tab."""
+    return page.get_by_role("textbox", name="SQL editor")
+
+
 def write(page: Any, sql: str) -> None:
-    page.get_by_label("SQL editor").focus()
+    editor(page).focus()
     page.keyboard.press("Control+a")
     page.keyboard.insert_text(sql)
 
@@ -315,6 +325,221 @@ def test_narrow_screen_and_theme(page: Any) -> None:
     assert page.evaluate(scheme) == "light"
 
 
+def screenshots(page: Any, name: str) -> None:
+    """Check that the page fits a narrow screen, and take screenshots if they are requested."""
+    for scheme, width in ("dark", 1400), ("light", 400), ("light", 1400):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size({"width": width, "height": 800})
+        screenshot(page, f"console-{name}-{scheme}-{width}")
+        assert page.get_by_role("main").evaluate("main => main.scrollWidth <= main.clientWidth")
+        assert page.evaluate("document.documentElement.scrollWidth") == width
+
+
+def table_rows(page: Any, name: str) -> list[list[str]]:
+    """Wait until the report `name` has loaded, and return its rows."""
+    report = page.get_by_role("region", name=name).and_(page.locator("[aria-busy=false]"))
+    report.wait_for()
+    return report.locator("tbody tr").evaluate_all(
+        "rows => rows.map(row => [...row.cells].map(cell => cell.textContent))"
+    )
+
+
+def test_tabs_keep_their_text_and_result(page: Any) -> None:
+    sign_in(page)
+    run(page, "-- Answer\nSELECT 42")
+    button(page, "Preview carriers").click()
+    assert "Ann" in cells(page)
+    button(page, "New tab").click()
+    page.keyboard.type("SELECT 7")
+    button(page, "Answer").click()
+    assert cells(page) == ["42"]
+    page.get_by_role("link", name="Administration").click()
+    page.get_by_role("heading", name="Tenant acme").wait_for()
+    page.go_back()
+    assert cells(page) == ["42"]
+    button(page, "Close Answer").click()
+    assert "Ann" in cells(page)
+    page.reload()
+    button(page, "Close carriers").click()
+    assert editor(page).text_content() == "SELECT 7"
+    button(page, "Close Query 3").click()
+    button(page, "Query 4").wait_for()
+
+
+def test_parameters_apply_to_runs_downloads_and_links(page: Any) -> None:
+    sign_in(page)
+    sql = """SELECT id, '$a?' AS "$b", 1 AS d$e -- $f
+    FROM flights /* /* ? */ $g */ WHERE carrier = $Carrier AND id IN $ids AND id > $low"""
+    start(page, sql)
+    wait_for_text(page, "alert", "$carrier")
+    fields = page.get_by_role("group", name="Parameters")
+    assert fields.locator("code").all_text_contents() == ["$carrier", "$ids", "$low"]
+    page.get_by_label("Value of $carrier").fill("C1")
+    page.get_by_label("Type of $ids").select_option("JSON")
+    page.get_by_label("Value of $ids").fill("[1, 4, 5]")
+    page.get_by_label("Type of $low").select_option("Number")
+    for text in "x", "9007199254740993":
+        page.get_by_label("Value of $low").fill(text)
+        page.keyboard.press("Enter")
+        wait_for_text(page, "alert", "2^53" if text.isdigit() else "not a number")
+    page.get_by_label("Value of $low").fill("1")
+    page.keyboard.press("Enter")
+    assert cells(page) == ["4", "$a?", "1"]
+    page.get_by_text("Download", exact=True).click()
+    with page.expect_download() as download:
+        button(page, "CSV").click()
+    assert csv.read_csv(download.value.path())["id"].to_pylist() == [4]
+
+    button(page, "Copy a link to the query").click()
+    link = page.get_by_label("Link", exact=True).input_value()
+    screenshots(page, "parameters")
+    button(page, "Close flights").click()
+    page.goto(link)
+    page.get_by_role("note").wait_for()
+    button(page, "Run").click()
+    assert cells(page) == ["4", "$a?", "1"]
+
+
+def test_selection_takes_its_own_positional_parameters(page: Any) -> None:
+    sign_in(page)
+    write(page, "SELECT ? AS a;\nSELECT ? AS b")
+    page.get_by_label("Value of $2").fill("second")
+    editor(page).press("Control+End")
+    page.keyboard.press("Shift+Home")
+    page.keyboard.press("Control+Enter")
+    assert cells(page) == ["second"]
+
+
+def test_link_does_not_run_or_replace_a_query(page: Any, world: World) -> None:
+    sent: list[str] = []
+    page.on("request", lambda request: sent.append(request.post_data or ""))
+    sign_in(page)
+    write(page, "-- Mine")
+    button(page, "Sign out").click()
+    fields = {"sql": "SELECT $constructor AS linked", "text.constructor": MARKUP, "bad.x": "1"}
+    page.goto(f"{world.url}/#/query?{urlencode(fields)}")
+    sign_in(page)
+    page.get_by_role("note").wait_for()
+    assert page.url == f"{world.url}/#/query"
+    page.reload()
+    page.get_by_role("note").wait_for()
+    button(page, "Mine").click()
+    run(page, "SELECT 1")
+    assert not any("linked" in body for body in sent)
+    button(page, "Query 2").click()
+    button(page, "Run").click()
+    assert cells(page) == [MARKUP]
+    assert page.get_by_role("note").count() == 0
+
+
+def test_grid_sorts_as_duckdb_does(page: Any) -> None:
+    columns = {
+        "BIGINT": ["9007199254740993", "9007199254740992", "10", "-9007199254740993", "9"],
+        "DECIMAL(30,1)": ["-0.5", "9007199254740992.2", "9007199254740992.1", "10", "9.5"],
+        "DOUBLE": ["nan", "inf", "-inf", "10", "9"],
+        "TIMESTAMPTZ": ["2024-01-01 00:00:00.5Z", "2024-01-01 00:00:00Z", "infinity",
+                        "10000-01-01 00:00:00Z", "-infinity"],
+        "INTERVAL": ["10 days", "9 days", "1 month", "-1 second", "300 hours"],
+        "VARCHAR": ["a", "B", "9", "10", "a"],
+    }  # fmt: skip
+    sign_in(page)
+    for kind, values in columns.items():
+        rows = ", ".join(f"({n}, '{value}')" for n, value in enumerate(values, 1))
+        sql = f"SELECT n, v::{kind} AS v FROM (VALUES (0, NULL), {rows}) AS t(n, v)"
+        run(page, f"{sql} ORDER BY n")
+        for order in "v, n", "v DESC, n", "n":
+            page.get_by_role("columnheader").last.click()
+            expected = duckdb.sql(f"SELECT n::VARCHAR FROM ({sql}) ORDER BY {order}").fetchall()
+            assert cells(page)[::2] == [n for (n,) in expected], (kind, order)
+    page.get_by_role("gridcell").last.click()
+    page.keyboard.press("s")
+    assert page.get_by_role("columnheader").last.get_attribute("aria-sort") == "ascending"
+
+
+def test_explain_analyze(page: Any) -> None:
+    def explain(command: str) -> None:
+        page.get_by_text("Explain", exact=True).click()
+        with page.expect_response("**/v1/query"):
+            page.get_by_role("button", name=command).click()
+        button(page, "Run").wait_for()
+
+    sign_in(page)
+    write(page, "SELECT id FROM flights WHERE carrier = $carrier")
+    page.get_by_label("Value of $carrier").fill("C0")
+    plan = page.get_by_role("group", name="Plan")
+    explain("Show the plan")
+    assert "flights" in plan.text_content()
+    assert "Actual Rows" not in plan.text_content()
+    explain("Run and measure")
+    assert plan.locator("dt:text('Actual Rows') + dd").text_content() == "34"
+    screenshots(page, "plan")
+    write(page, "SELECT 1,\n dealy FROM flights")
+    explain("Run and measure")
+    wait_for_text(page, "alert", "Line 2, column 2")
+    assert "".join(page.locator(".sql-error").all_text_contents()) == "dealy"
+
+
+def test_profile_has_each_column_and_its_description(page: Any, world: World) -> None:
+    def describe(route: Any) -> None:
+        body = route.fetch().json()
+        wide = next(one for one in body["datasets"] if one["name"] == "wide")
+        wide["description"], wide["columns"][0]["description"] = "One row per order.", MARKUP
+        route.fulfill(json=body)
+
+    columns = {'a "b"': [1.5, None, 3.5, 10.0], "select": list("xyzz"), "list": [[1]] * 4}
+    columns |= {f"c{n}": [n, n + 1, n + 2, 99] for n in range(20)}
+    world.serve("acme", {"wide": (1, [pa.table(columns)])}, worker="w2")
+    page.route("**/v1/datasets", describe)
+    sign_in(page)
+    page.get_by_role("button", name="wide 4 rows").click()
+    wait_for_text(page, "complementary", MARKUP)
+    page.get_by_role("link", name="Profile the columns").click()
+    rows = table_rows(page, "Column profiles")
+    assert rows[0][:7] == [f'a "b" DOUBLE{MARKUP}', "25%", "3", "1.5", "3.5", "5", "10.0"]
+    assert [row[3] for row in rows[1:]] == ["x", "[1]", *map(str, range(20))]
+    wait_for_text(page, "main", "One row per order.")
+    screenshots(page, "profile")
+
+
+def test_restricted_user_profiles_only_granted_data(page: Any, world: World) -> None:
+    add_user(world, "gus", Grant(table="flights", columns=("id",), where="id < 10"))
+    sign_in(page, "gus")
+    page.goto(f"{world.url}/#/profile/flights")
+    assert [(row[0], row[6]) for row in table_rows(page, "Column profiles")] == [("id BIGINT", "9")]
+    assert page.get_by_role("link", name="Administration").count() == 0
+    for route, message in [
+        ("profile/carriers", "cannot be profiled"),
+        ("admin", "requires the role admin"),
+        ("profile/%zz", "cannot be profiled"),
+        ("other", "does not exist"),
+    ]:
+        page.goto(f"{world.url}/#/{route}")
+        wait_for_text(page, "heading", message)
+
+
+def test_administration_page(page: Any, world: World) -> None:
+    sql = f"SELECT count(*), '{MARKUP}' FROM flights"
+    sign_in(page)
+    run(page, sql)
+    add_incidents(world)
+    page.get_by_role("link", name="Administration").click()
+    assert [row[0] for row in table_rows(page, "Usage")] == ["acme"]
+    assert {(row[0], row[1], row[4]) for row in table_rows(page, "Held and rejected")} == {
+        ("carriers", "HELD", HOLD_REASON),
+        ("flights", "REJECTED", REJECTION),
+    }
+    assert ["memory_bytes_per_host", "67%", "686 MiB", "1 GiB"] in table_rows(page, "Quota")
+    assert [row[1:4] for row in table_rows(page, "Slow queries")] == [[sql, "acme", "OK"]]
+    assert ["flights", "2", "REJECTED", "just now", "", "2.5 s", REJECTION] in table_rows(
+        page, "Refreshes"
+    )
+    assert [row[-1] for row in table_rows(page, "Rollups")] == [ROLLUP_PROBLEM, ""]
+    screenshots(page, "administration")
+    page.get_by_role("region", name="Quota").get_by_role("link").click()
+    button(page, "Run").click()
+    assert cells(page)[0] == "memory_bytes_per_host"
+
+
 @pytest.fixture
 def issuer(world: World, origins: list[str]) -> Iterator[str]:
     """Start a real OIDC provider, register it for `acme`, and return its issuer URL."""
@@ -340,7 +565,7 @@ def issuer(world: World, origins: list[str]) -> Iterator[str]:
 
 @pytest.mark.needs("node")
 def test_single_sign_on_with_renewal(page: Any, world: World, issuer: str) -> None:
-    page.goto(f"{world.url}/?issuer={issuer}&client_id=accel")
+    page.goto(f"{world.url}/?issuer={issuer}&client_id=accel#/query?sql=SELECT+42")
     with page.expect_request(f"{issuer}/auth?*") as request:
         button(page, "Continue to the provider").click()
     assert "code_challenge_method=S256" in request.value.url
@@ -349,7 +574,8 @@ def test_single_sign_on_with_renewal(page: Any, world: World, issuer: str) -> No
     page.keyboard.press("Enter")
     button(page, "Continue").click()
     wait_for_text(page, "banner", "sso:ann")
-    assert page.url == f"{world.url}/"
+    wait_for_text(page, "textbox", "SELECT 42")
+    assert page.url == f"{world.url}/#/query"
     run(page, "SELECT count(*) FROM flights")
     assert cells(page) == ["100"]
 

@@ -1,8 +1,9 @@
 // The result as a table. Only the visible rows and columns are in the document.
 import * as virtual from "@tanstack/virtual-core";
-import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useId, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { familyOf, formatNumber, formatValue } from "../shared/format";
 import type { Result } from "./results";
+import { nextOrder, type Order, sorted } from "./sorting";
 import { Placeholder } from "./widgets";
 
 const ROW_HEIGHT = 28;
@@ -19,7 +20,7 @@ function widthsOf({ columns, rows }: Result): number[] {
   const sample = rows.filter((_, index) => index % step === 0 || index === rows.length - 1);
   return columns.map(({ name, type }, index) => {
     const lengths = sample.map((row) => formatValue(row[index] ?? null).length);
-    const longest = Math.max(6, name.length + 1, Math.min(type.length, 14), ...lengths);
+    const longest = Math.max(6, name.length + 2, Math.min(type.length, 14), ...lengths);
     return Math.ceil(Math.min(longest, MAX_CHARACTERS) * CHARACTER_WIDTH + CELL_PADDING);
   });
 }
@@ -55,7 +56,10 @@ function useAxis(
 }
 
 export function Grid({ result }: { result: Result }) {
-  const { columns, rows } = result;
+  const { columns } = result;
+  const id = useId();
+  const [order, setOrder] = useState<Order | null>(null);
+  const rows = useMemo(() => (order ? sorted(result, order) : result.rows), [result, order]);
   const scroller = useRef<HTMLDivElement>(null);
   const [active, setActive] = useState<{ row: number; column: number } | null>(null);
   const widths = useMemo(() => widthsOf(result), [result]);
@@ -72,6 +76,7 @@ export function Grid({ result }: { result: Result }) {
     if (isCommand && event.key === "c" && activeText !== null && getSelection()?.isCollapsed) {
       void navigator.clipboard?.writeText(activeText);
     }
+    if (event.key === "s" && !isCommand && !event.altKey) setOrder(nextOrder(order, column));
     const page = Math.floor((scroller.current!.clientHeight - HEADER_HEIGHT) / ROW_HEIGHT);
     const targets: Record<string, [number, number]> = {
       ArrowUp: [row - 1, column],
@@ -111,7 +116,7 @@ export function Grid({ result }: { result: Result }) {
         aria-readonly="true"
         aria-rowcount={rows.length + 1}
         aria-colcount={columns.length}
-        aria-activedescendant={active ? `cell-${active.row}-${active.column}` : undefined}
+        aria-activedescendant={active ? `${id}-${active.row}-${active.column}` : undefined}
         onKeyDown={onKeyDown}
         onFocus={onFocus}
       >
@@ -130,8 +135,10 @@ export function Grid({ result }: { result: Result }) {
                   class={`cell ${families[item.index]}`}
                   role="columnheader"
                   aria-colindex={item.index + 1}
-                  title={`${name} (${type})`}
+                  aria-sort={order?.column === item.index ? order.direction : undefined}
+                  title={`Sort by ${name} (${type})`}
                   style={box(item)}
+                  onClick={() => setOrder(nextOrder(order, item.index))}
                 >
                   <b>{name}</b>
                   <small>{type}</small>
@@ -156,7 +163,7 @@ export function Grid({ result }: { result: Result }) {
                 return (
                   <div
                     key={column}
-                    id={`cell-${row}-${column}`}
+                    id={`${id}-${row}-${column}`}
                     class={`cell ${families[column]} ${value === null ? "null" : ""}`}
                     role="gridcell"
                     aria-colindex={column + 1}

@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Client } from "../shared/client";
 import { formatAge, formatCount, formatDuration, formatNumber, formatTime } from "../shared/format";
-import type { Dataset, Problem, ResultSource } from "../shared/types";
+import type { Dataset, Problem, ResultSource, Statement } from "../shared/types";
 import { Chart } from "./Chart";
 import { Grid } from "./Grid";
 import { download, type Format, FORMATS, MAX_CHARACTERS, MAX_ROWS } from "./results";
@@ -13,8 +13,10 @@ export type Outcome =
   | { state: "idle" | "canceled" }
   | { state: "running"; startedAt: number; rows: number }
   | { state: "failed"; problem: Problem; place: string }
-  | { state: "done"; sql: string; result: Result; startedAt: number; ms: number };
+  | { state: "done"; statement: Statement; result: Result; startedAt: number; ms: number };
 
+const EXPLAIN = /^(?:\s|--.*\n|\/\*(?:[^*]|\*(?!\/))*\*\/)*EXPLAIN\b/i;
+const MEASUREMENT = /^(\w+ (?:Rows|Time)): (.+)$/;
 const VIEWS = ["Table", "Chart"] as const;
 type View = (typeof VIEWS)[number];
 
@@ -33,13 +35,15 @@ export function summaryOf(outcome: Outcome): string {
   if (outcome.state !== "done") {
     return { idle: "", running: "Running", canceled: "Canceled" }[outcome.state];
   }
+  if (EXPLAIN.test(outcome.statement.sql)) return `Explained in ${formatDuration(outcome.ms)}`;
   const { rows, isTruncated } = outcome.result;
   const count = formatCount(rows.length, "row");
   return `${isTruncated ? `First ${count}` : count} in ${formatDuration(outcome.ms)}`;
 }
 
-interface Requests {
+export interface Requests {
   client: Client;
+  /** Describe a failed request, and return to the sign-in page if the token was rejected. */
   report(error: unknown): Problem;
 }
 
@@ -63,9 +67,12 @@ export function OutcomePanel(
       {outcome.state === "canceled" && <Placeholder icon="stop" title="The query was canceled" />}
       {outcome.state === "running" && <Progress {...outcome} />}
       {outcome.state === "failed" && <Failure {...outcome} />}
-      {outcome.state === "done" && (
-        <ResultView key={outcome.startedAt} {...outcome} {...{ client, report, view, setView }} />
-      )}
+      {outcome.state === "done" &&
+        (EXPLAIN.test(outcome.statement.sql) ? (
+          <Plan result={outcome.result} />
+        ) : (
+          <ResultView key={outcome.startedAt} {...outcome} {...{ client, report, view, setView }} />
+        ))}
     </section>
   );
 }
@@ -95,8 +102,29 @@ function Failure({ problem, place }: { problem: Problem; place: string }) {
   );
 }
 
+/** The output of EXPLAIN. The measurements of EXPLAIN ANALYZE are shown above the plan. */
+function Plan({ result }: { result: Result }) {
+  const lines = result.rows.map(([line]) => String(line));
+  const measurements = lines.map((line) => MEASUREMENT.exec(line)).filter((match) => !!match);
+  return (
+    <div class="plan" role="group" aria-label="Plan" tabIndex={0}>
+      {measurements.length > 0 && (
+        <dl>
+          {measurements.map(([, name, value]) => (
+            <div>
+              <dt>{name}</dt>
+              <dd>{/^\d+$/.test(value!) ? formatNumber(Number(value)) : value}</dd>
+            </div>
+          ))}
+        </dl>
+      )}
+      <pre>{lines.filter((line) => !MEASUREMENT.test(line)).join("\n")}</pre>
+    </div>
+  );
+}
+
 function ResultView(
-  props: Requests & { sql: string; result: Result; view: View; setView(view: View): void },
+  props: Requests & { statement: Statement; result: Result; view: View; setView(view: View): void },
 ) {
   const { result, view } = props;
   const [status, setStatus] = useState<{ text: string; tone: string; isBusy?: true } | null>(null);
@@ -113,7 +141,7 @@ function ResultView(
     const { signal } = (downloading.current = new AbortController());
     setStatus({ text: `Downloading the result as ${format.name}`, tone: "accent", isBusy: true });
     try {
-      const epochs = await download(props.client, props.sql, format, signal);
+      const epochs = await download(props.client, props.statement, format, signal);
       const text = "The file has other data than this page, because a dataset has a new epoch.";
       setStatus(epochs === result.epochs ? null : { text, tone: "warning" });
     } catch (error) {
@@ -141,7 +169,8 @@ function ResultView(
       </div>
       {result.isTruncated && (
         <p class="notice warning">
-          The result has more rows. The console loads at most {limit}. A download has all rows.
+          The result has more rows. The console loads at most {limit}, and sorts only these. A
+          download has all rows.
         </p>
       )}
       {status && (
@@ -154,12 +183,13 @@ function ResultView(
         </p>
       )}
       {view === "Table" ? <Grid result={result} /> : <Chart result={result} />}
-      <Provenance client={props.client} sql={props.sql} result={result} />
+      <Provenance client={props.client} statement={props.statement} result={result} />
     </>
   );
 }
 
-function Provenance({ client, sql, result }: { client: Client; sql: string; result: Result }) {
+function Provenance(props: { client: Client; statement: Statement; result: Result }) {
+  const { client, statement, result } = props;
   const { source, datasets } = result;
   const now = useNow(30_000);
   const [advice, setAdvice] = useState("");
@@ -167,7 +197,7 @@ function Provenance({ client, sql, result }: { client: Client; sql: string; resu
   useEffect(() => () => explaining.current.abort(), []);
 
   function explain() {
-    whyNoRollup(client, sql, explaining.current.signal).then(
+    whyNoRollup(client, statement, explaining.current.signal).then(
       (sentence) => setAdvice(sentence || "The query would read a rollup now."),
       () => setAdvice("The query could not be explained."),
     );

@@ -2,6 +2,7 @@
 import { useState } from "preact/hooks";
 import { formatAge, formatCompact, formatCount, formatTime } from "../shared/format";
 import type { Dataset, Problem } from "../shared/types";
+import { hrefOf } from "./router";
 import { Icon, IconButton, Placeholder, useNow } from "./widgets";
 
 const MAX_LISTED = 300;
@@ -93,12 +94,19 @@ function DatasetItem(props: Actions & { dataset: Dataset; isColumnMatch: boolean
       </div>
       {isOpen && (
         <div class="expanded">
+          {dataset.description && <p class="details description">{dataset.description}</p>}
           <p class="details">
             {epoch !== null && `Epoch ${epoch}. `}
             {data_as_of && `Data as of ${formatTime(data_as_of)}. `}
             {!!stale_seconds && `The source changed ${formatAge(0, stale_seconds * 1000)}. `}
             {!columns.length && "The columns are not known yet."}
           </p>
+          {columns.length > 0 && (
+            <a class="item" href={hrefOf(["profile", name])}>
+              <Icon name="view" />
+              Profile the columns
+            </a>
+          )}
           <ul aria-label={`Columns of ${name}`}>
             {columns.map((column) => (
               <li key={column.name}>
@@ -111,6 +119,11 @@ function DatasetItem(props: Actions & { dataset: Dataset; isColumnMatch: boolean
                   <span>{column.name}</span>
                   <small>{column.type}</small>
                 </button>
+                {column.description && (
+                  <p class="details clamped" title={column.description}>
+                    {column.description}
+                  </p>
+                )}
               </li>
             ))}
           </ul>

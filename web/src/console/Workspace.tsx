@@ -1,38 +1,37 @@
-// The page of a signed-in user.
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+// The shell of a signed-in user: the header, the sidebar, and the page that the route selects.
+import { useEffect, useRef, useState } from "preact/hooks";
 import { problemOf } from "../shared/client";
 import type { Dataset, Problem } from "../shared/types";
-import { Editor } from "./editor";
+import { AdminPage } from "./AdminPage";
 import { quoted } from "./language";
-import { type Outcome, OutcomePanel, summaryOf } from "./Outcome";
-import { runStatement } from "./results";
+import { ProfilePage } from "./ProfilePage";
+import { type Queries, QueryPage } from "./QueryPage";
+import { hrefOf, type Route, useRoute } from "./router";
 import type { Session } from "./session";
 import { DatasetList, type HistoryEntry, HistoryList } from "./Sidebar";
 import { load, save } from "./storage";
-import { Brand, Choice, Icon, IconButton, ThemeButton } from "./widgets";
+import { Brand, Choice, Icon, IconButton, Placeholder, ThemeButton } from "./widgets";
 
 const PANELS = ["Datasets", "History"] as const;
 const REFRESH_MS = 30_000;
 const MAX_HISTORY = 100;
 const MAX_HISTORY_CHARACTERS = 20_000;
 const EXPIRED = "Your token has expired or was revoked. Sign in again to continue with your query.";
-const RUN_KEYS = /Mac|iP/.test(navigator.platform) ? "⌘ Enter" : "Ctrl Enter";
 
 export function Workspace(props: { session: Session; onSignOut(notice?: string): void }) {
   const { client, me } = props.session;
   const owner = JSON.stringify([me.tenant, me.user]);
+  const route = useRoute();
   const savedHistory = () => load<HistoryEntry[]>("localStorage", `history.${owner}`) ?? [];
   const [history, setHistory] = useState(savedHistory);
   const [datasets, setDatasets] = useState<Dataset[] | null>(null);
   const [datasetsProblem, setDatasetsProblem] = useState<Problem | null>(null);
   const [panel, setPanel] = useState<(typeof PANELS)[number]>("Datasets");
-  const [isSidebarOpen, setSidebarOpen] = useState(false);
-  const [outcome, setOutcome] = useState<Outcome>({ state: "idle" });
-  const editorParent = useRef<HTMLDivElement>(null);
-  const editor = useRef<Editor | null>(null);
-  const running = useRef<AbortController | null>(null);
+  // On a narrow screen, the sidebar hides the page until the next navigation.
+  const [sidebarRoute, setSidebarRoute] = useState<Route | null>(null);
+  const isSidebarOpen = sidebarRoute === route;
+  const queries = useRef<Queries>(null);
 
-  /** Describe a failed request, and return to the sign-in page if the token was rejected. */
   function report(error: unknown): Problem {
     const problem = problemOf(error);
     if (problem.status === 401) props.onSignOut(EXPIRED);
@@ -44,91 +43,24 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
     setHistory(entries);
   }
 
-  async function run() {
-    const statement = editor.current!.statement();
-    const { sql } = statement;
-    if (!sql.trim()) return editor.current!.focus();
-    running.current?.abort();
-    const { signal } = (running.current = new AbortController());
-    const startedAt = Date.now();
-    const progress = (rows: number) => {
-      if (!signal.aborted) setOutcome({ state: "running", startedAt, rows });
-    };
-    editor.current!.clearError();
-    progress(0);
-    let next: Outcome;
-    try {
-      const result = await runStatement(client, sql, signal, progress);
-      next = { state: "done", sql, result, startedAt, ms: Date.now() - startedAt };
-    } catch (error) {
-      if (signal.aborted) return;
-      const problem = report(error);
-      if (problem.position) editor.current!.markError(statement, problem.position);
-      const place = problem.position ? editor.current!.locate(statement, problem.position) : "";
-      next = { state: "failed", problem, place };
-    }
-    if (signal.aborted) return;
-    running.current = null;
-    setOutcome(next);
-    if (sql.length > MAX_HISTORY_CHARACTERS) return;
-    const entry = { sql, at: startedAt, summary: summaryOf(next), failed: next.state === "failed" };
-    // Another tab may have added entries.
-    const others = savedHistory().filter((one) => one.sql !== sql);
+  function remember(entry: HistoryEntry) {
+    if (entry.sql.length > MAX_HISTORY_CHARACTERS) return;
+    // Another browser tab may have added entries.
+    const others = savedHistory().filter((one) => one.sql !== entry.sql);
     storeHistory([entry, ...others].slice(0, MAX_HISTORY));
   }
 
-  function cancel() {
-    if (!running.current) return;
-    running.current.abort();
-    running.current = null;
-    setOutcome({ state: "canceled" });
-  }
-
-  function edit(change: (editor: Editor) => void) {
-    change(editor.current!);
-    setSidebarOpen(false);
-    // On a narrow screen, the editor is hidden until the sidebar has closed.
-    requestAnimationFrame(() => editor.current!.focus());
-  }
-
   function preview({ name }: Dataset) {
-    edit((editor) => editor.setText(`SELECT *\nFROM ${quoted(name)}\nLIMIT 100`));
-    void run();
+    queries.current!.run(`SELECT *\nFROM ${quoted(name)}\nLIMIT 100`);
   }
-
-  useLayoutEffect(() => {
-    const draft = load<string>("sessionStorage", `draft.${owner}`) ?? "";
-    const saveDraft = (text: string) => save("sessionStorage", `draft.${owner}`, text);
-    const created = (editor.current = new Editor(editorParent.current!, draft, run, saveDraft));
-    created.focus();
-    const onKeyDown = (event: KeyboardEvent) => {
-      if (event.defaultPrevented) return;
-      if (event.key === "Escape") cancel();
-      if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
-        event.preventDefault();
-        void run();
-      }
-    };
-    document.addEventListener("keydown", onKeyDown);
-    return () => {
-      document.removeEventListener("keydown", onKeyDown);
-      running.current?.abort();
-      created.destroy();
-    };
-  }, []);
 
   useEffect(() => {
     const controller = new AbortController();
-    let knownSchema = "";
     async function refresh() {
       if (document.hidden) return;
       try {
-        const found = await client.datasets(controller.signal);
-        setDatasets(found);
+        setDatasets(await client.datasets(controller.signal));
         setDatasetsProblem(null);
-        const schema = JSON.stringify(found.map(({ name, columns }) => [name, columns]));
-        if (schema !== knownSchema) editor.current!.setDatasets(found);
-        knownSchema = schema;
       } catch (error) {
         if (!controller.signal.aborted) setDatasetsProblem(report(error));
       }
@@ -142,7 +74,24 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
     };
   }, []);
 
-  const isRunning = outcome.state === "running";
+  function currentPage() {
+    switch (route.page) {
+      case "query":
+        return null; // It is always mounted, so that its tabs keep their results.
+      case "profile":
+        return <ProfilePage key={route.name} name={route.name} {...{ client, report, datasets }} />;
+      case "admin":
+        return <AdminPage {...{ client, report, me }} />;
+      default:
+        return <Placeholder icon="search" title="This page does not exist" />;
+    }
+  }
+
+  const link = (page: string, label: string) => (
+    <a href={hrefOf([page])} aria-current={route.page === page ? "page" : undefined}>
+      {label}
+    </a>
+  );
   return (
     <div class="workspace" data-sidebar-open={isSidebarOpen ? "" : undefined}>
       <header class="top">
@@ -151,11 +100,15 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
           class="icon-button sidebar-toggle"
           aria-label="Datasets and history"
           aria-expanded={isSidebarOpen}
-          onClick={() => setSidebarOpen(!isSidebarOpen)}
+          onClick={() => setSidebarRoute(isSidebarOpen ? null : route)}
         >
           <Icon name="menu" />
         </button>
         <Brand />
+        <nav aria-label="Pages">
+          {link("query", "Query")}
+          {me.is_admin && link("admin", "Administration")}
+        </nav>
         <span class="identity" title={`Roles: ${me.roles.join(", ") || "none"}`}>
           <b>{me.user}</b> <span>in {me.tenant}</span>
         </span>
@@ -169,44 +122,24 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
             datasets={datasets}
             problem={datasetsProblem}
             onPreview={preview}
-            onInsert={(name) => edit((editor) => editor.insert(quoted(name)))}
+            onInsert={(name) => queries.current!.insert(quoted(name))}
           />
         ) : (
           <HistoryList
             entries={history}
-            onOpen={(sql) => edit((editor) => editor.setText(sql))}
+            onOpen={(sql) => queries.current!.open(sql)}
             onClear={() => storeHistory([])}
           />
         )}
       </aside>
       <main>
-        <section class="card query" aria-label="Query">
-          <div class="editor" ref={editorParent} />
-          <div class="toolbar">
-            <button
-              type="button"
-              class={isRunning ? "button run" : "button run primary"}
-              aria-keyshortcuts={isRunning ? "Escape" : "Control+Enter"}
-              onClick={isRunning ? cancel : run}
-            >
-              <Icon name={isRunning ? "stop" : "play"} />
-              {isRunning ? "Cancel" : "Run"}
-            </button>
-            <span class="hint" aria-hidden="true">
-              <kbd>{isRunning ? "Esc" : RUN_KEYS}</kbd>
-            </span>
-            <span class="summary" role="status">
-              {summaryOf(outcome)}
-            </span>
-          </div>
-        </section>
-        <OutcomePanel
-          outcome={outcome}
-          client={client}
-          report={report}
-          example={datasets?.find(({ state }) => state === "ready")}
+        <QueryPage
+          handle={queries}
+          onFinished={remember}
           onPreview={preview}
+          {...{ client, report, datasets, owner, route }}
         />
+        {currentPage()}
       </main>
     </div>
   );

@@ -1,6 +1,6 @@
 // The SQL editor.
 import * as completion from "@codemirror/autocomplete";
-import { defaultKeymap, history, historyKeymap, isolateHistory } from "@codemirror/commands";
+import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { bracketMatching, syntaxHighlighting } from "@codemirror/language";
 import { Compartment, StateEffect, StateField } from "@codemirror/state";
 import { Decoration, EditorView, keymap, lineNumbers, placeholder } from "@codemirror/view";
@@ -91,6 +91,7 @@ export class Editor {
       errorField,
     ];
     this.view = new EditorView({ parent, doc: text, extensions });
+    this.view.dispatch({ selection: { anchor: this.view.state.doc.length } });
   }
 
   /** Return the selected text, or else the whole text. */
@@ -100,14 +101,8 @@ export class Editor {
     return empty ? { sql: state.doc.toString(), from: 0 } : { sql: state.sliceDoc(from, to), from };
   }
 
-  /** Replace the whole text. The user can undo the change. */
-  setText(text: string): void {
-    const insert = this.view.state.toText(text);
-    this.view.dispatch({
-      changes: { from: 0, to: this.view.state.doc.length, insert },
-      selection: { anchor: insert.length },
-      annotations: isolateHistory.of("full"),
-    });
+  text(): string {
+    return this.view.state.doc.toString();
   }
 
   insert(text: string): void {

@@ -42,15 +42,16 @@ export function quoted(name: string): string {
   return isPlain ? name : `"${name.replaceAll('"', '""')}"`;
 }
 
-function option(name: string, detail: string, boost: number): Completion {
-  return { label: name, apply: quoted(name), detail, boost };
+function option(named: Pick<Dataset, "name" | "description">, detail: string, boost: number): Completion {
+  const { name, description } = named;
+  return { label: name, apply: quoted(name), detail, boost, info: description || undefined };
 }
 
 /** Return the language support for a user who can see `datasets`. */
 export function language(datasets: Dataset[]): Extension {
-  const tables = datasets.map(({ name, kind, columns }) => ({
-    self: option(name, kind, 1),
-    children: columns.map((column) => option(column.name, column.type, 2)),
+  const tables = datasets.map((dataset) => ({
+    self: option(dataset, dataset.kind, 1),
+    children: dataset.columns.map((column) => option(column, column.type, 2)),
   }));
 
   // The library completes a column only after the name or alias of its table.

@@ -1,6 +1,6 @@
 // Runs a statement for display, within limits, and downloads complete results.
 import { type Client, textOf } from "../shared/client";
-import type { Column, DatasetVersion, ResultSource, Value } from "../shared/types";
+import type { Column, DatasetVersion, ResultSource, Statement, Value } from "../shared/types";
 
 export const MAX_ROWS = 100_000;
 export const MAX_CHARACTERS = 50_000_000;
@@ -58,18 +58,18 @@ function provenanceOf(headers: Headers): Pick<Result, "datasets" | "source"> {
 }
 
 /**
- * Run `sql`, and stop reading its result at the limits.
+ * Run `statement`, and stop reading its result at the limits.
  *
  * A LIMIT clause would bound only the rows, and would change the statement's error positions and
  * its cache key.
  */
 export async function runStatement(
   client: Client,
-  sql: string,
+  statement: Statement,
   signal: AbortSignal,
   onProgress: (rows: number) => void,
 ): Promise<Result> {
-  const response = await client.request("v1/query", { body: { sql }, signal });
+  const response = await client.request("v1/query", { body: statement, signal });
   const [counter, epochs] = [new RowCounter(), response.headers.get("x-accel-epochs")];
   let body = "";
   for await (const text of textOf(response)) {
@@ -85,9 +85,9 @@ export async function runStatement(
   return { ...JSON.parse(body), epochs, isTruncated: false };
 }
 
-/** Return the sentence of EXPLAIN on why `sql` reads no rollup, or "" if it has none. */
-export async function whyNoRollup(client: Client, sql: string, signal: AbortSignal) {
-  const { rows } = await client.query({ sql: `EXPLAIN ${sql}` }, signal);
+/** Return the sentence of EXPLAIN on why `statement` reads no rollup, or "" if it has none. */
+export async function whyNoRollup(client: Client, statement: Statement, signal: AbortSignal) {
+  const { rows } = await client.query({ ...statement, sql: `EXPLAIN ${statement.sql}` }, signal);
   const line = rows.map(([text]) => String(text)).find((text) => text.startsWith("rollup: The "));
   return line?.slice("rollup: ".length) ?? "";
 }
@@ -100,14 +100,14 @@ export const FORMATS = [
 ] as const;
 export type Format = (typeof FORMATS)[number];
 
-/** Run `sql` again, and save its whole result. Return the epochs that the statement read. */
+/** Run `statement` again, and save its whole result. Return the epochs that the statement read. */
 export async function download(
   client: Client,
-  sql: string,
+  statement: Statement,
   { accept, extension }: Format,
   signal: AbortSignal,
 ): Promise<string | null> {
-  const response = await client.request("v1/query", { body: { sql }, accept, signal });
+  const response = await client.request("v1/query", { body: statement, accept, signal });
   // `blob` throws if the response breaks off, so an incomplete file is never saved.
   const href = URL.createObjectURL(await response.blob());
   Object.assign(document.createElement("a"), { href, download: `result.${extension}` }).click();

@@ -24,6 +24,8 @@ interface PendingSignIn {
   state: string;
   nonce: string;
   verifier: string;
+  /** The route that the user had opened. A redirect URI cannot have a fragment. */
+  hash: string;
 }
 
 type Tokens = Partial<Record<"id_token" | "access_token" | "refresh_token", string>>;
@@ -136,7 +138,8 @@ export async function startSingleSignOn(provider: Provider): Promise<void> {
   if (!isSecureContext) throw failure("Single sign-on needs HTTPS. Open the console over HTTPS.");
   const start = await relay<{ authorization_endpoint: string }>("start", provider);
   const [state, nonce, verifier] = [randomString(), randomString(), randomString()];
-  save("sessionStorage", "pending", { provider, state, nonce, verifier } satisfies PendingSignIn);
+  const pending: PendingSignIn = { provider, state, nonce, verifier, hash: location.hash };
+  save("sessionStorage", "pending", pending);
   const challenge = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(verifier));
   const fields = {
     response_type: "code",
@@ -157,7 +160,7 @@ export async function startSingleSignOn(provider: Provider): Promise<void> {
 async function finishSingleSignOn(fields: URLSearchParams): Promise<Session> {
   const pending = load<PendingSignIn>("sessionStorage", "pending");
   save("sessionStorage", "pending", null);
-  history.replaceState(null, "", HOME);
+  history.replaceState(null, "", HOME + (pending?.hash ?? ""));
   const mismatch = failure("The response does not belong to a sign-in in this tab. Sign in again.");
   if (!pending || fields.get("state") !== pending.state) throw mismatch;
   const { provider, verifier, nonce } = pending;

@@ -34,6 +34,13 @@ export function formatCount(count: number, noun: string): string {
   return `${formatNumber(count)} ${noun}${count === 1 ? "" : "s"}`;
 }
 
+/** Format 1572864 as `1.5 MiB`. */
+export function formatBytes(bytes: number): string {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  const size = Math.round((bytes / 1024 ** power) * 10) / 10;
+  return `${formatNumber(size)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
 export function formatDuration(ms: number): string {
   return ms < 999.5 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }

@@ -65,7 +65,8 @@ export interface Me {
 export interface Dataset {
   name: string;
   kind: "dataset" | "view";
-  columns: (Column & { nullable: boolean })[];
+  description?: string | null;
+  columns: (Column & { nullable: boolean; description?: string | null })[];
   state: "ready" | "loading" | "failed" | "unpublished" | null;
   epoch: number | null;
   data_as_of: string | null;
