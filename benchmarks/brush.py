@@ -102,7 +102,7 @@ def drag(page: Any, name: str, round_number: int) -> None:
     page.locator(f".{name} .handle.start").focus()
     page.wait_for_selector(READY)
     page.locator(f".{name} .handle.start").press("Escape")
-    box = page.locator(f".{name} .plot").bounding_box()
+    box = page.locator(f".{name} .bars").bounding_box()
     y = box["y"] + box["height"] / 4
     page.mouse.move(box["x"] + 2, y)
     page.mouse.down()

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+_REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation",
+    (event) => reportViolation(`${event.violatedDirective} ${event.blockedURI}`))"""
 
 
 @contextmanager
@@ -22,6 +25,24 @@ def browser_page() -> Iterator[Any]:
         page.context.set_default_timeout(120_000)
         yield page
         browser.close()
+
+
+@contextmanager
+def guarded_page(browser: Any, origins: Sequence[str]) -> Iterator[Any]:
+    """Yield a new page. Fail on a script error, a CSP violation or a request to another origin."""
+    faults: list[str] = []
+    requests: list[str] = []
+    context = browser.new_context(viewport={"width": 1400, "height": 800}, locale="en-US")
+    context.set_default_timeout(60_000)
+    context.expose_function("reportViolation", lambda text: faults.append(text))  # noqa: PLW0108
+    context.add_init_script(_REPORT_VIOLATIONS)
+    page = context.new_page()
+    page.on("pageerror", lambda error: faults.append(str(error)))
+    page.on("request", lambda request: requests.append(request.url.removeprefix("blob:")))
+    yield page
+    context.close()
+    assert faults == []
+    assert [url for url in requests if not url.startswith((*origins, "data:"))] == []
 
 
 def screenshot(page: Any, name: str, *, full_page: bool = False) -> None:

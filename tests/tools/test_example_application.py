@@ -77,7 +77,7 @@ def page(browser: Any) -> Iterator[Any]:
 
 def drag(page: Any, name: str, bins: int, first: int, last: int) -> None:
     """Drag from one bar of a histogram to another. The histogram has `bins` bars."""
-    box = page.locator(f".{name} .plot").bounding_box()
+    box = page.locator(f".{name} .bars").bounding_box()
     x = [box["x"] + box["width"] * (bar + 0.5) / bins for bar in (first, last)]
     page.mouse.move(x[0], box["y"] + 20)
     page.mouse.down()

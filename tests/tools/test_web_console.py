@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 import duckdb
 import pyarrow as pa
 import pytest
-from browser import browser_page, screenshot
+from browser import browser_page, guarded_page, screenshot
 from gateway_world import World
 from http_world import add_user, http_world
 from incidents import HOLD_REASON, REJECTION, ROLLUP_PROBLEM, add_incidents
@@ -35,8 +35,6 @@ pytestmark = [pytest.mark.tools, pytest.mark.needs("chromium")]
 
 MARKUP = "<i id=markup>x</i>"
 LARGE = "SELECT a.id * 10000 + b.id * 100 + c.id AS n{} FROM flights a, flights b, flights c {}"
-_REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation",
-    (event) => reportViolation(`${event.violatedDirective} ${event.blockedURI}`))"""
 
 
 @pytest.fixture(scope="module")
@@ -59,21 +57,9 @@ def origins(world: World) -> list[str]:
 
 @pytest.fixture
 def page(browser: Any, world: World, origins: list[str]) -> Iterator[Any]:
-    """Open the console. Fail on a script error, a CSP violation or a request to another origin."""
-    faults: list[str] = []
-    requests: list[str] = []
-    context = browser.new_context(viewport={"width": 1400, "height": 800}, locale="en-US")
-    context.set_default_timeout(60_000)
-    context.expose_function("reportViolation", lambda text: faults.append(text))  # noqa: PLW0108
-    context.add_init_script(_REPORT_VIOLATIONS)
-    page = context.new_page()
-    page.on("pageerror", lambda error: faults.append(str(error)))
-    page.on("request", lambda request: requests.append(request.url.removeprefix("blob:")))
-    page.goto(world.url)
-    yield page
-    context.close()
-    assert faults == []
-    assert [url for url in requests if not url.startswith((*origins, "data:"))] == []
+    with guarded_page(browser, origins) as made:
+        made.goto(world.url)
+        yield made
 
 
 def button(page: Any, name: str) -> Any:

@@ -101,6 +101,12 @@ function DatasetItem(props: Actions & { dataset: Dataset; isColumnMatch: boolean
             {!!stale_seconds && `The source changed ${formatAge(0, stale_seconds * 1000)}. `}
             {!columns.length && "The columns are not known yet."}
           </p>
+          {dataset.state === "ready" && (
+            <a class="item" href={hrefOf(["explore", name])}>
+              <Icon name="chart" />
+              Explore with charts
+            </a>
+          )}
           {columns.length > 0 && (
             <a class="item" href={hrefOf(["profile", name])}>
               <Icon name="view" />

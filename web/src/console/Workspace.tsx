@@ -3,6 +3,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { problemOf } from "../shared/client";
 import type { Dataset, Problem } from "../shared/types";
 import { AdminPage } from "./AdminPage";
+import { Explore } from "./explore/Explore";
 import { quoted } from "./language";
 import { ProfilePage } from "./ProfilePage";
 import { type Queries, QueryPage } from "./QueryPage";
@@ -78,6 +79,14 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
     switch (route.page) {
       case "query":
         return null; // It is always mounted, so that its tabs keep their results.
+      case "explore":
+        return (
+          <Explore
+            problem={datasetsProblem}
+            onOpenSql={(sql) => queries.current!.open(sql)}
+            {...{ client, report, datasets, route }}
+          />
+        );
       case "profile":
         return <ProfilePage key={route.name} name={route.name} {...{ client, report, datasets }} />;
       case "admin":
@@ -107,6 +116,7 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
         <Brand />
         <nav aria-label="Pages">
           {link("query", "Query")}
+          {link("explore", "Explore")}
           {me.is_admin && link("admin", "Administration")}
         </nav>
         <span class="identity" title={`Roles: ${me.roles.join(", ") || "none"}`}>

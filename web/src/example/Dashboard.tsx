@@ -1,14 +1,25 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { Client } from "../shared/client";
-import { formatDuration, formatTime } from "../shared/format";
+import { Card } from "../shared/dashboard/Card";
+import { Histogram, type Range } from "../shared/dashboard/Histogram";
+import { Kpis } from "../shared/dashboard/Kpis";
+import { Ranking } from "../shared/dashboard/Ranking";
+import { formatCompact, formatDuration, formatNumber, formatTime } from "../shared/format";
 import type { DatasetVersion, Problem } from "../shared/types";
 import { type Config, Tokens } from "./backend";
-import { indexCubes, type Ranked, type Selection, tilesFor, type View } from "./cubes";
-import { BRUSHABLE, type Brushable, type Range } from "./dimensions";
-import { Histogram } from "./Histogram";
-import { Kpis } from "./Kpis";
+import { indexCubes, type Ranked, type Selection, tilesFor, type Totals, type View } from "./cubes";
+import { BRUSHABLE, type Brushable, DIMENSIONS } from "./dimensions";
 import { follow } from "./live";
-import { Ranking } from "./Ranking";
+
+const ratio = (part: number, whole: number, unit: string) => (whole ? (part / whole).toFixed(1) + unit : "–");
+
+const KPIS: [title: string, format: (totals: Totals) => string][] = [
+  ["Flights", (t) => formatNumber(t.flights)],
+  ["Departed on time", (t) => ratio(100 * t.onTime, t.departed, "%")],
+  ["Average delay", (t) => ratio(t.delayMinutes, t.departed, " min")],
+  ["Canceled", (t) => formatNumber(t.flights - t.departed)],
+  ["Scheduled miles", (t) => formatCompact(t.miles)],
+];
 
 /** The latest results, with the request that produced them. */
 interface Loaded {
@@ -58,16 +69,33 @@ export function Dashboard({ config, carrier }: { config: Config; carrier: string
   const state = !loaded ? "loading" : isCurrent ? "current" : "outdated";
 
   const ranking = (name: Ranked, title: string, limit: number) => (
-    <Ranking
-      {...{ name, title, limit, airports }}
-      counts={view?.[name]}
-      selected={selection[name]}
-      onSelect={(airport) => select({ [name]: airport })}
-    />
+    <Card name={name} title={title} selected={selection[name]} onClear={() => select({ [name]: undefined })}>
+      <Ranking
+        limit={limit}
+        values={view?.[name]}
+        names={airports}
+        empty="No flights"
+        selected={selection[name] ? [selection[name]] : []}
+        onToggle={(airport) => select({ [name]: airport === selection[name] ? undefined : airport })}
+      />
+    </Card>
   );
 
+  function histogram(name: Brushable) {
+    const [dimension, brush] = [DIMENSIONS[name], selection[name]];
+    function onBrush(range?: Range) {
+      setBrushed(name);
+      select({ [name]: range });
+    }
+    return (
+      <Card name={name} title={dimension.title} selected={brush && dimension.describe(brush)} onClear={() => onBrush()}>
+        <Histogram {...{ dimension, brush, onBrush }} values={view?.[name]} empty="No flights" onApproach={() => setBrushed(name)} />
+      </Card>
+    );
+  }
+
   return (
-    <main class={problem ? `${state} failed` : state} aria-busy={!problem && loaded?.request !== request}>
+    <main class={`dashboard ${state} ${problem ? "failed" : ""}`} aria-busy={!problem && loaded?.request !== request}>
       <div class="heading">
         <div>
           <h1>{config.airlines[carrier]}</h1>
@@ -81,20 +109,9 @@ export function Dashboard({ config, carrier }: { config: Config; carrier: string
         <Status loaded={loaded} problem={problem} />
       </div>
       {problem && <Failure problem={problem} onRetry={() => setAttempt(attempt + 1)} />}
-      <Kpis totals={view?.totals} />
+      <Kpis items={KPIS.map(([title, format]) => ({ title, value: view && format(view.totals) }))} />
       <div class="charts">
-        {BRUSHABLE.map((name) => (
-          <Histogram
-            name={name}
-            counts={view?.[name]}
-            brush={selection[name]}
-            onApproach={() => setBrushed(name)}
-            onBrush={(range) => {
-              setBrushed(name);
-              select({ [name]: range });
-            }}
-          />
-        ))}
+        {BRUSHABLE.map(histogram)}
         <div class="rankings">
           {ranking("origin", "Origins", 3)}
           {ranking("dest", "Top destinations", 9)}

@@ -2,9 +2,10 @@
 //
 // One histogram at a time is *brushed*. Every tile is grouped by that histogram's bins, and is not
 // filtered by its brush. Moving the brush therefore only adds up other rows of the same results.
+import type { Range } from "../shared/dashboard/Histogram";
 import type { Statement, Value } from "../shared/types";
 import type { Config } from "./backend";
-import { BRUSHABLE, type Brushable, DIMENSIONS, type Range } from "./dimensions";
+import { BRUSHABLE, type Brushable, DIMENSIONS } from "./dimensions";
 import type { Results } from "./live";
 
 export const RANKINGS = ["origin", "dest"] as const;

@@ -1,19 +1,11 @@
 // The dimensions of the histograms. Their bins must match those in accel_dask/demo/app/statements.py.
+import type { Dimension, Range } from "../shared/dashboard/Histogram";
 import { formatNumber } from "../shared/format";
 import type { Value } from "../shared/types";
 
-/** The first and the last bin of a range. */
-export type Range = readonly [first: number, last: number];
-
-export interface Dimension {
-  title: string;
-  /** The bins that the axis always shows. The axis grows if the data has other bins. */
-  extent: Range;
+interface Filterable extends Dimension {
   /** Return the smallest and the largest column value in a range of bins. */
   bounds(range: Range): [Value, Value];
-  describe(range: Range): string;
-  /** Return the label at the start of a bin, or null if the axis has no tick there. */
-  tick(bin: number): string | null;
 }
 
 const DAY_MS = 86_400_000;
@@ -27,7 +19,7 @@ const signed = (value: number) => formatNumber(value).replace("-", "−");
 export const formatDay = (iso: string) => DAY.format(new Date(iso));
 
 /** Return a dimension with bins of equal width. Its outer bins also contain all outliers. */
-function numeric(title: string, unit: string, start: number, width: number, bins: number, tickStep: number): Dimension {
+function numeric(title: string, unit: string, start: number, width: number, bins: number, tickStep: number): Filterable {
   const unbounded = 1_000_000;
   const edge = (bin: number) => start + bin * width;
   return {
@@ -63,7 +55,7 @@ export const DIMENSIONS = {
   },
   delay: numeric("Delay in minutes", "min", -20, 5, 29, 30),
   distance: numeric("Distance in miles", "mi", 0, 100, 28, 1000),
-} satisfies Record<string, Dimension>;
+} satisfies Record<string, Filterable>;
 
 export type Brushable = keyof typeof DIMENSIONS;
 export const BRUSHABLE = Object.keys(DIMENSIONS) as Brushable[];

@@ -3,6 +3,7 @@ import { render } from "preact";
 import { useState } from "preact/hooks";
 import { problemOf } from "../shared/client";
 import "../shared/theme.css";
+import "../shared/dashboard/dashboard.css";
 import { addNextDay, type Config, loadConfig } from "./backend";
 import { Dashboard, Failure } from "./Dashboard";
 import { formatDay } from "./dimensions";

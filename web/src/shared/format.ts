@@ -20,6 +20,7 @@ export function formatValue(value: Value): string {
 
 const WHOLE = new Intl.NumberFormat("en-US");
 const COMPACT = new Intl.NumberFormat("en-US", { notation: "compact", maximumFractionDigits: 1 });
+const AXIS = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 4 });
 const RELATIVE = new Intl.RelativeTimeFormat("en-US");
 const TIME = new Intl.DateTimeFormat("en-US", { dateStyle: "medium", timeStyle: "long" });
 
@@ -28,6 +29,12 @@ export const formatNumber = (value: number): string => WHOLE.format(value);
 
 /** Format 1234567 as `1.2M`. */
 export const formatCompact = (value: number): string => COMPACT.format(value);
+
+/** Format a round number for an axis, as in `1.25M` or `0.005`. */
+export function formatAxis(value: number): string {
+  const size = Math.abs(value);
+  return size >= 1e15 || (size > 0 && size < 1e-3) ? Number(value.toPrecision(4)).toExponential() : AXIS.format(value);
+}
 
 /** Format a count with its noun, as in `1 row` or `2,000 rows`. */
 export function formatCount(count: number, noun: string): string {
