@@ -386,6 +386,26 @@ def test_parameters_apply_to_runs_downloads_and_links(page: Any) -> None:
     assert cells(page) == ["4", "$a?", "1"]
 
 
+def test_administrator_saves_a_query_as_an_endpoint(page: Any, world: World) -> None:
+    sign_in(page)
+    write(page, "SELECT id FROM flights\nWHERE carrier = $Carrier\nORDER BY id LIMIT $rows")
+    button(page, "Save as endpoint").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name", exact=True).fill("first")
+    dialog.get_by_label("Default of $rows").fill("two")
+    button(page, "Save").click()
+    wait_for_text(dialog, "alert", "'rows'")
+    screenshots(page, "endpoint")
+    dialog.get_by_label("Default of $rows").fill("2")
+    page.keyboard.press("Enter")
+    wait_for_text(dialog, "status", "/v1/endpoints/first?carrier=...")
+    headers = {"authorization": "Bearer secret-of-acme"}
+    response = page.request.get(f"{world.url}/v1/endpoints/first?carrier=C1", headers=headers)
+    assert response.json()["rows"] == [[1], [4]]
+    page.keyboard.press("Escape")
+    dialog.wait_for(state="detached")
+
+
 def test_selection_takes_its_own_positional_parameters(page: Any) -> None:
     sign_in(page)
     write(page, "SELECT ? AS a;\nSELECT ? AS b")

@@ -5,6 +5,7 @@ import { Editor, type Excerpt } from "./editor";
 import { type Outcome, OutcomePanel, type Requests, summaryOf } from "./Outcome";
 import { type Draft, type Field, fieldsOf, linkTo, statementOf, TYPES } from "./parameters";
 import { runStatement } from "./results";
+import { SaveEndpoint } from "./SaveEndpoint";
 import type { HistoryEntry } from "./Sidebar";
 import { Icon, IconButton, Menu } from "./widgets";
 
@@ -24,6 +25,7 @@ export interface TabControls {
 
 export interface TabServices extends Requests {
   datasets: Dataset[] | null;
+  isAdmin: boolean;
   onFinished(entry: HistoryEntry): void;
   onPreview(dataset: Dataset): void;
 }
@@ -180,6 +182,9 @@ export function QueryTab(
               Run and measure <small>EXPLAIN ANALYZE</small>
             </button>
           </Menu>
+          {props.isAdmin && (
+            <SaveEndpoint {...{ client, report }} statement={() => editor.current!.statement().sql} />
+          )}
           <IconButton icon="link" label="Copy a link to the query" onClick={share} />
           <span class="summary" role="status">
             {summaryOf(outcome)}

@@ -145,6 +145,7 @@ export function Workspace(props: { session: Session; onSignOut(notice?: string):
       <main>
         <QueryPage
           handle={queries}
+          isAdmin={me.is_admin}
           onFinished={remember}
           onPreview={preview}
           {...{ client, report, datasets, owner, route }}
