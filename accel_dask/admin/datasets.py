@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -30,6 +31,11 @@ from accel_dask.model.datasets.dataset import (
     Spread,
     check_spread,
     dataset_path,
+)
+from accel_dask.model.datasets.descriptions import (
+    MAX_DESCRIPTION_CHARACTERS,
+    MAX_DESCRIPTIONS_BYTES,
+    UNPRINTABLE,
 )
 from accel_dask.model.datasets.distribution import MAX_BUCKETS
 from accel_dask.model.datasets.fallback import FallbackSpec
@@ -147,6 +153,11 @@ def _checks(view: ClusterView, dataset: Dataset) -> Iterator[Check]:
     yield (residency,), partial(_check_residency, view, dataset, previous)
     if dataset.guaranteed_bytes > (previous.guaranteed_bytes if previous else 0):
         yield ("guaranteed_bytes",), partial(_check_guarantees, view, dataset)
+    yield ("description",), partial(_check_description, dataset, "description", dataset.description)
+    for column, text in dataset.column_descriptions:
+        setting = ("column_descriptions", column)
+        yield setting, partial(_check_description, dataset, ".".join(setting), text)
+    yield ("column_descriptions",), partial(_check_column_descriptions, dataset)
     yield ("row_filter",), partial(_check_row_filter, dataset)
     if dataset.checks and (previous is None or previous.checks != dataset.checks):
         yield ("checks",), partial(validate_checks, dataset)
@@ -191,6 +202,26 @@ def _check_buckets(dataset: Dataset) -> None:
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: buckets requires distribute_by. Set distribute_by to a "
             "column, or remove buckets."
+        )
+
+
+def _check_description(dataset: Dataset, setting: str, text: str) -> None:
+    where = f"Dataset {dataset.dataset_id}: {setting}"
+    if len(text) > MAX_DESCRIPTION_CHARACTERS:
+        raise ConfigError(
+            f"{where} has {len(text):,} characters, and the limit is "
+            f"{MAX_DESCRIPTION_CHARACTERS:,}. Shorten it."
+        )
+    if found := UNPRINTABLE.search(text):
+        raise ConfigError(f"{where} contains the unprintable character {found[0]!r}. Remove it.")
+
+
+def _check_column_descriptions(dataset: Dataset) -> None:
+    size = len(json.dumps(dataset.column_descriptions, ensure_ascii=False).encode(errors="replace"))
+    if size > MAX_DESCRIPTIONS_BYTES:
+        raise ConfigError(
+            f"Dataset {dataset.dataset_id}: column_descriptions needs {size:,} bytes, and the "
+            f"limit is {MAX_DESCRIPTIONS_BYTES:,}. Shorten or remove some descriptions."
         )
 
 

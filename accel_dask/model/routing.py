@@ -17,6 +17,7 @@ from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantA
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.checks import REJECTION_REMEDY
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
@@ -128,6 +129,8 @@ class DatasetRoute:
     """The names of the rollups that must not be read, because they gave a wrong result."""
     is_view: bool = False
     """Whether this route stands for a view in a catalog listing. If so, it has no data."""
+    descriptions: Descriptions = NO_DESCRIPTIONS
+    """The descriptions of the dataset and of `columns`, and of no other columns."""
     distinct_values: tuple[int, ...] = field(default=(), compare=False)
     """The `Replica.distinct_values` of the largest shard, or nothing if it is not loaded."""
     derived: dict[Hashable, Any] = field(
@@ -173,6 +176,7 @@ class FallbackRoute:
     """The columns that were renamed or added after the snapshot was written. See
     `SourceSnapshot.names_in_snapshot`.
     """
+    descriptions: Descriptions = NO_DESCRIPTIONS
 
 
 _DEFAULT_QUOTA: Final = Quota()  # shared, because every query looks up a quota several times
@@ -528,6 +532,7 @@ class Router:
             disabled_rollups=frozenset(
                 name for of, name in self._disabled if of == epoch.dataset_id
             ),
+            descriptions=descriptions_of(dataset, epoch),
             distinct_values=_distinct_values(view, epoch),
         )
 
@@ -580,7 +585,18 @@ def _fallback(view: ClusterView, dataset: Dataset) -> FallbackRoute | None:
         columns=epoch.columns,
         row_filter=epoch.row_filter,
         names_in_snapshot=epoch.names_in_snapshot,
+        descriptions=descriptions_of(dataset, epoch),
     )
+
+
+def descriptions_of(dataset: Dataset | None, epoch: Epoch) -> Descriptions:
+    """Return the dataset's declared descriptions, and the source's where none is declared."""
+    found = epoch.descriptions
+    if dataset is None or not (dataset.description or dataset.column_descriptions):
+        return found
+    columns = (*found.columns, *dataset.column_descriptions)
+    merged = Descriptions(dataset.description or found.table, columns)
+    return merged.only(column.name for column in epoch.columns)
 
 
 def _sort_by(dataset: Dataset | None, epoch: Epoch) -> tuple[str, ...]:

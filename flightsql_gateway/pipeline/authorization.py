@@ -432,15 +432,16 @@ def _visible_table(schema: Schema, table: RoutingTable) -> RoutingTable:
     tenant = schema.tenant
     routes: dict[DatasetId, DatasetRoute] = {}
     for relation in schema.relations.values():
-        real = table.datasets.get(relation.id)
-        if real is None:
-            routes[relation.id] = relation.route
-        elif relation.is_plain:
+        real, route = table.datasets.get(relation.id), relation.route
+        if real is not None and relation.is_plain:
             routes[relation.id] = real
-        else:
-            routes[relation.id] = replace(
-                relation.route, epoch=real.epoch, same_rows_as=real.same_rows_as
-            )
+            continue
+        if real is not None:
+            route = replace(route, epoch=real.epoch, same_rows_as=real.same_rows_as)
+        if described := real or table.fallbacks.get(relation.id):
+            names = (column.name for column in relation.columns)
+            route = replace(route, descriptions=described.descriptions.only(names))
+        routes[relation.id] = route
     declared = [DatasetId(tenant, name) for name in schema.names.values()]
     return RoutingTable(table.revision, routes, {tenant: table.quota_of(tenant)}, {}, b"", declared)
 

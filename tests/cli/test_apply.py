@@ -33,6 +33,7 @@ from accel_dask.cli import connection, local_cluster
 from accel_dask.cli.apply import commands
 from accel_dask.cli.apply import settings as file_settings
 from accel_dask.cli.apply.schema import json_schema
+from accel_dask.cli.dataset.settings import change_settings, differences, is_immediate
 from accel_dask.errors import ConcurrentChange, ConfigError, InvalidFiles
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import delete_record, put_record, read_view
@@ -52,6 +53,7 @@ from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.uploads import UploadId
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.tenant import MIB, Quota, Tenant, User, hash_token
+from accel_dask.scheduler_plugin.epochs.opening import declaration_digest
 
 ROOT = Path(__file__).parents[2]
 ACME = TenantId("acme")
@@ -213,6 +215,8 @@ DATASET_FIELDS = {
     "has_default_checks": st.booleans(),
     "retain_epochs": st.integers(0, 32),
     "retain_seconds": st.just(0.0) | SECONDS,
+    "description": st.sampled_from(["", "null", "Orders: one row each.\n# Not a comment"]),
+    "column_descriptions": st.sampled_from([(), (("a: b", "yes"), ("shop_key", "It's 1 €"))]),
 }
 QUOTA_FIELDS = {field.name: SIZES for field in fields(Quota)} | {
     "memory_bytes_per_host": st.integers(1024 * MIB, 2**40),
@@ -268,6 +272,45 @@ def test_export_recreates_the_cluster_and_a_second_apply_writes_nothing(
         revision = copy.revision
         copy.apply(text, "--prune")
         assert copy.revision == revision
+
+
+def test_descriptions_need_no_publish_and_are_not_masked(site: Site) -> None:
+    site.apply(FILE)
+    site.take_requests()
+    with_texts = (
+        f"{FILE}        description: Orders\n        column_descriptions: {{shop_key: Shop}}\n"
+    )
+    assert "column_descriptions.shop_key: none -> Shop" in site.diff(with_texts).output
+    before = declaration_digest(site.dataset())
+    site.apply(with_texts)
+    assert declaration_digest(site.dataset()) == before
+    changed = change_settings(site.dataset(), ["column_descriptions.SHOP_KEY=", "description=New"])
+    assert (changed.description, changed.column_descriptions) == ("New", ())
+    assert all(map(is_immediate, differences(site.dataset(), changed)))
+
+
+@pytest.mark.parametrize(
+    ("lines", "named"),
+    [
+        (f"description: {'x' * 2001}", "2,001"),
+        ('column_descriptions: {day: "a\\0"}', "column_descriptions.day"),
+        (f"column_descriptions: { {f'c{n}': 'x' * 2000 for n in range(33)} }", "64,000"),
+    ],
+    ids=["long", "unprintable", "large"],
+)
+def test_invalid_description_is_rejected(site: Site, lines: str, named: str) -> None:
+    result = site.try_apply(f"{FILE}        {lines}\n")
+    assert len(reported(result)) == 1
+    assert named in str(result.exception)
+
+
+def test_description_of_unknown_column_is_rejected(site: Site) -> None:
+    (site.directory / "data/orders").mkdir(parents=True)
+    pq.write_table(pa.table({"day": [1], "city": ["a"]}), site.directory / "data/orders/0.parquet")
+    text = FILE.replace(", hive: no", "") + "        column_descriptions: {DAY: When, cty: Where}\n"
+    message = str(site.run("apply", "-f", site.write(text), "--no-wait").exception)
+    assert "column_descriptions.cty" in message
+    assert "'city'" in message
 
 
 def test_every_field_is_in_the_format_and_in_the_property_test() -> None:

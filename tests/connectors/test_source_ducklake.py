@@ -37,6 +37,7 @@ from accel_dask.errors import (
     ValidationFailed,
 )
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.snapshot import DataFile, DeletionVector, SourceSnapshot
 from accel_dask.model.ids import TenantId
 from accel_dask.readers.deletion_vectors import deleted_bits
@@ -92,6 +93,20 @@ def lake(tmp_path: Path) -> Lake:
 @pytest.mark.parametrize("table", ["orders", "kinds", "evolved", "sales.days", "imported"])
 def test_latest_snapshot_reads_as_the_extension_reads_it(lake: Lake, table: str) -> None:
     lake.assert_reads(lake.results(table)[-1], None)
+
+
+def test_comments_are_those_of_the_snapshot(lake: Lake) -> None:
+    latest = lake.plan()
+    at, column = latest.snapshot_id.snapshot, latest.columns[0]
+    table = "(SELECT table_id FROM ducklake_table WHERE table_name = 'orders')"
+    lake.execute(f"""
+        INSERT INTO ducklake_tag VALUES ({table}, {at}, NULL, 'comment', 'New'),
+            ({table}, 0, {at}, 'comment', 'Old'), ({table}, 0, NULL, 'owner', 'ann');
+        INSERT INTO ducklake_column_tag
+            VALUES ({table}, {column.field_id}, {at}, NULL, 'comment', 'Key')
+    """)
+    assert lake.plan().descriptions == Descriptions("New", ((column.name, "Key"),))
+    assert lake.plan(at=str(int(at) - 1)).descriptions == Descriptions("Old")
 
 
 def test_compacted_file_omits_the_rows_of_later_snapshots(lake: Lake) -> None:

@@ -44,6 +44,7 @@ from accel_dask.errors import (
     SourceUnavailable,
 )
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.model.ids import TenantId
 
@@ -121,6 +122,25 @@ def test_rows_match_database(site: Site, worlds: Worlds) -> None:
     assert len(planned.columns) == 10
     assert planned.sort_by == ("d",)
     assert sorted(map(repr, rows_of(planned, names))) == sorted(map(repr, expected))
+
+
+def test_comments_are_read_and_pinned_and_change_no_file(database: Site) -> None:
+    database.execute("CREATE TABLE noted (id int, fee int)", "INSERT INTO noted VALUES (1, 2)")
+    source = database.source(table="noted")
+    before = source.plan(None)
+    if database.world.name == "mariadb":
+        database.execute("ALTER TABLE noted COMMENT 'Fees', MODIFY fee int COMMENT 'In €'")
+    else:
+        database.execute(
+            "COMMENT ON TABLE noted IS 'Fees'", "COMMENT ON COLUMN noted.fee IS 'In €'"
+        )
+    after = source.plan(None)
+    assert before.descriptions == Descriptions()
+    assert after.descriptions == Descriptions("Fees", (("fee", "In €"),))
+    assert (after.snapshot_id, after.files) == (before.snapshot_id, before.files)
+    source.pin(after, f"accel-c-acme-t-{after.snapshot_id.snapshot}")
+    assert source.plan(after.snapshot_id.snapshot).descriptions == after.descriptions
+    database.execute("DROP TABLE noted")
 
 
 def test_preview_reads_no_rows(site: Site) -> None:

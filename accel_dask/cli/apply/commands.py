@@ -26,7 +26,7 @@ from accel_dask.admin.configuration import (
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_all
-from accel_dask.cli.dataset.settings import IMMEDIATE_SETTINGS, depends_on_source
+from accel_dask.cli.dataset.settings import depends_on_source, is_immediate
 from accel_dask.cli.dataset.sources import CheckOption, describe_dataset, warn_about_checks
 from accel_dask.cli.local_tokens import forget_tokens, save_token
 from accel_dask.cli.options import ConfigOption, TimeoutOption, YesOption, parse_duration
@@ -339,7 +339,7 @@ def _to_publish(view: ClusterView, plan: Plan, *, wait: bool) -> list[Dataset]:
         difference.record.path
         for difference in plan.differences
         for key in changed_keys(difference)
-        if key not in IMMEDIATE_SETTINGS and not key.startswith(("rollups.", "fallback."))
+        if not is_immediate(key)
     }
     stale = []
     for declared in plan.configuration.datasets:

@@ -19,7 +19,7 @@ from accel_dask.admin.tenants import new_token, sorted_claims, sorted_roles
 from accel_dask.cli.apply import settings
 from accel_dask.cli.apply.nodes import Keys, Place, Value, Walker
 from accel_dask.cli.apply.settings import Setting, ValueType
-from accel_dask.cli.dataset.settings import parse_switch
+from accel_dask.cli.dataset.settings import column_descriptions, parse_switch
 from accel_dask.cli.options import parse_names
 from accel_dask.config import read_file_text
 from accel_dask.connectors.connector import Connector
@@ -299,6 +299,9 @@ class Reader(Walker):
                 spread, key = values.pop("spread"), values.get("distribute_by", "")
                 check_spread(DatasetId(tenant, name), key, spread)
                 values["spread"] = spread
+        columns = self.entries(fields.get("column_descriptions")).items()
+        described = self._options({column: text for column, text in columns if not text.is_null})
+        values["column_descriptions"] = column_descriptions(described.items())
         rollups = tuple(
             self._rollup(*entry) for entry in self.entries(fields.get("rollups")).items()
         )

@@ -43,6 +43,7 @@ def json_schema() -> Schema:
     rollup = _object(_properties(Rollup, settings.ROLLUP), "measures")
     sections = {
         "source": _source(),
+        "column_descriptions": _by_name(_SCALAR, described["column_descriptions"]),
         "rollups": _by_name(rollup, described["rollups"]),
         "fallback": fallback | {"description": described["fallback"]},
     }

@@ -124,7 +124,7 @@ PROVIDER: Final = _settings(
         **{name: (name, parse_integer) for name in ("statements_per_second", "connections")},
     },
 )
-DATASET_SECTIONS: Final = ("source", "rollups", "fallback")
+DATASET_SECTIONS: Final = ("source", "column_descriptions", "rollups", "fallback")
 """The keys that hold nested mappings in a dataset's declaration."""
 TENANT_SECTIONS: Final = ("quota", "users", "providers", "roles", "datasets", "views", "endpoints")
 USER_KEYS: Final = MappingProxyType(

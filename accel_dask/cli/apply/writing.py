@@ -134,6 +134,8 @@ def _dataset(dataset: Dataset, *, with_defaults: bool = False) -> dict[str, Any]
         "source": {"connector": dataset.source.connector, **dict(dataset.source.options)},
         **_values(dataset, settings.DATASET, with_defaults=with_defaults),
     }
+    if dataset.column_descriptions:
+        written["column_descriptions"] = dict(dataset.column_descriptions)
     if dataset.rollups:
         written["rollups"] = {one.name: _values(one, settings.ROLLUP) for one in dataset.rollups}
     if (fallback := dataset.fallback) is not None:

@@ -18,11 +18,12 @@ from accel_dask.cli.dataset.holds import hold, release, rollback, snapshots
 from accel_dask.cli.dataset.publishing import publish_now
 from accel_dask.cli.dataset.rollups import rollup as rollup_command
 from accel_dask.cli.dataset.settings import (
-    IMMEDIATE_SETTINGS,
     change_settings,
+    column_descriptions,
     dataset_settings,
     depends_on_source,
     differences,
+    is_immediate,
     masked,
     seconds_or_duration,
 )
@@ -59,6 +60,7 @@ from accel_dask.cli.options import (
     JsonOption,
     YesOption,
     parse_dataset_id,
+    parse_key_value,
     parse_names,
 )
 from accel_dask.cli.status import print_datasets
@@ -66,8 +68,10 @@ from accel_dask.cli.terminal import confirm, console, examples, print_json
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread, check_spread
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.routing import descriptions_of
 from accel_dask.scheduler_plugin.status.buckets import check_buckets
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status_records import (
@@ -222,6 +226,13 @@ def dataset_create(
             "a filled column becomes all NULL."
         ),
     ] = True,
+    description: Annotated[
+        str, typer.Option(help="What the dataset contains. Default: the source's comment.")
+    ] = "",
+    column_description: Annotated[
+        list[str] | None,
+        typer.Option(metavar="COLUMN=TEXT", help="What a column contains. Can be repeated."),
+    ] = None,
     no_check: NoCheckOption = False,
     publish: Annotated[
         bool, typer.Option("--publish", help="Also publish the dataset immediately.")
@@ -276,6 +287,8 @@ def dataset_create(
         has_default_checks=default_checks,
         retain_epochs=retain_epochs,
         retain_seconds=seconds_or_duration("retain_for", retain_for),
+        description=description.strip(),
+        column_descriptions=column_descriptions(map(parse_key_value, column_description or ())),
     )
     dataset_id = declared.dataset_id
     changes: dict[str, str] = {}
@@ -301,9 +314,9 @@ def dataset_create(
         admin.check_dataset(view, decide(view.dataset(dataset_id)))
         notices: tuple[str, ...] = ()
         if not no_check:
-            description = inspect_source(declared)
-            show_source(description)
-            notices = description.notices
+            inspected = inspect_source(declared)
+            show_source(inspected)
+            notices = inspected.notices
         admin.declare_dataset(store, dataset_id, decide)
         if declared.checks:
             warn_about_checks(read_view(store), declared)
@@ -365,18 +378,23 @@ def dataset_show(
     ]
     epoch = view.serving_epoch(dataset_id)
     columns = epoch.columns if epoch else ()
+    described = descriptions_of(declared, epoch) if epoch else NO_DESCRIPTIONS
+    texts = dict(described.columns)
     if as_json:
         types = {column.name: column.type for column in columns}
-        print_json({**to_json(rows[0]), "settings": settings, "columns": types})
+        shown = {"description": described.table, "column_descriptions": texts}
+        print_json({**to_json(rows[0]), "settings": settings, "columns": types, **shown})
         return
     table = Table("setting", "value")
     for name, text in settings.items():
         table.add_row(name, text)
     console.print(table)
+    if described.table:
+        console.print(described.table)
     if columns:
-        table = Table("column", "type")
+        table = Table("column", "type", *["description"] * bool(texts))
         for column in columns:
-            table.add_row(column.name, type_of(column))
+            table.add_row(column.name, type_of(column), *filter(None, [texts.get(column.name)]))
         console.print(table)
     print_datasets(rows)
     if rows[0].failure:
@@ -392,6 +410,7 @@ def dataset_show(
         "accel-dask dataset set acme.orders poll=60 max_staleness=30s",
         'accel-dask dataset set acme.orders replicas=2 "row_filter=amount > 0" sort_by=day',
         "accel-dask dataset set acme.orders row_filter=",
+        'accel-dask dataset set acme.orders "column_descriptions.amount=Net price in euros"',
         'accel-dask dataset set acme.orders --check "count(amount) = count(*)"',
     ),
 )
@@ -436,7 +455,7 @@ def dataset_set(
         console.print(f"{name}: {change}")
     if not changed:
         console.print("No settings changed.")
-    elif changed.keys() - IMMEDIATE_SETTINGS:
+    elif not all(map(is_immediate, changed)):
         console.print(f"To apply the change, run: accel-dask publish {dataset_id}")
 
 

@@ -20,9 +20,10 @@ from accel_dask.connectors.declaration import source_spec
 from accel_dask.connectors.secret_options import looks_secret
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread, check_spread
-from accel_dask.model.names import did_you_mean
+from accel_dask.model.names import did_you_mean, folded
 
 _OPTION: Final = "option."
+_COLUMN: Final = "column_descriptions."
 _SECRET: Final = re.compile(r"(password|passwd|token|secret|credential|key)$", re.IGNORECASE)
 _SECRET_PARAMETER: Final = re.compile(
     r"([?&;][\w-]*(?:password|pwd|token|secret|signature|sig)=)[^&;\s]+", re.IGNORECASE
@@ -84,12 +85,13 @@ SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingPr
         "pin_where": ("pin_where", lambda _, text: text or None),
         "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: parse_size(name, text or "0")),
         "automatic_rollups": ("allows_automatic_rollups", parse_switch),
+        "description": ("description", lambda _, text: text.strip()),
     }
 )
 _OTHER_COMMANDS: Final = MappingProxyType(
     {"rollups": "dataset rollup", "fallback": "dataset fallback", "hold": "dataset hold"}
 )
-IMMEDIATE_SETTINGS: Final = frozenset(
+_IMMEDIATE: Final = frozenset(
     {
         "poll",
         "max_staleness",
@@ -100,15 +102,29 @@ IMMEDIATE_SETTINGS: Final = frozenset(
         "pin_where",
         "guaranteed_bytes",
         "automatic_rollups",
+        "description",
     }
 )
-"""Settings that take effect without a publish."""
+
+
+def is_immediate(name: str) -> bool:
+    """Return whether the setting `name` takes effect without a publish."""
+    return name in _IMMEDIATE or name.startswith((_COLUMN, "rollups.", "fallback."))
+
+
+def column_descriptions(pairs: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
+    """Return `Dataset.column_descriptions` for pairs of a column's name and its description.
+
+    The last pair of a column counts, regardless of case. An empty description is left out.
+    """
+    latest = {folded(name): (name, text.strip()) for name, text in pairs}
+    return tuple(sorted(pair for pair in latest.values() if pair[1]))
 
 
 def depends_on_source(name: str) -> bool:
     """Return whether the setting `name` must be validated against the source."""
     names = {"columns", "row_filter", "sort_by", "distribute_by", "watermark", "checks"}
-    return name.startswith(_OPTION) or name in names
+    return name.startswith((_OPTION, _COLUMN)) or name in names
 
 
 def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
@@ -118,11 +134,14 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
         ConfigError: If a setting is unknown or its value is invalid.
     """
     options = dict(dataset.source.options)
+    described = list(dataset.column_descriptions)
     fields: dict[str, Any] = {}
     for change in changes:
         name, text = parse_key_value(change)
         if name.startswith(_OPTION):
             options[name.removeprefix(_OPTION)] = text
+        elif name.startswith(_COLUMN):
+            described.append((name.removeprefix(_COLUMN), text))
         elif name in SETTINGS:
             field, read = SETTINGS[name]
             fields[field] = read(name, text)
@@ -135,13 +154,15 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
     elif dataset.distribute_by:
         fields.setdefault("buckets", None)
     source = source_spec(dataset.source.connector, {k: v for k, v in options.items() if v})
-    return replace(dataset, source=source, **fields)
+    return replace(
+        dataset, source=source, column_descriptions=column_descriptions(described), **fields
+    )
 
 
 def _unknown_setting_message(name: str) -> str:
     if name in _OTHER_COMMANDS:
         return f"Use `accel-dask {_OTHER_COMMANDS[name]}` to change {name}."
-    known = [*SETTINGS, f"{_OPTION}NAME"]
+    known = [*SETTINGS, f"{_OPTION}NAME", f"{_COLUMN}NAME"]
     hint = did_you_mean(name, known)
     return f"Unknown dataset setting {name!r}{hint} (valid settings: {', '.join(known)})"
 
@@ -153,6 +174,7 @@ def dataset_settings(dataset: Dataset) -> dict[str, str]:
     settings = {"connector": dataset.source.connector}
     settings |= {_OPTION + name: text for name, text in dataset.source.options}
     settings |= {name: _text(getattr(dataset, field)) for name, (field, _) in SETTINGS.items()}
+    settings |= {_COLUMN + name: text for name, text in dataset.column_descriptions}
     settings["checks"] = "; ".join(dataset.checks)
     settings["rollups"] = " | ".join(map(describe_rollup, dataset.rollups))
     fallback = dataset.fallback
@@ -181,7 +203,7 @@ def masked(name: str, text: str) -> str:
     """
     text = re.sub(r"(://[^:/@\s]+:)[^@/\s]+@", r"\1***@", text)
     text = _SECRET_PARAMETER.sub(r"\1***", text) if "://" in text else text
-    is_secret = _SECRET.search(name) or looks_secret(name, "")
+    is_secret = (_SECRET.search(name) or looks_secret(name, "")) and not name.startswith(_COLUMN)
     return "***" if text and is_secret else text
 
 

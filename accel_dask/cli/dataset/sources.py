@@ -23,7 +23,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.rollup import check_rollup_columns
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
-from accel_dask.model.names import did_you_mean, quoted
+from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.types import Type
 
 if TYPE_CHECKING:
@@ -123,6 +123,8 @@ def describe_dataset(dataset: Dataset, snapshot: str | None) -> SourceDescriptio
     with console.status(f"Inspecting the source of {dataset.dataset_id}"):
         description = describe_source(dataset, snapshot)
         _check_columns(dataset, description)
+        if snapshot is None:
+            _check_described_columns(dataset, description)
         if dataset.checks and snapshot is None:  # A rollback is not checked.
             try:
                 validate_checks(dataset, description.columns)
@@ -183,6 +185,17 @@ def _check_columns(dataset: Dataset, description: SourceDescription) -> None:
         )
     if dataset.row_filter is not None:
         _check_row_filter(dataset, dataset.row_filter, description)
+
+
+def _check_described_columns(dataset: Dataset, description: SourceDescription) -> None:
+    names = {folded(column.name): column.name for column in description.columns}
+    for name, _ in dataset.column_descriptions:
+        if folded(name) not in names:
+            raise SchemaUnsupported(
+                f"{dataset.dataset_id}: The setting column_descriptions.{name} describes a column "
+                f"that is not in the dataset{did_you_mean(name, names.values()) or '.'} Correct "
+                "the name, or clear the setting."
+            )
 
 
 def _check_row_filter(dataset: Dataset, row_filter: str, description: SourceDescription) -> None:

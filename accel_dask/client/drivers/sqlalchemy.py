@@ -13,6 +13,7 @@ from accel_dask.client.drivers import dbapi as driver_module
 from accel_dask.client.drivers.column_types import Interval, TypeCompiler, type_of
 from accel_dask.client.drivers.compiler import IdentifierPreparer, StatementCompiler
 from accel_dask.config import GatewaySettings
+from accel_dask.model.datasets.descriptions import description_in
 
 _OPTIONS: Final[dict[str, Any]] = {
     "tls": util.asbool,
@@ -104,24 +105,32 @@ class AccelDialect(DefaultDialect):
     def get_columns(
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
     ) -> list[Any]:
-        fields: pa.Schema | None = connection.connection.table_schema(table_name)
-        if fields is None or not self._is_own(schema):
-            raise exc.NoSuchTableError(f"{schema}.{table_name}" if schema else table_name)
         return [
             {
                 "name": field.name,
                 "type": type_of(field),
                 "nullable": field.nullable,
                 "default": None,
+                "comment": description_in(field.metadata) or None,
             }
-            for field in fields
+            for field in self._fields(connection, table_name, schema)
         ]
 
     def get_pk_constraint(self, *args: Any, **kw: Any) -> Any:
         return {"name": None, "constrained_columns": []}
 
-    def get_table_comment(self, *args: Any, **kw: Any) -> Any:
-        return {"text": None}
+    def get_table_comment(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        return {
+            "text": description_in(self._fields(connection, table_name, schema).metadata) or None
+        }
+
+    def _fields(self, connection: Connection, table_name: str, schema: str | None) -> pa.Schema:
+        fields: pa.Schema | None = connection.connection.table_schema(table_name)
+        if fields is None or not self._is_own(schema):
+            raise exc.NoSuchTableError(f"{schema}.{table_name}" if schema else table_name)
+        return fields
 
     def _none(self, *args: Any, **kw: Any) -> list[Any]:
         return []

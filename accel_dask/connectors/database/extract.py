@@ -38,6 +38,11 @@ from accel_dask.errors import (
 )
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.descriptions import (
+    MAX_DESCRIPTIONS_BYTES,
+    NO_DESCRIPTIONS,
+    Descriptions,
+)
 from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import storage_options
 from accel_dask.system.launch import Job, die_with
@@ -87,6 +92,7 @@ class Extract:
     """
     inferred: tuple[tuple[str, str], ...] = ()
     """The types that were inferred from values. See `Pin.inferred`."""
+    descriptions: Descriptions = NO_DESCRIPTIONS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,7 +148,13 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
     notices += tuple(f"{column.name}: {column.notice}" for column in columns if column.notice)
     notices += (*collation_notices(columns), *opened.notices)
     types = tuple((column.name, column.served_type) for column in columns if column.served_type)
-    return Extract(files=written, notices=notices, types=types, inferred=opened.inferred)
+    return Extract(
+        files=written,
+        notices=notices,
+        types=types,
+        inferred=opened.inferred,
+        descriptions=opened.descriptions.only(names).within(MAX_DESCRIPTIONS_BYTES),
+    )
 
 
 def store_of(order: ExtractOrder) -> FileStore:

@@ -29,6 +29,7 @@ from accel_dask.connectors.database.tables import (
 from accel_dask.connectors.database.versions import VERSIONED, partition_versions
 from accel_dask.connectors.olap.mysql import MySqlEngine
 from accel_dask.errors import SourceUnavailable
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 from accel_dask.sql.types import enum_of, enum_refusal
 
 _BATCH_ROWS: Final = 10_000
@@ -47,6 +48,12 @@ _BEGIN: Final = {"mariadb": _BEGIN_SNAPSHOT, "mysql": _BEGIN_SNAPSHOT, "starrock
 
 StarRocks has no snapshot transactions, but each statement reads a single version of the table.
 """
+
+_COMMENT_SQL: Final = (
+    "SELECT table_comment FROM information_schema.tables "
+    "WHERE table_schema = %s AND table_name = %s AND table_type <> 'VIEW'"
+)
+"""SQL that returns a table's comment. The comment of every view is the word VIEW."""
 
 _TRUNCATED: Final = frozenset({1260, 1301, 1931})
 """The warning codes that indicate a truncated result.
@@ -102,7 +109,7 @@ def open_mysql(
     from pymysql.cursors import SSCursor
 
     base = base_of(table, query, "`")
-    before = ""
+    before, descriptions = "", NO_DESCRIPTIONS
     with engine.session() as connection:
         with connection.cursor() as cursor:
             engine.prepare(connection, cursor, seconds)
@@ -113,18 +120,28 @@ def open_mysql(
             columns = tuple(map(_column, fields))
             if _BEGIN[dialect]:
                 columns = _with_order(cursor, base, fields, columns, is_empty=is_empty)
+            if table and _BEGIN[dialect]:
+                descriptions = _comments(cursor, table)
             if table and dialect in VERSIONED:
                 before = partition_versions(cursor, table)
         connection.decoders = {}  # leave values as strings
         rows = connection.cursor(SSCursor)
         try:
-            yield OpenTable(columns, partial(_read, rows, base, dialect))
+            yield OpenTable(columns, partial(_read, rows, base, dialect), descriptions=descriptions)
             if before and partition_versions(connection.cursor(), table) != before:
                 raise SourceUnavailable(
                     "The table's partitions changed while it was being read. Publish again."
                 )
         finally:
             engine.release_cursor(rows, is_good=False)  # do not fetch the remaining rows
+
+
+def _comments(cursor: Any, table: str) -> Descriptions:
+    schema, _, name = table.rpartition(".")
+    cursor.execute(_COMMENT_SQL, (schema or cursor.connection.db, name))
+    (comment,) = cursor.fetchone() or ("",)
+    cursor.execute(f"SHOW FULL COLUMNS FROM {base_of(table, '', '`')}")
+    return Descriptions.of(comment, ((row[0], row[-1]) for row in cursor.fetchall()))
 
 
 def _column(field: Any) -> ReadColumn:

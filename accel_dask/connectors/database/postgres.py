@@ -30,6 +30,8 @@ from accel_dask.connectors.database.tables import (
     unsupported_value,
 )
 from accel_dask.connectors.olap.adbc import PostgresEngine
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
+from accel_dask.model.names import quoted_text
 
 _CHECK_CLIENT_SQL: Final = (
     "SELECT set_config('client_connection_check_interval', '1s', false) "
@@ -63,6 +65,12 @@ ORDER BY place
 For the default collation, it returns the database's locale. Different PostgreSQL versions store
 that locale in different catalog columns.
 """
+_COMMENTS_SQL: Final = """
+SELECT attname::text, description FROM pg_description
+    LEFT JOIN pg_attribute ON attrelid = objoid AND attnum = objsubid
+WHERE classoid = 'pg_class'::regclass AND objoid = {table}::regclass
+"""
+"""SQL that returns the comment of each column. The table's own comment has a NULL name."""
 _BYTE_ORDER: Final = frozenset(
     {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
 )
@@ -87,7 +95,14 @@ def open_postgres(
         cursor.fetchall()
         cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")
         columns = tuple(map(read_column, _describe(cursor, base)))
-        yield OpenTable(columns, partial(_read, cursor, base))
+        descriptions = _comments(cursor, base) if table else NO_DESCRIPTIONS
+        yield OpenTable(columns, partial(_read, cursor, base), descriptions=descriptions)
+
+
+def _comments(cursor: Any, table: str) -> Descriptions:
+    cursor.execute(_COMMENTS_SQL.replace("{table}", quoted_text(table)))
+    comments = dict(cursor.fetchall())
+    return Descriptions.of(comments.pop(None, ""), comments.items())
 
 
 def _describe(cursor: Any, base: str) -> list[PostgresColumn]:

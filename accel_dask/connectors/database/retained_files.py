@@ -14,6 +14,7 @@ from typing import Final
 from accel_dask.connectors.database.extract import LEFT_SECONDS
 from accel_dask.connectors.database.file_store import FileStore
 from accel_dask.model.codec import decode, encode
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 
 _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
@@ -44,6 +45,8 @@ class Pin:
     """
     inferred_with: str = ""
     """A hash of the options that the inferred types depend on."""
+    descriptions: Descriptions = NO_DESCRIPTIONS
+    """The source's comments. In the files, they would make a new comment reload the rows."""
 
 
 class RetainedFiles:

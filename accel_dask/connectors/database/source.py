@@ -96,7 +96,9 @@ class ExtractedSource(SnapshotSource):
         read_ns = time.time_ns()
         done = run_extract(order, self._monitor)
         self._inferred = done.inferred
-        pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
+        pin = Pin(
+            files=done.files, read_ns=read_ns, types=done.types, descriptions=done.descriptions
+        )
         return self._planned(order, pin, done.notices)
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - only the master can read pinned files
@@ -104,7 +106,7 @@ class ExtractedSource(SnapshotSource):
             seconds = min(self._seconds, _PREVIEW_SECONDS)
             order = replace(self._order(directory), is_empty=True, seconds=seconds)
             done = extract(order)
-            pin = Pin(files=done.files, read_ns=0, types=done.types)
+            pin = Pin(files=done.files, read_ns=0, types=done.types, descriptions=done.descriptions)
             planned = self._planned(order, pin, done.notices)
         return replace(planned, files=())
 
@@ -122,6 +124,7 @@ class ExtractedSource(SnapshotSource):
             types=types,
             inferred=self._inferred,
             inferred_with=self._options_hash,
+            descriptions=planned.descriptions,
         )
         self._retained().pin(label, pin)
 
@@ -180,6 +183,7 @@ class ExtractedSource(SnapshotSource):
             planned,
             sort_by=tuple(column.name for column in planned.columns if column.name == by),
             notices=(*notices, *(_without_files(text, planned) for text in planned.notices)),
+            descriptions=pin.descriptions,
         )
 
 

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from accel_dask.connectors.projection import NAMELESS
 from accel_dask.errors import SchemaUnsupported
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 
 MAX_DECIMAL_DIGITS: Final = 38
 """The maximum supported precision of a decimal."""
@@ -66,6 +67,7 @@ class OpenTable:
     """The columns whose types were inferred from their values, as (name, type) pairs."""
     has_row_order: bool = False
     """Whether the rows have an order of their own, such as the order of a file's lines."""
+    descriptions: Descriptions = NO_DESCRIPTIONS
 
     @property
     def refused(self) -> Mapping[str, str]:

@@ -34,6 +34,7 @@ from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.snapshot import (
     Column,
     ColumnStats,
@@ -147,6 +148,9 @@ def plan_version(planned: PlanInputs) -> SourceSnapshot:
         notices=(
             *left_out_notices(planned.dataset, refused),
             *stored_value_notices(columns, caveats),
+        ),
+        descriptions=Descriptions.of(
+            metadata.description, ((name, annotations[name].description) for name in names)
         ),
     )
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from accel_dask.connectors.ducklake.catalog import Catalog
 from accel_dask.connectors.ducklake.columns import Field, column_of, refusals
 from accel_dask.errors import ConfigError, NotAcceleratable
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import did_you_mean, folded, quoted
 
@@ -188,6 +189,21 @@ class TableMetadata:
             )
 
         return below(None)
+
+    def descriptions(self, snapshot: int, names: Mapping[int | None, str]) -> Descriptions:
+        """Return the comments on the table, and on the fields whose names `names` has by ID."""
+        is_comment = f"\"key\" = 'comment' AND {_is_visible(snapshot)}"
+        table_id = self.table.table_id
+        table = self.catalog.rows(
+            f'SELECT "value" FROM ducklake_tag WHERE object_id = {table_id} AND {is_comment}'
+        )
+        columns = self.catalog.rows(
+            'SELECT column_id, "value" FROM ducklake_column_tag '
+            f"WHERE table_id = {table_id} AND {is_comment}"
+        )
+        return Descriptions.of(
+            table[0][0] if table else "", ((names[i], text) for i, text in columns if i in names)
+        )
 
     def partition_fields(self, snapshot: int) -> Sequence[int]:
         """Return the IDs of the fields that partition the table by their value or by their year."""

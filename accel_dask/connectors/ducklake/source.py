@@ -151,6 +151,7 @@ class DuckLakeSource(SnapshotSource):
             by_id = {column.field_id: column.name for column in columns}
             sort_by = tuple(by_id[one] for one in lake.partition_fields(snapshot) if one in by_id)
             stored, inlined = lake.files(snapshot), lake.inlined(snapshot, by_id)
+            descriptions = lake.descriptions(snapshot, by_id)
         # Files are read after the transaction has ended, because it can block writers.
         with translated(self._where):
             files = [*self._data_files(stored, columns, snapshot), *map(copy, inlined)]
@@ -164,6 +165,7 @@ class DuckLakeSource(SnapshotSource):
             files=tuple(sorted(files, key=lambda file: file.path)),
             sort_by=sort_by,
             notices=left_out_notices(self._dataset, refused),
+            descriptions=descriptions,
         )
 
     def _data_files(

@@ -16,6 +16,7 @@ from accel_dask.connectors.database.extract import ExtractOrder
 from accel_dask.connectors.database.tables import OpenTable, ReadColumn, base_of, batch_of, select
 from accel_dask.connectors.files.source import DatabaseFileSource
 from accel_dask.errors import SourceUnavailable
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.text_values import known_type
 from accel_dask.model.names import quoted
 from accel_dask.sql.types import FLOATS, INTEGERS, Kind, Type
@@ -24,6 +25,13 @@ _BATCH_ROWS: Final = 65_536
 _TABLES: Final = """
 SELECT schema_name, table_name, sql FROM duckdb_tables() WHERE NOT internal
 UNION ALL SELECT schema_name, view_name, sql FROM duckdb_views() WHERE NOT internal
+"""
+_COMMENTS: Final = """
+SELECT column_name, comment FROM (
+    SELECT schema_name, table_name, column_name, comment FROM duckdb_columns()
+    UNION ALL SELECT schema_name, table_name, NULL, comment FROM duckdb_tables()
+    UNION ALL SELECT schema_name, view_name, NULL, comment FROM duckdb_views()
+) WHERE schema_name = $1 AND table_name = $2 AND comment IS NOT NULL
 """
 _EXACT: Final = frozenset(
     {*INTEGERS, *FLOATS, "BOOLEAN", "VARCHAR", "BLOB", "DATE", "TIME"}
@@ -62,10 +70,12 @@ class DuckDbSource(DatabaseFileSource):
         file = self._local_file(listing, scratch)
         with self._unchanged(listing, is_preview=order.is_empty), _connect(file) as database:
             if query := self._option("query"):
-                base, definition = base_of("", query, '"'), ""
+                base, definition, comments = base_of("", query, '"'), "", {}
             else:
                 tables = _tables(database)
-                base, definition = tables[self._chosen_table(sorted(tables))]
+                path, definition = tables[self._chosen_table(sorted(tables))]
+                base = ".".join(map(quoted, path))
+                comments = dict(database.execute(_COMMENTS, path).fetchall())
             timeout = threading.Timer(order.seconds, database.interrupt)
             timeout.start()
             try:
@@ -74,7 +84,11 @@ class DuckDbSource(DatabaseFileSource):
                 columns = tuple(_column(database, name, kind) for name, kind in kinds)
                 notices = (_COLLATION_NOTICE,) if " COLLATE " in definition else ()
                 yield OpenTable(
-                    columns, partial(_read, database, base), notices, has_row_order=True
+                    columns,
+                    partial(_read, database, base),
+                    notices,
+                    has_row_order=True,
+                    descriptions=Descriptions.of(comments.pop(None, ""), comments.items()),
                 )
             finally:
                 timeout.cancel()
@@ -108,10 +122,10 @@ def _connect(file: Path) -> duckdb.DuckDBPyConnection:
     return database
 
 
-def _tables(database: duckdb.DuckDBPyConnection) -> dict[str, tuple[str, str]]:
-    """Map the name of each table and view to its quoted, qualified name and its SQL definition."""
+def _tables(database: duckdb.DuckDBPyConnection) -> dict[str, tuple[tuple[str, str], str]]:
+    """Map the name of each table and view to its (schema, name) pair and its SQL definition."""
     return {
-        name if schema == "main" else f"{schema}.{name}": (f"{quoted(schema)}.{quoted(name)}", sql)
+        name if schema == "main" else f"{schema}.{name}": ((schema, name), sql)
         for schema, name, sql in database.execute(_TABLES).fetchall()
     }
 

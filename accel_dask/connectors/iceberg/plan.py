@@ -53,6 +53,7 @@ from accel_dask.connectors.projection import left_out_notices, select_columns
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.bounds import above_prefix
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.snapshot import (
     Column,
     ColumnStats,
@@ -103,6 +104,9 @@ def plan_snapshot(planned: PlanInputs, *, trusts_statistics: bool = True) -> Sou
         ),
         names_in_snapshot=_names_in_snapshot(planned, fields),
         notices=left_out_notices(planned.dataset, refused),
+        descriptions=Descriptions.of(
+            planned.table.properties.get("comment"), ((field.name, field.doc) for field in fields)
+        ),
     )
 
 

@@ -35,6 +35,7 @@ from accel_dask.errors import (
     SnapshotGone,
     SourceUnavailable,
 )
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.object_stores.options import storage_options
@@ -79,14 +80,16 @@ class IcebergSource(SnapshotSource):
         self._trusts_statistics = False
 
     def current_version(self) -> str:
-        """Return a version that consists of the table, snapshot and schema IDs.
+        """Return a version that consists of the table, snapshot and schema IDs, and the comment.
 
         The version does not change when accel-dask adds or removes its own tags.
         """
         table = self._load_table()
         newest = newest_snapshot(self._dataset, table)
         snapshot = newest.snapshot.snapshot_id if newest.snapshot else 0
-        return f"{table.metadata.table_uuid}/{snapshot}/{newest.schema.schema_id}"
+        version = f"{table.metadata.table_uuid}/{snapshot}/{newest.schema.schema_id}"
+        comment = table.properties.get("comment")
+        return f"{version}/{digest(comment)[:8]}" if comment else version
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
         table = self._load_table()

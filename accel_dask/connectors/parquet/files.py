@@ -22,6 +22,7 @@ from accel_dask.connectors.parquet.listing import ListedFile
 from accel_dask.connectors.parquet.locations import Place
 from accel_dask.errors import SnapshotGone
 from accel_dask.model.datasets.bounds import merge_stats
+from accel_dask.model.datasets.descriptions import description_in
 from accel_dask.model.datasets.pandas_index import StoredIndex, stored_index
 from accel_dask.model.datasets.pandas_metadata import ordered_categories
 from accel_dask.model.datasets.parquet_columns import (
@@ -73,6 +74,8 @@ class FileFacts:
     Parquet files store the categories of string columns only. A column of any other type maps to an
     empty set. So does a partition column that exists only in directory names.
     """
+    description: str = ""
+    """The description of the table in the footer's key-value metadata."""
 
 
 def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
@@ -201,9 +204,10 @@ def _read(
             "stats_null_count, stats_nan_count, stats_min_value, stats_max_value "
             "FROM parquet_metadata($1)"
         )
-    iceberg_paths = {path for path, key, _ in writers if key == b"iceberg.schema"}
+    footers: dict[str, dict[bytes, bytes]] = {path: {} for path in columns}
+    for path, key, value in writers:
+        footers[path][key] = value
     indexes = {path: stored_index(value) for path, key, value in writers if key == b"pandas"}
-    pandas = {path: value for path, key, value in writers if key == b"pandas"}
     listed = {file.path: file for file in files}
     rows = dict.fromkeys(columns, 0)
     by_column: dict[tuple[str, str], list[tuple[Any, ...]]] = {}
@@ -225,9 +229,12 @@ def _read(
                     if not column.parts and (column_type := dataset_type(column)) is not None
                 }
             ),
-            has_iceberg_schema=path in iceberg_paths,
+            has_iceberg_schema=b"iceberg.schema" in footers[path],
             index=indexes.get(path, _NO_INDEX),
-            categories=_categories(place, listed[places[path]], columns[path], pandas.get(path)),
+            categories=_categories(
+                place, listed[places[path]], columns[path], footers[path].get(b"pandas")
+            ),
+            description=description_in(footers[path]),
         )
         for path in rows
     }

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from accel_dask.connectors.parquet.categories import Categories, order_remedy, ordered_type
 from accel_dask.connectors.parquet.files import FileFacts, single_as_double
 from accel_dask.errors import ConfigError
+from accel_dask.model.datasets.descriptions import Descriptions
 from accel_dask.model.datasets.parquet_columns import NULL_TYPE, FileColumn
 from accel_dask.model.datasets.parquet_types import (
     LOSS,
@@ -188,6 +189,15 @@ def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[
                     found[name].is_padded or column.annotation.is_padded,
                 )
     return found
+
+
+def descriptions_of(facts: Sequence[FileFacts]) -> Descriptions:
+    """Return the descriptions in the footers. Those of later files take precedence."""
+    newest_first = dict.fromkeys(fact.columns for fact in reversed(facts))
+    return Descriptions.of(
+        next((fact.description for fact in reversed(facts) if fact.description), ""),
+        ((c.name, c.annotation.description) for columns in reversed(newest_first) for c in columns),
+    )
 
 
 def index_notices(facts: Iterable[FileFacts], selected: Collection[str]) -> tuple[str, ...]:

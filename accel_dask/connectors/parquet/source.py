@@ -26,6 +26,7 @@ from accel_dask.connectors.parquet.schema import (
     annotations_of,
     common_schema,
     declared_schema,
+    descriptions_of,
     file_stats,
     index_notices,
     lost_digits,
@@ -374,6 +375,7 @@ class ParquetSource(SnapshotSource):
                 *(() if glob.has_magic(self._path) else _unread(listing.others, root)),
             ),
             incomplete=incomplete,
+            descriptions=descriptions_of([facts[file.path] for file in by_age]),
         )
 
     def _refuse_losses(

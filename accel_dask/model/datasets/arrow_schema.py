@@ -19,6 +19,8 @@ from functools import lru_cache
 from types import MappingProxyType
 from typing import Final, TypeVar
 
+from accel_dask.model.datasets.descriptions import description_in
+
 
 class _Type(IntEnum):
     """The type IDs of Schema.fbs that this module uses."""
@@ -108,6 +110,16 @@ def _extension(field: _Table) -> tuple[str, str]:
 
 
 @lru_cache(maxsize=256)
+def arrow_descriptions(value: bytes) -> Mapping[str, str]:
+    """Return the description of each top-level column. `value` is the same as for `arrow_kinds`."""
+    return MappingProxyType({name: text for name, text in _read(value, _description) if text})
+
+
+def _description(field: _Table) -> tuple[str, str]:
+    return field.text(0), description_in({one.raw(0): one.raw(1) for one in field.tables(6)})
+
+
+@lru_cache(maxsize=256)
 def arrow_ordered(value: bytes) -> frozenset[str]:
     """Return the top-level columns that are or contain an ordered dictionary.
 
@@ -192,11 +204,14 @@ class _Table:
         return _Table(self.buffer, self._follow(at)) if at else None
 
     def text(self, slot: int) -> str:
+        return self.raw(slot).decode()
+
+    def raw(self, slot: int) -> bytes:
         at = self._at(slot)
         if not at:
-            return ""
+            return b""
         start = self._follow(at)
-        return self.buffer[start + 4 : start + 4 + _unpack("I", self.buffer, start)].decode()
+        return self.buffer[start + 4 : start + 4 + _unpack("I", self.buffer, start)]
 
     def tables(self, slot: int) -> Iterator[_Table]:
         at = self._at(slot)

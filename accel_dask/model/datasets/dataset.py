@@ -206,6 +206,11 @@ class Dataset:
     `retain_epochs` applies. If you set this option without `retain_epochs`, up to 32 epochs are
     retained.
     """
+    description: str = ""
+    """What the dataset contains, for catalogs and agents. The default is the source's comment."""
+    column_descriptions: tuple[tuple[str, str], ...] = ()
+    """The description of each column, by name. The default is the source's comment on the column.
+    """
 
     def __post_init__(self) -> None:
         if self.distribute_by and self.spread is Spread.TOGETHER:

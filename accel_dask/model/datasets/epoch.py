@@ -9,6 +9,7 @@ from typing import ClassVar, Final
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.checks import CheckValue, EpochChecks
 from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 from accel_dask.model.datasets.distribution import Distribution
 from accel_dask.model.datasets.measurements import Contradiction, Watermark
 from accel_dask.model.datasets.snapshot import (
@@ -158,6 +159,8 @@ class Epoch:
 
     Only the first few messages are stored. See `SourceSnapshot.notices`.
     """
+    descriptions: Descriptions = NO_DESCRIPTIONS
+    """The source's descriptions, as of the latest check of the source."""
     contradictions: tuple[Contradiction, ...] = ()
     """The columns whose source statistics are known to be wrong. Those statistics are ignored."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE

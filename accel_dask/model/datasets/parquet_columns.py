@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from accel_dask.model.datasets.arrow_schema import (
     Kinds,
+    arrow_descriptions,
     arrow_extensions,
     arrow_kinds,
     arrow_ordered,
@@ -34,7 +35,7 @@ SCHEMA_SQL: Final = (
 glob patterns.
 """
 _ANNOTATION_KEYS: Final = (b"ARROW:schema", SPARK_SCHEMA, *CALENDAR_KEYS)
-_KEYS: Final = (b"pandas", b"iceberg.schema", *_ANNOTATION_KEYS)
+_KEYS: Final = (b"pandas", b"iceberg.schema", b"description", b"comment", *_ANNOTATION_KEYS)
 WRITERS_SQL: Final = (
     "SELECT file_name, key, coalesce(value, '') FROM parquet_kv_metadata($1) "  # noqa: S608
     # DuckDB runs `IN` and `list_contains` with this many keys as a hash join. Each such join leaves
@@ -135,6 +136,8 @@ def _annotated(column: FileColumn, footer: Mapping[bytes, bytes], index: StoredI
         annotation = Annotation(
             f"has the Arrow extension type {extension}, of which only the storage type can be read"
         )
+    if description := arrow_descriptions(footer.get(b"ARROW:schema", b"")).get(column.name):
+        annotation = replace(annotation, description=description)
     return replace(_with_calendar(column, footer), annotation=annotation)
 
 

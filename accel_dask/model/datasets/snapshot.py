@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotId:
@@ -284,6 +286,8 @@ class SourceSnapshot:
 
     The string is empty if there are no such files.
     """
+    descriptions: Descriptions = NO_DESCRIPTIONS
+    """The source's comments on the table and its columns. They do not affect the shards."""
 
 
 def table_uuid_of(path: str) -> str:

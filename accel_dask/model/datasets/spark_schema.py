@@ -22,7 +22,7 @@ _BINARY: Final = re.compile(r"(spark\.)?UTF8_BINARY(\.[\d.]+)?", re.IGNORECASE)
 
 @dataclass(frozen=True, slots=True)
 class Annotation:
-    """Information from the writer's metadata that affects the meaning of a column's values."""
+    """Information from the writer's metadata about the meaning of a column's values."""
 
     caveat: str = ""
     """A warning that part of the column's meaning, such as its collation, is lost on loading.
@@ -31,6 +31,7 @@ class Annotation:
     """
     is_padded: bool = False
     """Whether the column has the type `char(n)`, in which trailing spaces are not significant."""
+    description: str = ""
 
 
 @lru_cache(maxsize=256)  # files in one directory usually share a schema
@@ -46,7 +47,8 @@ def spark_annotations(schema: bytes) -> Mapping[str, Annotation]:
 def _annotation(field: Mapping[str, Any]) -> Annotation:
     is_padded = _CHAR.fullmatch(_declared_type(field)) is not None
     caveats = _collations(field) if is_padded else _field_caveats(field)
-    return Annotation(next(caveats, ""), is_padded)
+    comment = (field.get("metadata") or {}).get("comment")
+    return Annotation(next(caveats, ""), is_padded, comment if isinstance(comment, str) else "")
 
 
 def _declared_type(field: Mapping[str, Any]) -> str:

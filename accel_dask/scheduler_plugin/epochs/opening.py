@@ -39,6 +39,7 @@ from accel_dask.model.datasets.dataset import (
     restriction_digest,
     snapshot_to_publish,
 )
+from accel_dask.model.datasets.descriptions import MAX_DESCRIPTIONS_BYTES, NO_DESCRIPTIONS
 from accel_dask.model.datasets.epoch import (
     Epoch,
     EpochEvent,
@@ -59,6 +60,7 @@ from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, EpochNumber, Revision
 from accel_dask.model.serving.placement import Placement, serving_path
+from accel_dask.model.sets import members_of
 from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.epochs.checks import selection_digest, standing_rejection
@@ -88,6 +90,10 @@ snapshot.
 _MAX_SERVED_BEFORE: Final = 20
 """The maximum length of an epoch's snapshot history. The history lists the snapshots that the
 dataset served before that epoch.
+"""
+_SET_DESCRIPTIONS_BYTES: Final = 192_000
+"""The size of descriptions that the datasets of an epoch set share. One transaction writes the old
+and the new epoch of each of them.
 """
 _HASHED_FIELDS: Final = (
     "tenant", "name", "source", "columns", "row_filter", "sort_by", "replicas", "spread",
@@ -302,6 +308,9 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
             source_version=version,
             selection=epoch.selection,
         )
+        updated = _described(
+            view, updated, planned, view.placement(serving.dataset_id, serving.number)
+        )
         return _nothing_new(round_, planned.request, updated)
     rejected = standing_rejection(view, dataset) if planned.request.requested_by == POLLER else None
     if rejected is not None and rejected.snapshot_id == epoch.snapshot_id:
@@ -319,6 +328,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
     if placement.cold_shards:
         epoch = _with_reason(epoch, describe_placement(placement))
     _check_size(epoch, placement)
+    epoch = _described(view, epoch, planned, placement)
     commit = round_.commit(
         f"{epoch} opens: {epoch.reason}",
         (
@@ -333,6 +343,19 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
         complete_request(round_, planned.request),
     )
     return record_in_set(view, epoch.dataset_id, epoch, commit)
+
+
+def _described(
+    view: ClusterView, epoch: Epoch, planned: PlannedPublish, placement: Placement | None
+) -> Epoch:
+    """Return `epoch` with the source's descriptions, shortened to the space that its record has."""
+    found = planned.snapshot.descriptions.only(column.name for column in epoch.columns)
+    if found == epoch.descriptions:
+        return epoch
+    bare = replace(epoch, descriptions=NO_DESCRIPTIONS)
+    free = MAX_EPOCH_BYTES - len(encode(bare)) - len(encode(placement))
+    share = _SET_DESCRIPTIONS_BYTES // max(1, len(members_of(view, epoch.dataset_id)))
+    return replace(epoch, descriptions=found.within(min(MAX_DESCRIPTIONS_BYTES, share, free)))
 
 
 def _restored(epoch: Epoch, stored: StoredEpoch, plan: LoadPlan) -> Epoch:

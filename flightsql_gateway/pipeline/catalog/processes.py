@@ -111,7 +111,7 @@ class _Process:
             for route in visible_routes(table, tenant)
             if (tenant, folded(route.dataset_id.name)) not in table.alike
         ]
-        basis = flavor.name, [(route.dataset_id, route.epoch, route.columns) for route in routes]
+        basis = flavor.name, [(r.dataset_id, r.epoch, r.columns, r.descriptions) for r in routes]
         if basis == self._basis:
             return None
         before, self._basis = self._setup, basis

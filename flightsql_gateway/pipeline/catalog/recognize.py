@@ -12,9 +12,10 @@ from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES, tokenize
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.lexer.tokens import skip_comments, tokens
+from flightsql_gateway.pipeline.catalog.tables import comments
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
-DUCKDB: Final = CatalogFlavor("duckdb", lambda _tenant, _routes: ())
+DUCKDB: Final = CatalogFlavor("duckdb", comments)
 
 _HINTS: Final = (
     "information_schema", "pg_", "duckdb_", "pragma_", "sqlite_", "show", "describe",
@@ -25,7 +26,7 @@ _FUNCTION: Final = re.compile(r"(?:duckdb|pragma)_\w+|current_setting|current_sc
 _VIEW: Final = re.compile(
     r"duckdb_(?:columns|constraints|databases|indexes|schemas|tables|types|views)"
     r"|sqlite_(?:master|schema)|pragma_database_list"
-    r"|pg_(?:attribute|class|database|namespace|settings|tables|type|views)"
+    r"|pg_(?:attribute|class|database|description|namespace|settings|tables|type|views)"
 )
 _BEFORE_TABLE: Final = frozenset(["from", "join", "describe", "desc", "summarize"])
 

@@ -23,7 +23,7 @@ def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:
     routes += [
         DatasetRoute(
             dataset_id=dataset, epoch=route.epoch, snapshot_id=route.snapshot_id,
-            columns=route.columns, shards=(), executors=(),
+            columns=route.columns, shards=(), executors=(), descriptions=route.descriptions,
         )
         for dataset, route in table.fallbacks.items()
         if dataset.tenant == tenant and dataset not in table.datasets
@@ -56,6 +56,16 @@ def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[s
             yield f"CREATE VIEW {name} AS SELECT {items} FROM {VIEW_SOURCE}(0, num_rows := 0)"  # noqa: S608 - quoted names
         else:
             yield f"CREATE TABLE {name} ({', '.join(map(_definition, route.columns))})"
+
+
+def comments(_: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
+    """Yield SQL statements that add the descriptions to the tables of `declarations`."""
+    for route in routes:
+        table = quoted(route.dataset_id.name)
+        if route.descriptions.table:
+            yield f"COMMENT ON TABLE {table} IS {quoted_text(route.descriptions.table)}"
+        for column, text in route.descriptions.columns:
+            yield f"COMMENT ON COLUMN {table}.{quoted(column)} IS {quoted_text(text)}"
 
 
 def is_nullable(column: Column) -> bool:

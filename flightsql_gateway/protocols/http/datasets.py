@@ -8,11 +8,10 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Annotated, Final, Literal
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.responses import Response
 
 from accel_dask.errors import UnknownTable
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.freshness import stale_seconds
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
@@ -46,6 +45,8 @@ class DatasetColumn(Struct, frozen=True):
     type: str
     """The name of the type in DuckDB's SQL, such as `BIGINT` or `DECIMAL(12,2)`."""
     nullable: bool
+    description: str | UnsetType = UNSET
+    """What the column contains. The field is absent if the column has no description."""
 
 
 class DatasetInfo(Struct, frozen=True):
@@ -63,6 +64,8 @@ class DatasetInfo(Struct, frozen=True):
     stale_seconds: float | None = None
     """How long newer data has been waiting in the source. It is 0 if no newer data is known."""
     rows: int | None = None
+    description: str | UnsetType = UNSET
+    """What the dataset contains. The field is absent if the dataset has no description."""
 
 
 class DatasetPage(Struct, frozen=True):
@@ -169,11 +172,14 @@ class _Tables:
     def describe(self, name: str) -> DatasetInfo:
         key = DatasetId(self._principal.tenant, name)
         seen, served = self._visible.get(key), self._table.datasets.get(key)
-        columns = _columns(seen.columns if seen else ())
+        columns = _columns(seen) if seen else ()
+        description = (seen and seen.descriptions.table) or UNSET
         if name in self._table.access_of(key.tenant).views:
             return DatasetInfo(name, "view", columns, "ready" if seen else "failed")
         if served is None:
-            return DatasetInfo(name, "dataset", columns, self._unserved_state(key))
+            return DatasetInfo(
+                name, "dataset", columns, self._unserved_state(key), description=description
+            )
         is_restricted = self._principal.is_restricted
         return DatasetInfo(
             name,
@@ -186,6 +192,7 @@ class _Tables:
             if is_restricted
             else round(stale_seconds(self._view, key, time.time_ns()), 1),
             rows=None if is_restricted and not (seen and seen.shards) else self._rows(served),
+            description=description,
         )
 
     def _unserved_state(self, key: DatasetId) -> State:
@@ -200,5 +207,9 @@ class _Tables:
         return None if None in counts else sum(filter(None, counts))
 
 
-def _columns(columns: Iterable[Column]) -> tuple[DatasetColumn, ...]:
-    return tuple(DatasetColumn(one.name, one.type, is_nullable(one)) for one in columns)
+def _columns(route: DatasetRoute) -> tuple[DatasetColumn, ...]:
+    texts = dict(route.descriptions.columns)
+    return tuple(
+        DatasetColumn(one.name, one.type, is_nullable(one), texts.get(one.name, UNSET))
+        for one in route.columns
+    )

@@ -61,7 +61,7 @@ _FIXED: Final[dict[str, list[Row]]] = {
 }  # fmt: skip
 _BASE_TABLE: Final[Row] = {
     "table_type": "BASE TABLE", "engine": "MEMORY", "version": 10, "row_format": "Dynamic",
-    "table_collation": COLLATION, "create_options": "", "table_comment": "",
+    "table_collation": COLLATION, "create_options": "",
 }  # fmt: skip
 _VIEW: Final[Row] = {"table_type": "VIEW", "table_comment": "VIEW"}
 
@@ -115,7 +115,7 @@ def column_row(column: Column) -> Row:
     """
     kind = mysql_type(result_arrow_type(column.type))
     row: dict[str, Constant] = {
-        **dict.fromkeys(["column_key", "extra", "column_comment", "generation_expression"], ""),
+        **dict.fromkeys(["column_key", "extra", "generation_expression"], ""),
         "column_name": column.name,
         "is_nullable": "YES" if column.nullable or column.type in FLOATS else "NO",
         "data_type": re.split("[( ]", kind.name)[0],
@@ -157,14 +157,20 @@ def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[
     tables: list[Row] = [
         {
             "table_catalog": "def", "table_schema": tenant, "table_name": route.dataset_id.name,
-            **(_VIEW if route.is_view else _BASE_TABLE),
+            "table_comment": route.descriptions.table, **(_VIEW if route.is_view else _BASE_TABLE),
         }
         for route in routes
     ]  # fmt: skip
     yield f'INSERT INTO {_SCHEMA}."tables" {_select("tables", tables)}'
     for table, route in zip(tables, routes, strict=True):
+        comments = dict(route.descriptions.columns)
         columns: list[Row] = [
-            {**table, **column_row(column), "ordinal_position": position}
+            {
+                **table,
+                **column_row(column),
+                "ordinal_position": position,
+                "column_comment": comments.get(column.name, ""),
+            }
             for position, column in enumerate(route.columns, 1)
         ]
         yield f'INSERT INTO {_SCHEMA}."columns" {_select("columns", columns)}'

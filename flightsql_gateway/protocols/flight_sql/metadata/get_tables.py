@@ -56,6 +56,10 @@ Its value is `1` if the column had such a type when pandas wrote it.
 TYPE_NAME = "ARROW:FLIGHT:SQL:TYPE_NAME"
 """Column metadata key: the SQL type, which includes the labels of an enum."""
 
+REMARKS = "ARROW:FLIGHT:SQL:REMARKS"
+"""The metadata key for the description of a column. In a schema's metadata, it describes the table.
+"""
+
 _SCHEMA = pa.schema(
     [
         pa.field("catalog_name", pa.string()),
@@ -104,9 +108,15 @@ def _matches_filters(command: Any, route: DatasetRoute) -> bool:
 def _serialized(route: DatasetRoute) -> bytes:
     dataset = route.dataset_id
     nulls = null_counts(route)
+    remarks = {name: {REMARKS: text} for name, text in route.descriptions.columns}
     fields = [
         field.with_metadata(
-            {**(field.metadata or {}), **missing_metadata(nulls, column), **_type_metadata(column)}
+            {
+                **(field.metadata or {}),
+                **missing_metadata(nulls, column),
+                **_type_metadata(column),
+                **remarks.get(column.name, {}),
+            }
         )
         for field, column in zip(
             schema_of(route.columns, CATALOG, dataset.tenant, dataset.name),
@@ -114,12 +124,9 @@ def _serialized(route: DatasetRoute) -> bytes:
             strict=True,
         )
     ]
-    data: bytes = (
-        pa.schema(fields)
-        .with_metadata({SORT_BY: "\x1f".join(route.sort_by)} if route.sort_by else None)
-        .serialize()
-        .to_pybytes()
-    )
+    known = {SORT_BY: "\x1f".join(route.sort_by), REMARKS: route.descriptions.table}
+    metadata = {key: value for key, value in known.items() if value}
+    data: bytes = pa.schema(fields, metadata or None).serialize().to_pybytes()
     return data
 
 

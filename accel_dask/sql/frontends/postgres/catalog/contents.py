@@ -8,6 +8,7 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute
@@ -26,6 +27,7 @@ DATABASE: Final = '"PostgreSQL catalog"'
 """The name of the DuckDB database that contains the catalog tables. No tenant can have this name.
 """
 _OWNER, _PG_CATALOG, _HEAP = 10, 11, 2
+_PG_CLASS: Final = RELATIONS["pg_catalog.pg_class"].oid
 INFORMATION_SCHEMA: Final = 13_000
 TENANT_SCHEMA: Final = 16_384
 """The OID of the tenant's schema.
@@ -60,6 +62,7 @@ class _Table(NamedTuple):
     columns: Mapping[str, PgType]
     required: frozenset[str] = frozenset()
     is_view: bool = False
+    descriptions: Descriptions = NO_DESCRIPTIONS
 
 
 def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
@@ -207,6 +210,12 @@ def _table_rows(table: _Table, tenant: str, schema_oid: int) -> Iterator[tuple[s
         **place, "table_type": "VIEW" if is_view else "BASE TABLE", "is_insertable_into": "NO",
         "is_typed": "NO",
     }
+    comments = dict(table.descriptions.columns)
+    for at, text in enumerate([table.descriptions.table, *map(comments.get, table.columns)]):
+        if text:
+            yield "pg_description", {
+                "objoid": table.oid, "classoid": _PG_CLASS, "objsubid": at, "description": text,
+            }
     for at, (name, kind) in enumerate(table.columns.items(), 1):
         yield "pg_attribute", {
             "attrelid": table.oid, "attname": name, "atttypid": kind.oid, "attlen": kind.size,
@@ -262,7 +271,9 @@ def _tables(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[_Table]:
         required = (
             one.name for one in route.columns if not one.nullable and one.type not in FLOATS
         )
-        yield _Table(oid, tenant, name, columns, frozenset(required), route.is_view)
+        yield _Table(
+            oid, tenant, name, columns, frozenset(required), route.is_view, route.descriptions
+        )
 
 
 def _lookup_row(
@@ -285,8 +296,8 @@ def _spellings(name: str) -> list[str]:
 
 FILLED: Final = frozenset([
     *(f"pg_catalog.pg_{name}" for name in (
-        "am", "attribute", "class", "database", "namespace", "proc", "roles", "tables",
-        "tablespace", "type", "user", "views",
+        "am", "attribute", "class", "database", "description", "namespace", "proc", "roles",
+        "tables", "tablespace", "type", "user", "views",
     )),
     *(f"information_schema.{name}" for name in (
         "character_sets", "columns", "element_types", "information_schema_catalog_name",
@@ -295,5 +306,5 @@ FILLED: Final = frozenset([
 ])  # fmt: skip
 """The system relations that `_rows` fills.
 
-Nearly all others are empty, because datasets have no indexes, constraints, triggers or comments.
+Nearly all others are empty, because datasets have no indexes, constraints or triggers.
 """

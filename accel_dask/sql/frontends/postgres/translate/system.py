@@ -44,8 +44,12 @@ _FORMAT_TYPE: Final = (
     f"replace({_NAME_OF_TYPE}, 'numeric', CASE WHEN {{1}} >= 4 THEN "
     "'numeric(' || ({1} - 4) // 65536 || ',' || ({1} - 4) % 65536 || ')' ELSE 'numeric' END)"
 )
+_DESCRIPTION: Final = (
+    f'(SELECT min(_d.description) FROM {DATABASE}."pg_catalog.pg_description" _d '
+    "WHERE _d.objoid = {0} AND _d.objsubid = {1})"
+)
 _NULL_FUNCTIONS: Final = """
-col_description obj_description shobj_description pg_get_constraintdef pg_get_expr
+shobj_description pg_get_constraintdef pg_get_expr
 pg_get_function_arguments pg_get_function_identity_arguments pg_get_function_result
 pg_get_function_sqlbody pg_get_functiondef pg_get_indexdef pg_get_partkeydef pg_get_ruledef
 pg_get_serial_sequence pg_get_triggerdef pg_get_viewdef pg_tablespace_location pg_size_pretty
@@ -91,7 +95,7 @@ _FIXED: Final[dict[str, tuple[str | None, PgType]]] = {
 }
 """Maps each constant system function to its value and type.
 
-Many return NULL, because datasets have no comments, indexes, defaults or size on disk.
+Many return NULL, because datasets have no indexes, defaults or size on disk.
 """
 
 
@@ -174,9 +178,26 @@ def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Valu
         and arguments
     ):
         return _has_privilege(context, name, arguments)
-    return _session_function(context, name, arguments) or _catalog_function(
-        context, name, arguments
+    return (
+        _session_function(context, name, arguments)
+        or _description(context, name, arguments)
+        or _catalog_function(context, name, arguments)
     )
+
+
+def _description(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
+    """Translate `obj_description` and `col_description`. Only tables and columns have comments."""
+    match name, arguments:
+        case "col_description", [oid, position]:
+            pass
+        case "obj_description", [oid]:
+            position = constant("0", types.INT4)
+        case "obj_description", [oid, catalog]:
+            position = composed("CASE WHEN {0} = 'pg_class' THEN 0 END", types.INT4, catalog)
+        case _:
+            return None
+    context.reads_catalog = True
+    return composed(_DESCRIPTION, types.TEXT, oid, position)
 
 
 def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> Value:
