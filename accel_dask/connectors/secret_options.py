@@ -24,11 +24,21 @@ The prefix prevents a dataset's options from reading unrelated variables.
 
 _SECRET: Final = re.compile(
     r"(^|[._-])(token|credentials?|secret|pass(word|wd|phrase)|authorization|connection[-_]string|"
-    r"(access|account|api|private|shared|secret)[-_]?key)$|sas[-_]token",
+    r"(access|account|api|private|shared|secret)[-_]?key|pwd|"
+    r"authorization_header|private_key_\w*value)$|sas[-_]token",
     re.IGNORECASE,
 )
-"""Matches the names of the secret options of Iceberg catalogs and file systems."""
+"""Matches the names of the secret options of Iceberg catalogs, file systems and drivers."""
 _LOGIN_IN_URI: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
+_IN_CONNECTION_STRING: Final = re.compile(
+    r"(?:^|://)[^/@:\s]+:(?!//)([^@]+)@"
+    r"|(?:pass(?:word|wd|code)|pwd|token|secret|credentials?|(?:private|api|access)_?key)"
+    r"\s*=\s*(?:'([^']+)|\{([^}]+)|([^\s;&]+))",
+    re.IGNORECASE,
+)
+"""Matches the secret in `user:secret@host`, or in a parameter such as `password=secret`."""
+DRIVER_PREFIX: Final = "driver."
+"""The prefix of the options that are passed to an ADBC driver."""
 ENV_SUFFIX: Final = "_env"
 FILE_SUFFIX: Final = "_file"
 _CA_FILE: Final = "tls_ca_file"
@@ -40,7 +50,19 @@ not the file's content.
 def looks_secret(name: str, value: str) -> bool:
     """Return whether an option appears to contain a secret, judging by its name and value."""
     is_indirect = name.endswith((ENV_SUFFIX, FILE_SUFFIX))
-    return not is_indirect and bool(_SECRET.search(name) or _LOGIN_IN_URI.search(value))
+    is_for_driver = name == "uri" or name.startswith(DRIVER_PREFIX)
+    return not is_indirect and bool(
+        _SECRET.search(name)
+        or _LOGIN_IN_URI.search(value)
+        or (is_for_driver and secrets_in(name, value))
+    )
+
+
+def secrets_in(name: str, value: str) -> list[str]:
+    """Return the secrets in a driver's option, whose value can be a connection string."""
+    if _SECRET.search(name):
+        return [value]
+    return ["".join(groups) for groups in _IN_CONNECTION_STRING.findall(value)]
 
 
 def base_name(name: str) -> str:

@@ -54,7 +54,7 @@ EngineOption = Annotated[
     str | None,
     typer.Option(
         help="URL of a source database: postgresql://..., mysql://..., or grpc://... for "
-        "Flight SQL."
+        "Flight SQL. For another database, add --option driver=NAME with an ADBC driver's name."
     ),
 ]
 QueryOption = Annotated[

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 
 from accel_dask.connectors.base import SnapshotSource
@@ -13,15 +13,16 @@ from accel_dask.connectors.connector import (
     Option,
     SourceTable,
 )
+from accel_dask.connectors.database.drivers import driver_of
 from accel_dask.connectors.olap.settings import ALL_SCHEMES, kind_at
 from accel_dask.connectors.probe import Probe
-from accel_dask.connectors.secret_options import with_secrets
+from accel_dask.connectors.secret_options import DRIVER_PREFIX, with_secrets
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 
 
 class DatabaseConnector(Connector):
-    """Reads a table or query from PostgreSQL, MySQL, Trino or a Flight SQL server.
+    """Reads a table or query from PostgreSQL, MySQL, Trino, Flight SQL or any ADBC driver.
 
     A snapshot is the content of the table at one point in time. The rows are extracted to Parquet
     files. The cluster retains these files while it serves the snapshot.
@@ -31,12 +32,14 @@ class DatabaseConnector(Connector):
     capabilities = Capabilities(extracts=True)
     location_option = "uri"
     schemes = ALL_SCHEMES
+    option_prefixes = (DRIVER_PREFIX,)
     options = (
         Option(
             "uri",
             "The database's address: `postgresql://host/database`, `mysql://host/database`, "
             "`trino://host:port/catalog`, or `grpc://host:port` for Arrow Flight SQL. Append "
-            "`+tls` to the scheme to use TLS.",
+            "`+tls` to the scheme to use TLS. With `driver`, this is the driver's own URI, "
+            "and is optional.",
             is_required=True,
         ),
         Option("table", "The table's name, as SCHEMA.NAME."),
@@ -54,6 +57,16 @@ class DatabaseConnector(Connector):
             "dialect",
             "The kind of server, if the scheme does not imply it: `starrocks`.",
         ),
+        Option(
+            "driver",
+            "The name of an installed ADBC driver, such as `snowflake` or `bigquery`. An option "
+            "`driver.NAME` sets the driver's own option NAME.",
+        ),
+        Option(
+            "quote",
+            "With `driver`, the character that quotes identifiers. The default is a backtick for "
+            "bigquery, databricks, mysql and spark, and otherwise a double quote.",
+        ),
         Option("seconds", "The timeout for reading the table, in seconds. The default is 3600."),
         Option(
             "recheck_seconds",
@@ -68,12 +81,15 @@ class DatabaseConnector(Connector):
     )
 
     def open(self, dataset: Dataset) -> SnapshotSource:
-        from accel_dask.connectors.database.source import DatabaseSource
+        from accel_dask.connectors.database.source import DatabaseSource, DriverSource
 
-        return DatabaseSource(dataset)
+        return DriverSource(dataset) if driver_of(dataset) else DatabaseSource(dataset)
+
+    def missing_options(self, options: Mapping[str, str]) -> Sequence[str]:
+        return () if options.get("driver") else super().missing_options(options)
 
     def check_declaration(self, dataset: Dataset) -> None:
-        if uri := dataset.source.option("uri"):
+        if not driver_of(dataset) and (uri := dataset.source.option("uri")):
             kind_at(uri, str(dataset.dataset_id))
 
     def discover(self, dataset: Dataset, on_skip: Callable[[str], None]) -> Iterable[SourceTable]:  # noqa: ARG002
@@ -87,9 +103,12 @@ class DatabaseConnector(Connector):
     def check_connectivity(self, probe: Probe) -> None:
         from accel_dask.connectors.database.list_tables import list_tables
 
-        probe.connect("database", probe.dataset.source.option("uri") or "")
-        if not any(map(probe.dataset.source.option, ("table", "query"))):
-            probe.select_first_table(list_tables)
+        option = probe.dataset.source.option
+        # This also runs in the master, which loads an ADBC driver only in a child process.
+        if not any(map(option, ("driver", "driver_env", "driver_file"))):
+            probe.connect("database", option("uri") or "")
+            if not any(map(option, ("table", "query"))):
+                probe.select_first_table(list_tables)
 
         def count_columns() -> int:
             with closing(self.open_source(probe.dataset)) as source:

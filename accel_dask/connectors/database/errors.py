@@ -33,7 +33,7 @@ _TIME: Final = (
 )
 
 # Maps a database error code to an error and its message. The code is a PostgreSQL SQLSTATE, a
-# SQLSTATE class, a MySQL error number, or the name or type of a Trino error.
+# SQLSTATE class, a MySQL error number, the name or type of a Trino error, or an ADBC status.
 _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "28000": (AccessRefused, _LOGIN),
     "28P01": (AccessRefused, _LOGIN),
@@ -62,6 +62,8 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "PERMISSION_DENIED": (AccessRefused, _RIGHTS),
     "SCHEMA_NOT_FOUND": (ConfigError, _MISSING),
     "TABLE_NOT_FOUND": (ConfigError, _MISSING),
+    "UNAUTHENTICATED": (AccessRefused, _LOGIN),
+    "UNAUTHORIZED": (AccessRefused, _RIGHTS),
     "USER_ERROR": (ConfigError, _SQL),
 }
 
@@ -91,7 +93,8 @@ def _load_error(where: str, error: Exception) -> AccelError:
     number = driver.args[0] if driver.args else None
     state = getattr(driver, "sqlstate", None) or ""
     names = (getattr(driver, name, None) or "" for name in ("error_name", "error_type"))
-    codes = (state, number if isinstance(number, int) else state[:2], *names)
+    status = getattr(getattr(driver, "status_code", None), "name", "")
+    codes = (state, number if isinstance(number, int) else state[:2], *names, status)
     known = next(filter(None, map(_KNOWN.get, codes)), None)
     if known is None and "statement timeout" in cause:
         known = (SourceUnavailable, _TIME)

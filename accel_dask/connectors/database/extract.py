@@ -50,7 +50,7 @@ from accel_dask.system.priority import run_at_low_priority
 
 logger = logging.getLogger(__name__)
 
-_COMMAND: Final = (sys.executable, "-m", "accel_dask.connectors.database.extract")
+_COMMAND: Final = (sys.executable, "-P", "-m", "accel_dask.connectors.database.extract")
 _SMALL_SECONDS: Final = 5
 INCOMING: Final = "accel-incoming-"
 """The name prefix of directories that are still being written."""
@@ -185,10 +185,14 @@ def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
 
     def poll(line: bytes) -> None:
         if time.monotonic() >= ends_at:
+            remedy = (
+                "Check the database's address, and that this machine can reach it."
+                if order.is_empty
+                else "Increase the timeout with option.seconds, or read fewer rows. For a "
+                "database, --query selects the rows to read."
+            )
             raise SourceUnavailable(
-                f"{where} could not be read within {order.seconds:g} s. Increase the timeout "
-                "with option.seconds, or read fewer rows. For a database, --query selects the "
-                "rows to read."
+                f"{where} could not be read within {order.seconds:g} s. {remedy}"
             )
         if line and not (progress := decode(line, _Message)).is_last:
             monitor.report_rows(progress.rows)

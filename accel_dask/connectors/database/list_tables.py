@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import closing
-from typing import Final
+from typing import Any, Final
 
+from accel_dask.connectors.database.drivers import driver_of
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.source import engine_settings
 from accel_dask.connectors.olap.registry import open_engine
@@ -26,6 +28,9 @@ def list_tables(dataset: Dataset) -> tuple[str, ...]:
     Raises:
         ConfigError, SourceUnavailable: If the database cannot be queried.
     """
+    if driver := driver_of(dataset):
+        with translated(f"{dataset.dataset_id} ({driver})"), driver.connection() as connection:
+            return tuple(sorted(_driver_tables(connection)))
     settings = engine_settings(dataset)
     if settings.kind == "flightsql":
         raise ConfigError(
@@ -40,3 +45,22 @@ def list_tables(dataset: Dataset) -> tuple[str, ...]:
     ):
         cursor.execute(_SQL)
         return tuple(f"{schema}.{name}" for schema, name in cursor.fetchall())
+
+
+def _driver_tables(connection: Any) -> Iterator[str]:
+    """Yield the tables of the current catalog, or of all catalogs if there is no current one."""
+    from adbc_driver_manager import Error
+
+    try:
+        current = connection.adbc_current_catalog or None
+    except Error:
+        current = None
+    objects = connection.adbc_get_objects(depth="tables", catalog_filter=current)
+    for catalog in objects.read_all().to_pylist():
+        if current not in {None, catalog["catalog_name"]}:  # The filter is a LIKE pattern.
+            continue
+        for schema in catalog["catalog_db_schemas"] or ():
+            path = (None if current else catalog["catalog_name"], schema["db_schema_name"])
+            if (path[1] or "").lower() not in {"information_schema", "pg_catalog"}:
+                for table in schema["db_schema_tables"] or ():
+                    yield ".".join(filter(None, (*path, table["table_name"])))

@@ -8,10 +8,12 @@ from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 from urllib.parse import urlsplit
 
 from accel_dask.connectors.base import PlanMonitor, SnapshotSource
+from accel_dask.connectors.database.adbc import open_flight_sql, open_result
+from accel_dask.connectors.database.drivers import TESTED, driver_of
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.extract import (
     ExtractOrder,
@@ -41,8 +43,8 @@ _PREVIEW_SECONDS: Final = 30.0
 """The timeout for a preview. Without it, a locked table would keep the user waiting."""
 _UNVERIFIED: Final = frozenset({"starrocks"})
 _UNVERIFIED_NOTICE: Final = (
-    "Support for the {} dialect is based on its documentation and has never been tested "
-    "against a server. Compare the rows before you rely on them."
+    "Support for the {} is based on its documentation and has never been tested against a "
+    "server. Compare the rows before you rely on them."
 )
 
 
@@ -52,6 +54,9 @@ class ExtractedSource(SnapshotSource):
     A subclass implements `current_version` and `open_table`. Its constructor must take only the
     dataset, because the extraction process creates an instance of its own.
     """
+
+    is_isolated: ClassVar[bool] = False
+    """Whether previews also need a child process, because the driver might crash or hang."""
 
     def __init__(self, dataset: Dataset, name: str, options_hash: str = "") -> None:
         """Validate the options.
@@ -105,7 +110,7 @@ class ExtractedSource(SnapshotSource):
         with tempfile.TemporaryDirectory(prefix="accel-preview-") as directory:
             seconds = min(self._seconds, _PREVIEW_SECONDS)
             order = replace(self._order(directory), is_empty=True, seconds=seconds)
-            done = extract(order)
+            done = run_extract(order, self._monitor) if self.is_isolated else extract(order)
             pin = Pin(files=done.files, read_ns=0, types=done.types, descriptions=done.descriptions)
             planned = self._planned(order, pin, done.notices)
         return replace(planned, files=())
@@ -230,7 +235,7 @@ class DatabaseSource(ExtractedSource):
     def open_table(self, order: ExtractOrder, scratch: Path) -> Iterator[OpenTable]:  # noqa: ARG002
         table = _with_dialect(self._table)
         is_unverified = table.dialect in _UNVERIFIED
-        notices = (_UNVERIFIED_NOTICE.format(table.dialect),) if is_unverified else ()
+        notices = (_UNVERIFIED_NOTICE.format(f"{table.dialect} dialect"),) if is_unverified else ()
         with _opened(table, order) as opened:
             yield replace(opened, notices=notices)
 
@@ -242,6 +247,29 @@ class DatabaseSource(ExtractedSource):
             return planned
         columns = tuple(replace(column, is_ordered=False) for column in planned.columns)
         return replace(planned, columns=columns)
+
+
+class DriverSource(ExtractedSource):
+    """A table or query that is read through an ADBC driver of the operator's choice."""
+
+    is_isolated = True
+
+    def __init__(self, dataset: Dataset) -> None:
+        driver, (table, _) = driver_of(dataset), _table_and_query(dataset)
+        assert driver is not None
+        self._driver = driver
+        super().__init__(dataset, f"{table or 'the query'} via the {driver}")
+
+    def current_version(self) -> str:
+        return no_version()
+
+    @contextmanager
+    def open_table(self, order: ExtractOrder, scratch: Path) -> Iterator[OpenTable]:  # noqa: ARG002
+        driver = self._driver
+        notices = () if driver.name in TESTED else (_UNVERIFIED_NOTICE.format(driver),)
+        with driver.connection() as connection, connection.cursor() as cursor:
+            opened = open_result(cursor, order, driver.quote, infers_types=driver.name == "sqlite")
+            yield replace(opened, notices=notices)
 
 
 def _with_dialect(table: DatabaseTable) -> DatabaseTable:
@@ -275,10 +303,8 @@ def _opened(table: DatabaseTable, order: ExtractOrder) -> AbstractContextManager
         return open_mysql(
             engine, table.dialect, table.table, table.query, seconds, is_empty=order.is_empty
         )
-    from accel_dask.connectors.database.flight_sql import open_flight_sql
-
     assert isinstance(engine, FlightSqlEngine)
-    return open_flight_sql(engine, table.table, table.query, seconds)
+    return open_flight_sql(engine, order)
 
 
 def _without_files(notice: str, planned: SourceSnapshot) -> str:
@@ -294,18 +320,23 @@ def database_table(dataset: Dataset) -> DatabaseTable:
     Raises:
         ConfigError: If the options are invalid.
     """
-    option, where = dataset.source.option, str(dataset.dataset_id)
-    table, query = option("table") or "", option("query") or ""
-    if bool(table) == bool(query):
-        raise ConfigError(
-            f"{where}: Set either the 'table' option or the 'query' option, but not both."
-        )
+    table, query = _table_and_query(dataset)
     return DatabaseTable(
         settings=engine_settings(dataset),
-        dialect=option("dialect") or "",
+        dialect=dataset.source.option("dialect") or "",
         table=table,
         query=query,
     )
+
+
+def _table_and_query(dataset: Dataset) -> tuple[str, str]:
+    table, query = dataset.source.option("table") or "", dataset.source.option("query") or ""
+    if bool(table) == bool(query):
+        raise ConfigError(
+            f"{dataset.dataset_id}: Set either the 'table' option or the 'query' option, but not "
+            "both."
+        )
+    return table, query
 
 
 def engine_settings(dataset: Dataset) -> EngineSettings:

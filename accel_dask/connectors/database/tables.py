@@ -15,6 +15,7 @@ from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 
 MAX_DECIMAL_DIGITS: Final = 38
 """The maximum supported precision of a decimal."""
+QUERY_ALIAS: Final = "accel_query"
 _VALUE: Final = re.compile(r"string:? '(?:1970-01-01 )?(.*?)'")
 """Extracts the offending value from Arrow's error message for a failed cast."""
 _KINDS: Final = (
@@ -147,7 +148,7 @@ def base_of(table: str, query: str, quote: str) -> str:
     """
     if query:
         # The query goes on its own lines, because it may end with a comment.
-        return f"(\n{query.strip().rstrip(';')}\n) AS accel_query"
+        return f"(\n{query.strip().rstrip(';')}\n) {QUERY_ALIAS}"
     return ".".join(identifier(part, quote) for part in table.split("."))
 
 

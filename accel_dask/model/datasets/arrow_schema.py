@@ -41,7 +41,7 @@ child's own children.
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
     {"pandas.period": "PERIOD", "arrow.bool8": "BOOL8"}
 )
-_NATIVE_EXTENSIONS: Final = frozenset(
+NATIVE_EXTENSIONS: Final = frozenset(
     {"arrow.uuid", "arrow.json", "google:sqlType:datetime", "google:sqlType:json"}
 )
 """The Arrow extension types whose values stay correct when read as the underlying plain type.
@@ -104,7 +104,7 @@ def arrow_extensions(value: bytes) -> Mapping[str, str]:
 
 def _extension(field: _Table) -> tuple[str, str]:
     own = (entry.text(1) for entry in field.tables(6) if entry.text(0) == "ARROW:extension:name")
-    unknown = [name for name in own if name not in _EXTENSIONS and name not in _NATIVE_EXTENSIONS]
+    unknown = [name for name in own if name not in _EXTENSIONS and name not in NATIVE_EXTENSIONS]
     unknown += [_extension(part)[1] for part in field.tables(5)]
     return field.text(0), next(filter(None, unknown), "")
 
