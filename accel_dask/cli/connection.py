@@ -6,14 +6,16 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from accel_dask.cli.terminal import errors
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings
 from accel_dask.errors import ConfigError, StoreError
 from accel_dask.local.current import require_current
-from accel_dask.metastore.base import StateStore
+
+if TYPE_CHECKING:
+    from accel_dask.metastore.base import StateStore
 
 DEFAULT_FILE: Final = Path("/etc/accel-dask/accel.toml")
 """The default settings file of `accel-dask serve`.

@@ -72,6 +72,8 @@ UP_EXAMPLES = examples(
     "accel-dask up --detach --http-port 8080 --http-origin http://localhost:5173",
     "accel-dask up --detach --workers 2 --directory /data/accel",
 )
+DOWN_EXAMPLES = examples("accel-dask down", "accel-dask down --delete --yes")
+DEMO_EXAMPLES = examples("accel-dask demo", "accel-dask demo --once --data local")
 
 
 class Data(StrEnum):

@@ -1,7 +1,7 @@
 """The `accel-dask` command.
 
-To keep startup fast, the command modules import most of their dependencies inside the commands.
-Only the names that appear in function signatures are imported at module level.
+To keep startup fast, only the module of the command that runs is imported. The command modules
+import their slow dependencies inside the commands.
 """
 
 from __future__ import annotations
@@ -9,55 +9,102 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from typing import Annotated
+from collections import UserDict
+from importlib import import_module
+from typing import Annotated, Any, Final
 
 import typer
-from rich.text import Text
+from typer.core import TyperGroup
 
 from accel_dask import __version__
-from accel_dask.cli import terminal
-from accel_dask.cli.access import endpoints, roles, views
-from accel_dask.cli.apply.commands import (
-    APPLY_EXAMPLES,
-    DIFF_EXAMPLES,
-    EXPORT_EXAMPLES,
-    apply,
-    diff,
-    export,
-)
-from accel_dask.cli.backups import BACKUP_EXAMPLES, RESTORE_EXAMPLES, backup, restore
-from accel_dask.cli.dataset.commands import datasets
-from accel_dask.cli.dataset.holds import rollback
-from accel_dask.cli.dataset.publishing import PUBLISH_EXAMPLES, publish
-from accel_dask.cli.dataset.source_test import sources
-from accel_dask.cli.drills import drills
-from accel_dask.cli.local_cluster import UP_EXAMPLES, demo, down, up
-from accel_dask.cli.login import (
-    LOGIN_EXAMPLES,
-    LOGOUT_EXAMPLES,
-    TOKEN_EXAMPLES,
-    login,
-    logout,
-    print_token,
-)
-from accel_dask.cli.logs import LOGS_EXAMPLES, logs
-from accel_dask.cli.providers import providers
-from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
-from accel_dask.cli.query_log import USAGE_EXAMPLES, audits, usage
-from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
-from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
-from accel_dask.cli.settings import configs
-from accel_dask.cli.sql.command import SQL_EXAMPLES, sql
-from accel_dask.cli.status import STATUS_EXAMPLES, status
-from accel_dask.cli.tenants import tenants, users
-from accel_dask.cli.terminal import examples
-from accel_dask.cli.workers import workers
 from accel_dask.errors import AccelError
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.logs import redact_logs
 
+_COMMANDS: Final = {
+    "up": ("local_cluster:up", "Start a cluster on this machine."),
+    "down": ("local_cluster:down", "Stop the cluster on this machine."),
+    "serve": ("serve:serve", "Run this machine's master, worker or gateway."),
+    "status": ("status:status", "Show the cluster's health, datasets, hosts and gateways."),
+    "logs": ("logs:logs", "Show the logs of the local cluster."),
+    "apply": ("apply.commands:apply", "Configure tenants, users and datasets from YAML files."),
+    "diff": ("apply.commands:diff", "Show what `accel-dask apply` would change."),
+    "export": (
+        "apply.commands:export",
+        "Print the configuration as a file for `accel-dask apply`.",
+    ),
+    "publish": ("dataset.publishing:publish", "Load a dataset's newest snapshot and serve it."),
+    "rollback": ("dataset.holds:rollback", "Roll a dataset back to an earlier snapshot."),
+    "login": ("login:login", "Log in with single sign-on."),
+    "logout": ("login:logout", "Delete the saved single sign-on login."),
+    "query": ("queries:query", "Run a SQL query and print the result."),
+    "sql": ("sql.command:sql", "Open an interactive SQL prompt, or run a script."),
+    "suggest": ("queries:suggest", "Suggest rollups and distribution keys."),
+    "residency": ("residency:residency", "Show which shards and rollups are in memory, and why."),
+    "usage": ("query_log:usage", "Show each tenant's queries, CPU time and result sizes."),
+    "backup": ("backups:backup", "Save a cluster's configuration and uploaded data."),
+    "restore": ("backups:restore", "Restore a backup into a running cluster."),
+    "demo": ("local_cluster:demo", "Run a guided demo on real flight data."),
+    "token": ("login:print_token", "Print a saved token, as a password for other tools."),
+    "cluster": ("serve:clusters", "Write a cluster's settings and certificates, and rotate keys."),
+    "tenant": ("tenants:tenants", "Manage tenants: teams with their own data, users and quota."),
+    "user": ("tenants:users", "Manage users and their tokens, roles and claims."),
+    "provider": ("providers:providers", "Manage identity providers."),
+    "role": ("access:roles", "Manage roles, which limit what users can read."),
+    "dataset": ("dataset.commands:datasets", "Manage datasets: tables loaded from a source."),
+    "view": ("access:views", "Manage views: named queries that can be granted."),
+    "endpoint": ("access:endpoints", "Manage endpoints: queries that are served over HTTP."),
+    "source": ("dataset.source_test:sources", "List connectors and test connections to sources."),
+    "worker": ("workers:workers", "List worker hosts, and drain them for maintenance."),
+    "audit": ("query_log:audits", "Read and verify the audit log."),
+    "drill": ("drills:drills", "Run stress tests against a running cluster."),
+    "config": ("settings:configs", "Inspect the cluster's settings."),
+}
+"""Maps each command to its `module:attribute` in this package, and to its line in `--help`.
+
+The attribute is a function or a group of commands. The examples of a function are in the constant
+`NAME_EXAMPLES` of the same module.
+"""
+_EXAMPLES: Final = """\b
+Examples:
+  accel-dask up --detach
+  accel-dask query 'SELECT count(*) FROM orders'
+  accel-dask status
+"""
+
+
+class _LazyCommands(UserDict[str, Any]):
+    """The top-level commands by name. Each command is imported when it is first looked up."""
+
+    def __getitem__(self, name: str) -> Any:
+        if self.data[name] is None:
+            module_name, _, attribute = _COMMANDS[name][0].partition(":")
+            module = import_module(f"accel_dask.cli.{module_name}")
+            parent = typer.Typer(rich_markup_mode=None)
+            if isinstance(command := getattr(module, attribute), typer.Typer):
+                parent.add_typer(command, name=name)
+            else:
+                parent.command(name, epilog=getattr(module, f"{name.upper()}_EXAMPLES"))(command)
+            self.data[name] = typer.main.get_group(parent).commands[name]
+        return self.data[name]
+
+
+class _LazyGroup(TyperGroup):
+    """A group that lists its commands without importing them."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.commands = _LazyCommands(dict.fromkeys(_COMMANDS))
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        del ctx
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, summary) for name, (_, summary) in _COMMANDS.items()])
+
+
 app = typer.Typer(
     name="accel-dask",
+    cls=_LazyGroup,
     help="Serve lakehouse tables from memory over Flight SQL, PostgreSQL, MySQL and HTTP.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
@@ -67,18 +114,11 @@ app = typer.Typer(
 
 def _show_version(is_requested: bool) -> None:
     if is_requested:
-        terminal.console.print(f"accel-dask {__version__} (protocol {PROTOCOL})")
+        typer.echo(f"accel-dask {__version__} (protocol {PROTOCOL})")
         raise typer.Exit
 
 
-@app.callback(
-    epilog=examples(
-        "accel-dask up --detach",
-        "accel-dask tenant create acme",
-        "accel-dask dataset create acme.orders --parquet /data/orders --publish",
-        "accel-dask query 'SELECT count(*) FROM orders'",
-    )
-)
+@app.callback(epilog=_EXAMPLES)
 def options(
     version: Annotated[
         bool,
@@ -89,45 +129,6 @@ def options(
 ) -> None:
     """Handle the options that precede a command."""
     del version
-
-
-for command, epilog in (
-    (up, UP_EXAMPLES),
-    (down, examples("accel-dask down", "accel-dask down --delete --yes")),
-    (serve, SERVE_EXAMPLES),
-    (status, STATUS_EXAMPLES),
-    (logs, LOGS_EXAMPLES),
-    (apply, APPLY_EXAMPLES),
-    (diff, DIFF_EXAMPLES),
-    (export, EXPORT_EXAMPLES),
-    (publish, PUBLISH_EXAMPLES),
-    (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
-    (login, LOGIN_EXAMPLES),
-    (logout, LOGOUT_EXAMPLES),
-    (query, QUERY_EXAMPLES),
-    (sql, SQL_EXAMPLES),
-    (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
-    (residency, RESIDENCY_EXAMPLES),
-    (usage, USAGE_EXAMPLES),
-    (backup, BACKUP_EXAMPLES),
-    (restore, RESTORE_EXAMPLES),
-    (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
-):
-    app.command(epilog=epilog)(command)
-app.command("token", epilog=TOKEN_EXAMPLES)(print_token)
-app.add_typer(clusters, name="cluster")
-app.add_typer(tenants, name="tenant")
-app.add_typer(users, name="user")
-app.add_typer(providers, name="provider")
-app.add_typer(roles, name="role")
-app.add_typer(datasets, name="dataset")
-app.add_typer(views, name="view")
-app.add_typer(endpoints, name="endpoint")
-app.add_typer(sources, name="source")
-app.add_typer(workers, name="worker")
-app.add_typer(audits, name="audit")
-app.add_typer(drills, name="drill")
-app.add_typer(configs, name="config")
 
 
 def _hide_token(arguments: list[str]) -> None:
@@ -154,5 +155,9 @@ def main() -> None:
     try:
         app()
     except AccelError as error:
-        terminal.errors.print(Text.assemble(("error", "red"), f" {error}"))
+        from rich.text import Text
+
+        from accel_dask.cli.terminal import errors
+
+        errors.print(Text.assemble(("error", "red"), f" {error}"))
         sys.exit(1)

@@ -27,7 +27,6 @@ from accel_dask.errors import ConfigError, InvalidQuery, RowLimit, UnsupportedQu
 from accel_dask.model.access.providers import JWT_USER, is_jwt
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
-from accel_dask.model.tenant import User
 from accel_dask.sql.lexer.rules import QUOTED_NAME
 
 if TYPE_CHECKING:
@@ -82,6 +81,7 @@ QUERY_EXAMPLES = examples(
     "accel-dask query --as eu_reports 'SELECT count(*) FROM orders'",
     "accel-dask query --explain 'SELECT ...'",
 )
+SUGGEST_EXAMPLES = examples("accel-dask suggest", "accel-dask suggest acme.orders")
 
 
 def query(
@@ -295,6 +295,7 @@ def suggest(
     from accel_dask.cli import suggest as advisor
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.rollup import MAX_ROLLUPS
+    from accel_dask.model.tenant import User
 
     with connection.cluster_store(config) as store:
         view = read_view(store)

@@ -14,7 +14,7 @@ from accel_dask.cli import connection
 from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_held, publish_now
 from accel_dask.cli.dataset.sources import CheckOption, no_history_advice, snapshot_advice
 from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, parse_dataset_id
-from accel_dask.cli.terminal import console
+from accel_dask.cli.terminal import console, examples
 from accel_dask.errors import ConfigError, LoadError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import read_view
@@ -25,6 +25,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of
 from accel_dask.scheduler_plugin.status.health import check_only_copy
 
+ROLLBACK_EXAMPLES = examples("accel-dask rollback acme.orders --because 'wrong currency'")
 BecauseOption = Annotated[
     str, typer.Option("--because", help="Reason to show in `accel-dask status`.")
 ]
