@@ -13,6 +13,7 @@ import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -720,6 +721,7 @@ def _resolve_paths(values: Mapping[str, dict[str, Any]], directory: Path) -> Non
                 section[name] = str(directory / value)
 
 
+@cache  # Inspecting `Settings` takes milliseconds, and is needed for each setting in a file.
 def _fields(cls: type) -> tuple[msgspec.inspect.Field, ...]:
     info = msgspec.inspect.type_info(cls)
     assert isinstance(info, msgspec.inspect.DataclassType)

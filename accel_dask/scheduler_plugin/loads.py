@@ -199,8 +199,9 @@ class LoadDispatcher:
             )
             # Dask retains the statistics of every task group, and starts a new group whenever the
             # last one becomes empty. A task that is never released keeps all loads in one group.
+            # Its function is a built-in one, so that the worker does not import the master's code.
             self._anchor = self._client.submit(
-                _anchor, key=(TASK_PREFIX, "anchor"), pure=False, priority=-1
+                int, key=(TASK_PREFIX, "anchor"), pure=False, priority=-1
             )
         return True
 
@@ -331,11 +332,3 @@ class LoadDispatcher:
         await self._client.cancel([run.future], force=True)
         run.future.release()
         del self._runs[slot]
-
-
-def _anchor() -> None:
-    """Do nothing. This placeholder task keeps all shard loads in one Dask task group.
-
-    Dask starts a new group whenever the previous one becomes empty, and keeps the statistics of
-    every group. This task is never released, so the group never becomes empty.
-    """

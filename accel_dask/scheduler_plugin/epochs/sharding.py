@@ -39,7 +39,6 @@ from accel_dask.model.datasets.rollup import check_rollup_columns
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SourceSnapshot
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import did_you_mean, folded
-from accel_dask.sql.rewrites.enum_order import filter_with_enum_order
 from accel_dask.sql.types import Type
 
 _MAY_ORDER = re.compile(r"[<>]|between|greatest|least|max|min|sort")
@@ -414,6 +413,9 @@ def _row_filter(dataset: Dataset, snapshot: SourceSnapshot) -> str | None:
     text = folded(dataset.row_filter)
     if not any(name in text for name in names) or not _MAY_ORDER.search(text):
         return dataset.row_filter
+    # Imported lazily because it loads the SQL compiler, which few datasets need here.
+    from accel_dask.sql.rewrites.enum_order import filter_with_enum_order
+
     try:
         return filter_with_enum_order(dataset.dataset_id, dataset.row_filter, snapshot.columns)
     except QueryError as error:
