@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
@@ -16,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from accel_dask.cli import connection
-from accel_dask.cli.apply.commands import apply, check_files
+from accel_dask.cli.background import DETACHED_VARIABLE, starting_cluster
 from accel_dask.cli.local_tokens import read_tokens
 from accel_dask.cli.options import YesOption
 from accel_dask.cli.terminal import (
@@ -46,24 +45,17 @@ from accel_dask.local.start_options import (
     save_options,
     variable_notices,
 )
-from accel_dask.metastore.records import read_view
-from accel_dask.scheduler_plugin.status.health import problems
-from accel_dask.scheduler_plugin.status_records import Problem, Severity
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.process_start import start_ticks
 
 if TYPE_CHECKING:
     from accel_dask.local.cluster import LocalAccelCluster
+    from accel_dask.scheduler_plugin.status_records import Problem
 
 
 _EXAMPLE_QUERY: Final = "query --user skyways 'SELECT count(*) FROM flights'"
 _PORT_HELP: Final = "(default: the previous port, or {} if it is free). 0 picks a free port."
 _LAST_HELP: Final = "(default: the previous value, or {})."
-_DETACHED_VARIABLE: Final = "ACCEL_UP_IS_DETACHED"
-"""An environment variable that marks the background process of `up --detach`.
-
-That process ignores `--file`, because the foreground process applies the files.
-"""
 _DEFAULTS: Final = GatewaySettings()
 UP_EXAMPLES = examples(
     "accel-dask up --detach",
@@ -116,6 +108,7 @@ def demo(
     any check fails.
     """
     from accel_dask.system import server_extra  # noqa: F401, I001 - must be imported first
+    from accel_dask.cli.downloads import ensure_etcd
     from accel_dask.demo.app.hosting import AppServer
     from accel_dask.demo.lakehouse import package_data
     from accel_dask.demo.servers.processes import NotInstalled
@@ -125,6 +118,7 @@ def demo(
 
     own_origins = GatewaySettings(http_origins=tuple(http_origins or ())).http_origins
     package_data()  # Report a missing extra before starting anything.
+    ensure_etcd()
     try:
         store = SeaweedServer() if data is Data.STORE else None
     except NotInstalled as error:
@@ -263,18 +257,23 @@ def up(
     }
     last_options = load_options(directory)
     used = last_options.updated(given, os.environ)
-    if os.environ.pop(_DETACHED_VARIABLE, ""):
+    if os.environ.pop(DETACHED_VARIABLE, ""):
         files = None
     if files:
+        from accel_dask.cli.apply.commands import check_files
+
         check_files(files)
     if detach:
-        _detach()
+        with starting_cluster([argument for argument in sys.argv[1:] if argument != "--detach"]):
+            pass
         if files:
             _apply(files)
         _print_up(require_current(), requested, last, used, last_options)
         return
+    from accel_dask.cli.downloads import ensure_etcd
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
+    ensure_etcd()
     options = LocalOptions(
         directory=directory,
         workers=used.workers,
@@ -318,6 +317,8 @@ def up(
 
 def _apply(files: Sequence[Path]) -> None:
     """Apply `files` to the local cluster and publish the data. `ACCEL_CONFIG` is ignored."""
+    from accel_dask.cli.apply.commands import apply
+
     try:
         apply(list(files), config=Path(require_current().config_file))
     except AccelError as error:
@@ -402,28 +403,6 @@ def _remember_demo(cluster: LocalAccelCluster, tokens: dict[str, str]) -> None:
     )
 
 
-def _detach() -> None:
-    log = home() / "up.log"
-    log.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    log.touch(mode=0o600)  # The log contains the dashboard's token.
-    arguments = [argument for argument in sys.argv[1:] if argument != "--detach"]
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "accel_dask.cli", *arguments],
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-            env={**os.environ, _DETACHED_VARIABLE: "1"},
-        )
-    with console.status("Starting"):
-        while find_current() is None:
-            if process.poll() is not None:
-                raise AccelError(f"The cluster did not start:\n{log.read_text()}")
-            time.sleep(0.1)
-    console.print(f"Started the cluster (process {require_current().pid}, log {log})")
-
-
 def _print_up(
     current: Current,
     requested: RequestedPorts,
@@ -461,6 +440,10 @@ def _print_up(
 
 
 def _serving_errors(current: Current) -> list[Problem]:
+    from accel_dask.metastore.records import read_view
+    from accel_dask.scheduler_plugin.status.health import problems
+    from accel_dask.scheduler_plugin.status_records import Severity
+
     with connection.cluster_store(Path(current.config_file)) as store:
         found = problems(read_view(store), time.time_ns())
     return [problem for problem in found if problem.severity is Severity.ERROR]

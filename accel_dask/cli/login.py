@@ -8,9 +8,11 @@ from typing import Annotated
 import typer
 
 from accel_dask.cli import connection
-from accel_dask.cli.options import ConfigOption
+from accel_dask.cli.local_tokens import credentials
+from accel_dask.cli.options import ConfigOption, UserOption
 from accel_dask.cli.terminal import console, errors, examples
 from accel_dask.client import single_sign_on
+from accel_dask.client.connection_file import find_current
 from accel_dask.client.single_sign_on import ProviderLogin, SavedLogin
 from accel_dask.errors import ConfigError, ProviderUnavailable
 
@@ -97,12 +99,21 @@ def logout(gateway: GatewayOption = None, config: ConfigOption = None) -> None:
         errors.print(f"warning: The refresh token was not revoked. {error}", style="yellow")
 
 
-def print_token(gateway: GatewayOption = None, config: ConfigOption = None) -> None:
-    """Print a valid token for the login that `accel-dask login` saved.
+def print_token(
+    user: UserOption = None, gateway: GatewayOption = None, config: ConfigOption = None
+) -> None:
+    """Print a saved token, to use as the password in psql, mysql and other tools.
 
-    In psql, mysql and other tools, enter "jwt" as the user name and this token as the password.
+    After `accel-dask login`, this is a valid token for that login, and the user name is "jwt".
+    Otherwise, it is the saved token of a user of the local cluster.
     """
-    typer.echo(SavedLogin(find_url(gateway, config))())
+    url = find_url(gateway, config)
+    current = find_current()
+    is_local = current is not None and current.has_gateway(url)
+    if is_local and SavedLogin.find(url, user) is None:
+        typer.echo(credentials(user, None, config, gateway)[1])
+    else:
+        typer.echo(SavedLogin(url)())
 
 
 def find_url(gateway: str | None, config: Path | None) -> str:

@@ -20,8 +20,10 @@ from accel_dask import __version__
 from accel_dask.errors import AccelError
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.logs import redact_logs
+from accel_dask.system.priority import skip_final_gc
 
 _COMMANDS: Final = {
+    "open": ("opening:open_sources", "Serve files or tables, and explore them in the browser."),
     "up": ("local_cluster:up", "Start a cluster on this machine."),
     "down": ("local_cluster:down", "Stop the cluster on this machine."),
     "serve": ("serve:serve", "Run this machine's master, worker or gateway."),
@@ -67,7 +69,7 @@ The attribute is a function or a group of commands. The examples of a function a
 """
 _EXAMPLES: Final = """\b
 Examples:
-  accel-dask up --detach
+  accel-dask open orders.parquet
   accel-dask query 'SELECT count(*) FROM orders'
   accel-dask status
 """
@@ -151,6 +153,7 @@ def main() -> None:
     """Run the command line. An AccelError is printed as one line, without a traceback."""
     _hide_token(sys.argv[1:])
     redact_logs()
+    skip_final_gc()
     logging.basicConfig(level=os.environ.get("ACCEL_LOG", "WARNING"))
     try:
         app()

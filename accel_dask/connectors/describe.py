@@ -30,6 +30,8 @@ class SourceDescription:
     files: int
     size_bytes: int
     """The total size of the data files."""
+    sort_by: tuple[str, ...] = ()
+    """The columns by which the source is sorted or partitioned."""
     notices: tuple[str, ...] = ()
     """Messages for the dataset's owner, such as which columns are omitted and why."""
 
@@ -54,6 +56,7 @@ def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDesc
         if any(file.equality for file in planned.files)
         else sum({d.path: d.record_count for file in planned.files for d in file.deletes}.values())
         + sum(f.deletion_vector.record_count for f in planned.files if f.deletion_vector),
+        sort_by=planned.sort_by,
         files=len(planned.files),
         size_bytes=sum(file.size_bytes for file in planned.files),
         notices=planned.notices,

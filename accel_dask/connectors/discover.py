@@ -63,15 +63,16 @@ def _names(labels: Sequence[str]) -> list[str]:
     The name is based on the last part of the label, such as `orders` for `sales.orders`. If several
     labels have the same last part, the whole label is used.
     """
-    last = [_identifier(re.split(r"[./]", label)[-1]) for label in labels]
+    last = [identifier(re.split(r"[./]", label)[-1]) for label in labels]
     counts = Counter(last)
     return [
-        short if counts[short] == 1 else _identifier(label)
+        short if counts[short] == 1 else identifier(label)
         for short, label in zip(last, labels, strict=True)
     ]
 
 
-def _identifier(text: str) -> str:
+def identifier(text: str) -> str:
+    """Return a valid dataset name that resembles `text`."""
     name = _NOT_IN_NAMES.sub("_", text).strip("_").lower() or "table"
     return name if name[0].isalpha() else f"t_{name}"
 

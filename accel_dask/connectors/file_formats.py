@@ -26,15 +26,21 @@ The key is the format's name, which is also the name of its connector and comman
 """
 
 
-def format_hint(paths: Iterable[str]) -> str:
-    """Return a sentence that names the option for the first recognized file in `paths`.
-
-    The sentence starts with a space. The result is empty if no file is recognized.
-    """
+def first_format(paths: Iterable[str]) -> tuple[str, str] | None:
+    """Return the format and the path of the first recognized file in `paths`, or None."""
     for path in paths:
         if "/_delta_log/" in path or path.endswith(".metadata.json"):
             continue  # the metadata of a lakehouse table
         for name, suffixes in SUFFIXES.items():
             if path.endswith(suffixes):
-                return f" To load {path}, use --{name} instead of --parquet."
-    return ""
+                return name, path
+    return None
+
+
+def format_hint(paths: Iterable[str]) -> str:
+    """Return a sentence that names the option for the first recognized file in `paths`.
+
+    The sentence starts with a space. The result is empty if no file is recognized.
+    """
+    found = first_format(paths)
+    return f" To load {found[1]}, use --{found[0]} instead of --parquet." if found else ""

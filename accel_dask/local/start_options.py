@@ -71,6 +71,11 @@ class StartOptions:
         return " ".join(words)
 
 
+def has_options(directory: Path) -> bool:
+    """Return whether `accel-dask up` has saved its options in `directory`."""
+    return (directory / _FILE).exists()
+
+
 def load_options(directory: Path) -> StartOptions:
     """Return the options last used for the cluster in `directory`, or the defaults."""
     try:

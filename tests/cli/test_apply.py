@@ -647,7 +647,7 @@ def test_up_rejects_a_bad_file_before_it_starts(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ACCEL_HOME", str(site.directory))
-    monkeypatch.setattr(local_cluster, "_detach", lambda: pytest.fail("started"))
+    monkeypatch.setattr(local_cluster, "starting_cluster", lambda _: pytest.fail("started"))
     done = site.run("up", "--detach", "-f", site.write(FILE.replace("5m", "-5")))
     assert reported(done) == [(11, "poll")]
 

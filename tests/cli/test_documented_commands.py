@@ -70,7 +70,7 @@ def test_commands_in_documents_parse(file: Path) -> None:
 def test_the_readme_has_commands() -> None:
     """Guards against the other tests passing because no commands were found."""
     typed = commands_in((ROOT / "README.md").read_text())
-    assert ["dataset", "create", "acme.orders", "--parquet", "/data/orders", "--publish"] in typed
+    assert ["open", "orders.parquet"] in typed
 
 
 def test_help_examples_parse() -> None:

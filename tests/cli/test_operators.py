@@ -468,7 +468,7 @@ def test_a_wait_for_a_publish_ends_when_the_cluster_was_stopped(
     monkeypatch.setattr(publishing, "_SILENT_SECONDS", 0.5)
     admin.create_dataset(store, make_dataset())
     requested = admin.publish(store, make_dataset().dataset_id)
-    progress = SimpleNamespace(show=lambda _: None)
+    progress = SimpleNamespace(show=lambda *_: None)
     with Mirror(store) as mirror:
         monkeypatch.setattr(Mirror, "last_contact", time.monotonic())
         with pytest.raises(StoreUnavailable, match=r"acme\.flights"):
@@ -478,7 +478,7 @@ def test_a_wait_for_a_publish_ends_when_the_cluster_was_stopped(
 def test_publish_timeout_includes_progress(store: MemoryStore) -> None:
     admin.create_dataset(store, make_dataset())
     requested = admin.publish(store, make_dataset().dataset_id)
-    progress = SimpleNamespace(show=lambda _: None)
+    progress = SimpleNamespace(show=lambda *_: None)
     with Mirror(store) as mirror, pytest.raises(WaitTimedOut, match="no host is alive"):
         publishing._wait_with_progress(mirror, requested, 0.2, progress)
 

@@ -48,6 +48,7 @@ def tutorial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Reader,
     register_dialects()
     tools = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environ = {**os.environ, "ACCEL_HOME": str(home), "PATH": tools, "COLUMNS": "200"}
+    environ["BROWSER"] = "true"
     other_ports = {"accel-dask up": "accel-dask up --gateway-port 0 --dashboard-port 0"}
     reader = Reader(tmp_path_factory.mktemp("reader"), environ, other_ports)
     with pytest.MonkeyPatch.context() as patched:

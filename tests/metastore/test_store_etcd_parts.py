@@ -142,12 +142,15 @@ def test_version_warning(tmp_path: Path, version: str, warning: str) -> None:
     assert bool(found.warning) == bool(warning)
 
 
-def test_versions_that_may_lose_data_are_refused_unless_allowed(tmp_path: Path) -> None:
-    environ = {"ACCEL_ETCD_BIN": str(fake_etcd(tmp_path, "etcd Version: 3.5.1"))}
-    with pytest.raises(ConfigError, match=r"3\.5\.1 .*ACCEL_ETCD_ALLOW_FAULTY"):
+@pytest.mark.parametrize("version", ["3.4.16", "3.5.1"])
+def test_versions_that_may_lose_data_are_refused_unless_allowed(
+    tmp_path: Path, version: str
+) -> None:
+    environ = {"ACCEL_ETCD_BIN": str(fake_etcd(tmp_path, f"etcd Version: {version}"))}
+    with pytest.raises(ConfigError, match=rf"{version} .*ACCEL_ETCD_ALLOW_FAULTY"):
         find_etcd(environ=environ)
     assert "end of life" in find_etcd(allow_faulty=True, environ=environ).warning
-    assert find_etcd(environ=environ | {"ACCEL_ETCD_ALLOW_FAULTY": "1"}).version == (3, 5, 1)
+    assert find_etcd(environ=environ | {"ACCEL_ETCD_ALLOW_FAULTY": "1"}).version_text == version
 
 
 def test_unusable_executable_is_rejected(tmp_path: Path) -> None:

@@ -12,11 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-_BLOCK: Final = re.compile(
-    r"(?:<!-- (?P<note>[^>]*?) -->\n)?^```(?P<language>console|python)\n(?P<text>.*?)^```$",
-    re.MULTILINE | re.DOTALL,
-)
-_SECONDS: Final = 60
+_BLOCK: Final = r"(?ms)(?:<!-- (?P<note>[^>]*?) -->\n)?^```(?P<language>{})\n(?P<text>.*?)^```$"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,28 +41,37 @@ class Block:
         return f"{self.page}:{self.line}"
 
 
-def blocks(page: Path) -> Iterator[Block]:
+def blocks(page: Path, languages: str = "console|python") -> Iterator[Block]:
     text = page.read_text(encoding="utf-8")
-    for found in _BLOCK.finditer(text):
+    for found in re.finditer(_BLOCK.format(languages), text):
         line = text.count("\n", 0, found.start("text"))
         yield Block(page.name, line, found["language"], found["text"], found["note"] or "")
 
 
 def _normalized(printed: str) -> list[str]:
     """Return the lines without numbers, IDs and table widths, which vary between runs."""
-    return [re.sub(r"[0-9a-f]{12,}|\d[\d,.]*|[\s━─]+", "", line) for line in printed.splitlines()]
+    return [
+        re.sub(r"link=[\w-]+|[0-9a-f]{12,}|\d[\d,.]*|[\s━─]+", "", line)
+        for line in printed.splitlines()
+    ]
 
 
 class Reader:
     """A simulated reader who follows pages in one directory and one shell environment."""
 
     def __init__(
-        self, directory: Path, environ: Mapping[str, str], typed: Mapping[str, str]
+        self,
+        directory: Path,
+        environ: Mapping[str, str],
+        typed: Mapping[str, str],
+        seconds: int = 60,
     ) -> None:
         """Create a reader. `typed` maps strings on the page to replacements, such as free ports."""
         self._directory = directory
         self._environ = dict(environ)
         self._typed = dict(typed)
+        self._seconds = seconds
+        self._sourced = ""
 
     def knows(self, text: str, instead: str) -> None:
         """Replace `text` with `instead` in all later blocks."""
@@ -94,12 +99,21 @@ class Reader:
             AssertionError: If the exit status does not agree with `fails`.
         """
         done = subprocess.run(
-            ["bash", "-c", self._as_typed(command)], cwd=self._directory, env=self._environ,
-            capture_output=True, text=True, timeout=_SECONDS, check=False,
+            ["bash", "-c", self._sourced + self._as_typed(command)], cwd=self._directory,
+            env=self._environ, capture_output=True, text=True, timeout=self._seconds, check=False,
         )  # fmt: skip
         printed = done.stdout + done.stderr
         assert (done.returncode != 0) == fails, f"{command}\n{printed}"
+        if command.startswith(". "):  # Each command has its own shell.
+            self._sourced += f"{command}\n"
         return printed
+
+    def follow(self, block: Block) -> str:
+        """Run a `console` or `pycon` block in the shell, and check its output."""
+        if block.language == "console":
+            return self._type(block, {})
+        (self._directory / "session.txt").write_text(block.text)
+        return self.type("python -P -m doctest -o NORMALIZE_WHITESPACE session.txt")
 
     def _type(self, block: Block, _: dict[str, Any]) -> str:
         printed = []

@@ -17,7 +17,10 @@ CASES = {
     "accel_dask.client.session": HEAVY | {"duckdb", "grpc"},
     "accel_dask.client.transport": HEAVY | {"duckdb", "grpc", "sqlglot"},
     "accel_dask.client.drivers.sqlalchemy": HEAVY | {"duckdb", "grpc", "sqlglot", "rich", "typer"},
-    "accel_dask.cli.main": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
+    "accel_dask.cli.main": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot", "rich"},
+    "accel_dask.cli.queries": HEAVY | {"duckdb", "grpc", "sqlglot", "accel_dask.model.cluster"},
+    # `open` starts the cluster before it imports anything slow.
+    "accel_dask.cli.opening": HEAVY | {"duckdb", "grpc", "pyarrow", "accel_dask.model.cluster"},
     # The modules that `status` uses, apart from the metastore client.
     "accel_dask.cli.status_tables": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
     "accel_dask.metastore.connect": HEAVY | {"duckdb", "pyarrow", "sqlglot"},

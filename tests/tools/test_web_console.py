@@ -18,7 +18,7 @@ import pyarrow as pa
 import pytest
 from browser import browser_page, guarded_page, screenshot
 from gateway_world import World
-from http_world import add_user, http_world
+from http_world import add_user, client_of, http_world
 from incidents import HOLD_REASON, REJECTION, ROLLUP_PROBLEM, add_incidents
 from pyarrow import csv, parquet
 
@@ -601,3 +601,13 @@ def test_sign_in_response_with_another_state_is_rejected(
     page.locator("[name=login]").wait_for()
     page.goto(f"{world.url}/?code=any&state=other")
     wait_for_text(page, "alert", "does not belong")
+
+
+def test_link_signs_in_once_and_keeps_its_route(page: Any, world: World) -> None:
+    with client_of(world.url) as client:
+        link = f"{world.url}/?link={client.post('/sign-in/link').json()['code']}#/explore/flights"
+    page.goto(link)
+    page.wait_for_function("() => sessionStorage.length > 0")
+    assert page.url.startswith(f"{world.url}/#/explore/flights")
+    page.goto(link)
+    wait_for_text(page, "alert", "already used")

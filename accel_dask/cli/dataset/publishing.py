@@ -8,7 +8,9 @@ from fnmatch import fnmatchcase
 from typing import Annotated, Final
 
 import typer
+from rich.progress_bar import ProgressBar
 from rich.status import Status
+from rich.table import Table
 
 from accel_dask import admin
 from accel_dask.cli import connection
@@ -25,7 +27,11 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import DatasetId
-from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
+from accel_dask.scheduler_plugin.status.waiting import (
+    loaded_fraction,
+    request_waits_for,
+    waiting_for,
+)
 
 _SILENT_SECONDS = 15.0
 """Stop waiting if the metastore has not responded for this long."""
@@ -213,8 +219,8 @@ def publish_now(
 class Progress:
     """Displays the progress of a publish.
 
-    On a terminal, it updates a spinner. If the output is redirected, it prints a line every few
-    seconds.
+    On a terminal, it updates a progress bar. If the output is redirected, it prints a line every
+    few seconds.
     """
 
     def __init__(self, spinner: Status, clock: Callable[[], float] = time.monotonic) -> None:
@@ -223,8 +229,11 @@ class Progress:
         self._printed = ""
         self._printed_at = clock()
 
-    def show(self, sentence: str) -> None:
-        self._spinner.update(sentence)
+    def show(self, sentence: str, loaded: float = 0.0) -> None:
+        """Show `sentence`, and the fraction of the data that is loaded. With 0, the bar pulses."""
+        line = Table.grid(padding=(0, 1))
+        line.add_row(ProgressBar(1, loaded, width=20, pulse=not loaded), sentence)
+        self._spinner.update(line)
         is_early = self._clock() - self._printed_at < _LINE_SECONDS
         if console.is_terminal or is_early or sentence == self._printed:
             return
@@ -240,7 +249,7 @@ def _wait_with_progress(
     def show(view: ClusterView) -> bool:
         nonlocal waits_for
         waits_for = _describe_progress(view, requested.dataset)
-        progress.show(waits_for)
+        progress.show(waits_for, loaded_fraction(view, requested.dataset))
         return admin.publish_result(view, requested) is not None
 
     deadline = time.monotonic() + timeout

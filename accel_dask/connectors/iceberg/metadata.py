@@ -65,7 +65,8 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
             raise ConfigError(
                 f"Cannot find the latest metadata file, because {location} has no "
                 "version-hint.text. If the table is in a catalog, use --table and "
-                "--catalog-uri. Otherwise specify a *.metadata.json file."
+                "--catalog-uri, or run `accel-dask open` on the catalog's SQLite file. Otherwise "
+                "specify a *.metadata.json file."
             ) from error
         hinted = str(version)
     if not hinted.isdecimal():

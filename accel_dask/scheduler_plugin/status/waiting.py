@@ -110,6 +110,16 @@ def describe_publish(view: ClusterView, dataset: DatasetId) -> str:
     return request_waits_for(view, request) if request else ""
 
 
+def loaded_fraction(view: ClusterView, dataset: DatasetId) -> float:
+    """Return the fraction of the replicas that the dataset's publish in progress has loaded."""
+    epoch = view.open_epoch(dataset)
+    placement = view.placement(dataset, epoch.number) if epoch else None
+    if placement is None:
+        return 0.0
+    replicas = sum(len(workers) for _, workers in placement.hosts)
+    return 1 - len(frozenset(missing_pairs(view, placement))) / max(1, replicas)
+
+
 def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
     missing = frozenset(missing_pairs(view, placement))
     if not missing:

@@ -36,6 +36,7 @@ from flightsql_gateway.protocols.http.publishing import Publisher
 from flightsql_gateway.protocols.http.query import query
 from flightsql_gateway.protocols.http.receipts import queries, receipt, share_receipts
 from flightsql_gateway.protocols.http.sign_in import SignIn
+from flightsql_gateway.protocols.http.sign_in_links import SignInLinks
 from flightsql_gateway.protocols.http.subscriptions.hub import Hub
 from flightsql_gateway.protocols.http.subscriptions.stream import subscribe
 
@@ -89,7 +90,14 @@ class Application:
         )
         self.routes.append(openapi_route(self.routes, for_all))
         # Only the console uses these routes, so they are not part of the API.
-        routes = [*self.routes, *SignIn(parts.routing).routes, *console_routes()]
+        links = SignInLinks()
+        routes = [
+            *self.routes,
+            *SignIn(parts.routing).routes,
+            self._route("/sign-in/link", links.issue, "POST"),
+            Route("/sign-in/redeem", links.redeem, methods=["POST"]),
+            *console_routes(),
+        ]
         self.asgi: Final = _with_cors(
             Starlette(routes=routes, exception_handlers={HTTPException: _no_route}),
             parts.settings.http_origins,

@@ -1,4 +1,4 @@
-// Signs in with a token, or at an OIDC provider (the authorization code flow with PKCE).
+// Signs in with a token, with a link, or at an OIDC provider (the authorization code flow with PKCE).
 import { ApiError, checked, Client, problemOf } from "../shared/client";
 import type { Me } from "../shared/types";
 import { load, save } from "./storage";
@@ -181,10 +181,19 @@ async function finishSingleSignOn(fields: URLSearchParams): Promise<Session> {
   return session;
 }
 
-/** Finish a single sign-on, or resume the tab's session. Return null if there is neither. */
+/** Exchange the code of a link from `accel-dask open` for a token. A code works only once. */
+async function signInWithLink(code: string): Promise<Session> {
+  history.replaceState(null, "", HOME + location.hash);
+  const request = { method: "POST", headers: { "x-sign-in-code": encodeURIComponent(code) } };
+  const response = await checked(await fetch(new URL("sign-in/redeem", HOME), request));
+  return open({ token: (await response.json()).token });
+}
+
+/** Finish a sign-in, or resume the tab's session. Return null if there is neither. */
 export async function resume(): Promise<Session | null> {
   const fields = new URLSearchParams(location.search);
   if (fields.has("state")) return finishSingleSignOn(fields);
+  if (fields.has("link")) return signInWithLink(fields.get("link")!);
   const credentials = load<Credentials>("sessionStorage", "credentials");
   try {
     return credentials && (await open(credentials));

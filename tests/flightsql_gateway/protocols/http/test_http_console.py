@@ -13,13 +13,13 @@ from typing import Any
 import httpx
 import pytest
 from gateway_world import World
-from http_world import client_of, http_world
+from http_world import add_user, client_of, http_world
 
 from accel_dask import admin
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.ids import TenantId
 from accel_dask.wire import oidc
-from flightsql_gateway.protocols.http import console, sign_in
+from flightsql_gateway.protocols.http import console, sign_in, sign_in_links
 
 ISSUER = "https://login.example.com"
 PROVIDER = {"issuer": ISSUER, "audience": "accel"}
@@ -147,3 +147,27 @@ def test_slow_provider_occupies_a_bounded_number_of_threads(
         released.set()
         assert (first.result().status_code, second.status_code) == (200, 429)
     assert anonymous.post("/sign-in/start", json=PROVIDER).status_code == 200
+
+
+def test_sign_in_link_yields_the_own_token_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [0.0]
+    links = sign_in_links.SignInLinks(lambda: now[0])
+    monkeypatch.setattr("flightsql_gateway.protocols.http.application.SignInLinks", lambda: links)
+    with http_world() as world, client_of(world.url, "none") as client:
+
+        def issue(token: str, **headers: str) -> httpx.Response:
+            headers["authorization"] = f"Bearer {token}"
+            return client.post("/sign-in/link", headers=headers)
+
+        def redeem(code: str) -> httpx.Response:
+            return client.post("/sign-in/redeem", headers={"x-sign-in-code": code})
+
+        token = add_user(world, "ann")
+        code, late = (issue(token).json()["code"] for _ in range(2))
+        assert issue(code).status_code == 401, "a code is not a token"
+        assert issue("secret-of-acme", **{"x-accel-as": "ann"}).status_code == 403
+        assert redeem("").status_code == 401
+        assert redeem(code).json() == {"token": token}
+        assert redeem(code).status_code == 401
+        now[0] += sign_in_links.LINK_SECONDS + 1
+        assert redeem(late).status_code == 401
