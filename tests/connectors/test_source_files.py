@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import gzip
+import json
+import math
 import os
 import sqlite3
 import subprocess
 import sys
 from contextlib import closing, nullcontext
-from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import duckdb
-import pyarrow as pa
-import pyarrow.parquet as pq
 import pytest
+from file_sites import FILES, Site, rows, site, types
 from memory_store import MemoryStore
 from object_store import ObjectStore
 from source_loads import dataset, load, plan
@@ -28,56 +28,16 @@ from accel_dask.cli import connection
 from accel_dask.cli.main import app
 from accel_dask.connectors.base import PlanMonitor
 from accel_dask.connectors.connectivity import check_connectivity
-from accel_dask.connectors.database.extract import extract, run_extract
+from accel_dask.connectors.database.extract import run_extract
 from accel_dask.connectors.declaration import detect_connector
 from accel_dask.connectors.discover import discover
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import AccelError, ConfigError, NotAcceleratable, SourceUnavailable
 from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.object_stores.objects import Objects
 
-FILES = "accel_dask.connectors.files"
-
-
-@dataclass
-class Site:
-    """A directory for source files, and one for their extracts."""
-
-    data: Path
-    extracts: Path
-
-    def write(self, name: str, content: str | bytes) -> None:
-        (self.data / name).parent.mkdir(exist_ok=True)
-        (self.data / name).write_bytes(content.encode() if isinstance(content, str) else content)
-
-    def dataset(self, connector: str, name: str = "", **options: str) -> Dataset:
-        return dataset(str(self.data / name), connector, extract_dir=str(self.extracts), **options)
-
-    def publish(self, connector: str, name: str = "", **options: str) -> SourceSnapshot:
-        """Plan and pin a snapshot, as the master does."""
-        with closing(open_source(self.dataset(connector, name, **options))) as source:
-            planned = source.plan(None)
-            source.pin(planned, f"pin-{planned.snapshot_id.snapshot}")
-        return planned
-
-
-@pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setattr("accel_dask.connectors.database.source.run_extract", extract)
-    monkeypatch.setattr(f"{FILES}.source._QUIET_SECONDS", 0)
-    (tmp_path / "data").mkdir()
-    return Site(tmp_path / "data", tmp_path / "extracts")
-
-
-def types(planned: SourceSnapshot) -> dict[str, str]:
-    return {column.name: column.type for column in planned.columns}
-
-
-def rows(planned: SourceSnapshot) -> list[tuple[Any, ...]]:
-    table = pa.concat_tables(pq.ParquetFile(file.path).read() for file in planned.files)
-    return [tuple(row.values()) for row in table.to_pylist()]
+__all__ = ["site"]
 
 
 def test_types_are_inferred_without_changing_values(site: Site) -> None:
@@ -115,7 +75,7 @@ def test_types_are_inferred_without_changing_values(site: Site) -> None:
 
 def test_notice_tells_how_to_load_a_missing_value_as_null(site: Site) -> None:
     site.write("a.csv", "amount,zip\n1.5,10115\n2.5,01067\n-,10115\nNA,10115\n")
-    amount, postal_code = site.publish("csv", null_values="-").notices
+    _, amount, postal_code = site.publish("csv", null_values="-").notices
     assert "option.null_values=-,NA`" in amount
     assert "null_values" not in postal_code
     assert types(site.publish("csv", null_values="-,NA"))["amount"] == "DOUBLE"
@@ -130,14 +90,15 @@ def test_rows_keep_the_order_of_the_file(site: Site, monkeypatch: pytest.MonkeyP
 
 def test_late_value_decides_the_type(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 8)
+    monkeypatch.setattr(f"{FILES}.csv_files._SAMPLE_CHARACTERS", 8)
     monkeypatch.setattr(f"{FILES}.inference.SAMPLE_ROWS", 2)
     site.write("a.csv", "n\n" + "100\n" * 4 + "100.5\n")
     preview = open_source(site.dataset("csv")).preview(None)
     assert types(preview) == {"n": "BIGINT"}
-    assert "first 2 rows" in preview.notices[0]
+    assert "first 2 rows" in preview.notices[1]
     planned = site.publish("csv")
     assert rows(planned) == [(100,)] * 4 + [(100.5,)]
-    assert "line 6" in planned.notices[0]
+    assert "line 6" in planned.notices[1]
 
 
 @pytest.mark.parametrize("name", ["a.csv", ""])
@@ -172,8 +133,6 @@ def test_refresh_keeps_types(site: Site) -> None:
         (b'a,b\n1,2\n3,"open\n4,5\n', {}, 3),
         (b'a,b\n1,"x"y\n', {}, 2),
         (b"a,b\n1,2\n3,caf\xe9\n", {}, 3),
-        (b"a,A\n1,2\n", {}, 1),
-        (gzip.compress(b"a\n1\n", mtime=0)[:-4], {}, 3),
         (b"a\n1\n1.5\n", {"schema": "a INTEGER"}, 3),
         (b"a\n1.005\n", {"schema": "a DECIMAL(9,2)"}, 2),
         (b"a\nlow\nmid\n", {"schema": "a ENUM('low', 'high')"}, 3),
@@ -191,6 +150,13 @@ def test_bad_row_is_reported_with_its_line(
     assert [path for path in site.extracts.rglob("*") if path.is_file()] == []
 
 
+@pytest.mark.parametrize("missing", [4, 14])
+def test_truncated_archive_is_refused(site: Site, missing: int) -> None:
+    site.write("a.csv", gzip.compress(b"a\n1\n", mtime=0)[:-missing])
+    with pytest.raises(NotAcceleratable, match=r"a\.csv"):
+        site.publish("csv")
+
+
 @pytest.mark.parametrize(
     ("content", "options", "expected"),
     [
@@ -205,8 +171,9 @@ def test_bad_row_is_reported_with_its_line(
         (b"a\n2.1.2025 03:04 +0100\n", {"timestamp_format": "%d.%m.%Y %H:%M %z"},
          [(datetime(2025, 1, 2, 2, 4, tzinfo=UTC),)]),
         (b"a,b\n", {}, []),
+        ("a\né\n".encode("utf-16"), {}, [("é",)]),
     ],
-    ids=["excel", "utf-16", "tabs", "blank line", "names", "time zone", "no rows"],
+    ids=["excel", "utf-16", "tabs", "blank line", "names", "time zone", "no rows", "BOM"],
 )  # fmt: skip
 def test_csv_options(site: Site, content: bytes, options: dict[str, str], expected: Any) -> None:
     site.write("a.csv", content)
@@ -216,7 +183,8 @@ def test_csv_options(site: Site, content: bytes, options: dict[str, str], expect
 @pytest.mark.parametrize(
     "options",
     [{"encoding": "x"}, {"delimiter": "ab"}, {"header": "1"}, {"schema": "b INT"},
-     {"date_format": "%Q"}, {"row_number": "A"}],
+     {"date_format": "%Q"}, {"row_number": "A"}, {"skip": "-1"}, {"decimal": ";"},
+     {"decimal": ",", "thousands": ","}, {"quote": ",", "delimiter": ","}],
     ids=str,
 )  # fmt: skip
 def test_invalid_option_is_refused(site: Site, options: dict[str, str]) -> None:
@@ -232,7 +200,7 @@ def test_directory_of_csv_files(site: Site) -> None:
     site.write("_partial.csv", "a,")
     planned = site.publish("csv")
     assert rows(planned) == [(1, "x", 2024), (2, "y", 2025)]
-    assert "notes.txt" in planned.notices[0]
+    assert "notes.txt" in planned.notices[1]
     site.write("year=2025/c.csv", "a,c\n3,z\n")
     with pytest.raises(NotAcceleratable, match=r"c\.csv, line 1.*'b', 'c'"):
         site.publish("csv")
@@ -292,6 +260,12 @@ def test_json_lines(site: Site) -> None:
 def test_json_number_with_an_exponent_is_a_float(site: Site) -> None:
     site.write("a.jsonl", '{"x": 1e21, "code": "12E3"}\n{"x": 2E3}\n{"x": 1}\n{}\n')
     assert rows(site.publish("jsonl")) == [(1e21, "12E3"), (2e3, None), (1, None), (None, None)]
+
+
+def test_json_lines_with_the_floats_that_python_writes(site: Site) -> None:
+    objects = ({"x": x, "text": 'a " NaN', "list": [math.nan]} for x in (math.nan, -math.inf, 1.5))
+    site.write("a.jsonl", "\n".join(map(json.dumps, objects)))
+    assert rows(site.publish("jsonl")) == [(x, 'a " NaN', "[null]") for x in (None, -math.inf, 1.5)]
 
 
 def test_key_without_a_name_is_omitted_with_a_notice(site: Site) -> None:
@@ -387,6 +361,11 @@ def test_files_in_an_object_store(
         monkeypatch.setenv(name, value)
     with closing(sqlite3.connect(site.data / "a.db")) as database:
         database.execute("CREATE TABLE t AS SELECT 1 AS a")
+    with duckdb.connect(site.data / "shop.duckdb") as shop:
+        shop.execute("CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v AS FROM shop.main.t")
+    Objects({}).write("s3://lake/shop.duckdb", (site.data / "shop.duckdb").read_bytes())
+    view = dataset("s3://lake/shop.duckdb", "duckdb", table="v", extract_dir=str(site.extracts))
+    assert rows(plan(view)) == [(1,)]
     Objects({}).write("s3://lake/texts/a.db", (site.data / "a.db").read_bytes())
     Objects({}).write("s3://lake/texts/t/a.csv.gz", gzip.compress(b"a\n1\n"))
     for connector, path in (

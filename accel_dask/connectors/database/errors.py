@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from accel_dask.connectors.database.tables import SampleMisleading
 from accel_dask.connectors.olap.dbapi import LOGIN_REFUSED, describe_error
 from accel_dask.errors import (
     AccelError,
@@ -77,6 +78,8 @@ def translated(where: str) -> Iterator[None]:
     """
     try:
         yield
+    except SampleMisleading:
+        raise
     except (LoadError, ConfigError) as error:
         dataset, _, source = where.partition(" ")
         if isinstance(error, MissingPart) or dataset in str(error):

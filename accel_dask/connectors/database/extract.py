@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +26,12 @@ import pyarrow as pa
 from accel_dask.connectors.base import PlanMonitor
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.file_store import FileStore, file_store
-from accel_dask.connectors.database.tables import OpenTable, collation_notices, schema_of
+from accel_dask.connectors.database.tables import (
+    OpenTable,
+    SampleMisleading,
+    collation_notices,
+    schema_of,
+)
 from accel_dask.connectors.database.write_files import Order, write_files
 from accel_dask.connectors.projection import left_out_notices, select_columns
 from accel_dask.errors import (
@@ -76,6 +81,8 @@ class ExtractOrder:
     """Whether to extract only the schema, without rows."""
     inferred: tuple[tuple[str, str], ...] = ()
     """The types that the previous extraction inferred. See `Pin.inferred`."""
+    trusts_sample: bool = True
+    """Whether types can be inferred from a sample. If they prove wrong, all rows are read again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,6 +123,12 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
     Raises:
         ConfigError, SourceUnavailable, SchemaUnsupported, NotAcceleratable: See `SnapshotSource`.
     """
+    with suppress(SampleMisleading):
+        return _extract(order, monitor)
+    return _extract(replace(order, trusts_sample=False), monitor)
+
+
+def _extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
     dataset, table, store = order.dataset, order.table, store_of(order)
     source = pkgutil.resolve_name(order.source_class)(dataset)
     incoming = Path(tempfile.mkdtemp(prefix=f"{INCOMING}{os.getpid()}-", dir=store.workspace))
@@ -144,9 +157,9 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
         store.adopt(incoming, written)
     finally:
         shutil.rmtree(incoming, ignore_errors=True)
-    notices = left_out_notices(dataset, opened.refused)
+    notices = (*left_out_notices(dataset, opened.refused), *opened.notices)
     notices += tuple(f"{column.name}: {column.notice}" for column in columns if column.notice)
-    notices += (*collation_notices(columns), *opened.notices)
+    notices += tuple(collation_notices(columns))
     types = tuple((column.name, column.served_type) for column in columns if column.served_type)
     return Extract(
         files=written,
@@ -261,12 +274,22 @@ class _ProgressReporter(threading.Thread):
         self.rows = rows
 
 
+class _WithoutPandas:
+    """Hides pandas, which Arrow imports if it can. That takes longer than reading a small file."""
+
+    def find_spec(self, name: str, *_: object) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError(name=name)
+
+
 def main() -> None:
     die_with(int(sys.argv[1]))
     os.umask(0o077)
     reporter = _ProgressReporter(os.dup(1))
     os.dup2(2, 1)  # keep library output out of the result stream
     order = decode(sys.stdin.buffer.read(), ExtractOrder)
+    if order.source_class.startswith("accel_dask.connectors.files."):  # Drivers might need pandas.
+        sys.meta_path.insert(0, _WithoutPandas())
     reporter.start()
     try:
         reporter.send(_Message(ok=extract(order, PlanMonitor(report_rows=reporter.count))))

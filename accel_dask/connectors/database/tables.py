@@ -26,6 +26,10 @@ _KINDS: Final = (
 )
 
 
+class SampleMisleading(Exception):
+    """Raised by a reader if a row contradicts the columns that it inferred from a sample."""
+
+
 @dataclass(frozen=True, slots=True)
 class ReadColumn:
     """A database column, and how to read it without loss: an SQL expression and an Arrow type."""
@@ -62,8 +66,8 @@ class OpenTable:
 
     Call it only once. If `is_empty` is true, no rows are read.
     """
-    notices: tuple[str, ...] = ()
-    """Messages for users about the table as a whole."""
+    notices: Sequence[str] = ()
+    """Messages for users about the table as a whole. `read` can add to them."""
     inferred: tuple[tuple[str, str], ...] = ()
     """The columns whose types were inferred from their values, as (name, type) pairs."""
     has_row_order: bool = False

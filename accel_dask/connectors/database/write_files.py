@@ -37,6 +37,8 @@ such row comes, the file ends at 8 times this size.
 """
 _BOUNDARY_ROWS: Final = 1024
 """The average distance, in rows, between boundary rows. A file can end after a boundary row."""
+_DICTIONARY_BYTES: Final = 64 * 1024
+"""A column with more distinct values is smaller, and faster to write, without a dictionary."""
 _MAX_PARTITIONS: Final = 20_000
 _MEMORY: Final = "1GB"
 _MAX_NAME_LENGTH: Final = 200
@@ -231,7 +233,9 @@ def _length(part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int,
 def _write(directory: Path, partition: str, schema: pa.Schema, groups: Iterable[pa.Table]) -> str:
     """Write one file with these row groups, and return its path relative to `directory`."""
     file = directory / "unnamed.parquet"
-    with pq.ParquetWriter(file, schema, compression="zstd") as writer:
+    with pq.ParquetWriter(
+        file, schema, compression="zstd", dictionary_pagesize_limit=_DICTIONARY_BYTES
+    ) as writer:
         for group in groups:
             table = group.combine_chunks().rename_columns(schema.names)
             writer.write_table(table.cast(schema), row_group_size=table.num_rows)

@@ -14,7 +14,7 @@ from accel_dask.connectors.connector import (
     SourceTable,
 )
 from accel_dask.connectors.file_formats import SUFFIXES
-from accel_dask.connectors.probe import Probe
+from accel_dask.connectors.probe import Probe, Step
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.object_stores.options import is_remote
@@ -32,7 +32,8 @@ _TEXT: Final = (
     ),
     Option(
         "encoding",
-        "The character encoding, such as `cp1252`, `latin-1` or `utf-16`. The default is `utf-8`.",
+        "The character encoding, such as `cp1252`, `latin-1` or `utf-16`. The default is `utf-8`, "
+        "or `utf-16` if the file starts with its byte order mark.",
     ),
     Option(
         "row_number",
@@ -52,12 +53,13 @@ _TYPES: Final = (
     ),
     Option(
         "date_format",
-        "The format of dates, as for DuckDB's `strptime`, such as `%d/%m/%Y`. The default is ISO "
-        "8601.",
+        "The format of dates, as for DuckDB's `strptime`, such as `%d/%m/%Y`. By default, ISO "
+        "8601 and other unambiguous formats are detected.",
     ),
     Option(
         "timestamp_format",
-        "The format of timestamps, such as `%m/%d/%Y %H:%M`. The default is ISO 8601.",
+        "The format of timestamps, such as `%m/%d/%Y %H:%M`. By default, ISO 8601 and other "
+        "unambiguous formats are detected.",
     ),
 )
 _EXTRACTION: Final = (
@@ -111,11 +113,12 @@ class _FileConnector(Connector):
             probe.select_first_table(
                 lambda _: [table.label for table in self._source(probe.dataset).tables()]
             )
-        probe.step(
+        preview = probe.step(
             "table",
-            lambda: self._source(probe.dataset).preview(None).columns,
-            lambda columns: f"{counted(len(columns), 'column')} can be read",
+            lambda: self._source(probe.dataset).preview(None),
+            lambda preview: f"{counted(len(preview.columns), 'column')} can be read",
         )
+        probe.steps += (Step(what="notice", told=notice) for notice in preview.notices)
 
     def _source(self, dataset: Dataset) -> FileSource:
         return cast("FileSource", self.open_source(dataset))
@@ -125,19 +128,27 @@ class CsvConnector(_FileConnector):
     """Reads CSV files, which can be compressed with gzip.
 
     In a directory, the files that end in `.csv` or `.tsv`, with or without `.gz`, are read. All
-    files must have the same columns, in any order.
+    files must have the same columns, in any order. The options `delimiter`, `quote`, `escape`,
+    `comment`, `skip` and `header` are detected from the first lines of each file unless they are
+    set.
     """
 
     options = (
         *_TEXT,
         Option(
             "delimiter",
-            "The character between fields, or `tab`. The default is a tab in `.tsv` files. In "
-            "other files it is a comma, unless the header has no comma but a tab, a semicolon or "
-            "`|`.",
+            "The character between fields, or `tab` or `space`. A comma, a tab, a semicolon and "
+            "`|` are detected. The default in `.tsv` files is a tab.",
         ),
-        Option("quote", 'The character that quotes fields, or `none`. The default is `"`.'),
-        Option("header", "Whether the first line has the column names. The default is `true`."),
+        Option("quote", "The character that quotes fields, or `none`. `\"` and `'` are detected."),
+        Option(
+            "escape",
+            "The character that precedes a literal quote, or `backslash` or `none`. A quote that "
+            "is written twice is always accepted.",
+        ),
+        Option("comment", "The character that starts a comment line, or `none`. `#` is detected."),
+        Option("skip", "The number of lines above the header, or above the first row."),
+        Option("header", "Whether the table starts with its column names: `true` or `false`."),
         Option(
             "names",
             "The column names, separated by commas. By default they come from the header, or are "
@@ -147,6 +158,16 @@ class CsvConnector(_FileConnector):
             "null_values",
             "The strings that mean NULL, separated by commas, such as `NA,n/a`. An empty field is "
             "always NULL.",
+        ),
+        Option(
+            "decimal",
+            "The decimal separator, `.` or `,`. By default, it is detected for each column whose "
+            "type is inferred.",
+        ),
+        Option(
+            "thousands",
+            "The character between groups of three digits, or `space`. The default is `.` with a "
+            "decimal comma, and `,` with a decimal point.",
         ),
         *_TYPES,
         *_EXTRACTION,

@@ -33,7 +33,7 @@ two writes, and its incomplete content would be accepted.
 """
 _PARSING_OPTIONS: Final = (
     "path", "table", "query", "encoding", "delimiter", "quote", "header", "names", "null_values",
-    "date_format", "timestamp_format",
+    "date_format", "timestamp_format", "escape", "comment", "skip", "decimal", "thousands",
 )  # fmt: skip
 """The options that affect which values are read. If one changes, types are inferred again."""
 
@@ -172,9 +172,12 @@ class DatabaseFileSource(FileSource):
             if not is_remote(file.path):
                 return Path(file.path)
             stream.seek(0)
-            with (scratch / "download").open("wb") as copy:
+            # DuckDB names the catalog after the file, and views can refer to that name.
+            local = scratch / "download" / file.path.rpartition("/")[2]
+            local.parent.mkdir()
+            with local.open("wb") as copy:
                 shutil.copyfileobj(stream, copy, READ_BYTES)
-        return scratch / "download"
+        return local
 
     def _chosen_table(self, names: Sequence[str]) -> str:
         """Return the element of `names` that the `table` option selects."""

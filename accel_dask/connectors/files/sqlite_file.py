@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
@@ -66,12 +67,14 @@ class SqliteSource(DatabaseFileSource):
                 "SELECT 1 FROM sqlite_master WHERE name = ? AND sql LIKE '%COLLATE%'", [table]
             )
             notices = (_COLLATION_NOTICE,) if collated.fetchall() else ()
-            with typed_table(order, partial(_batches, database, names), hints=hints) as opened:
+            batches = partial(_batches, database, names)
+            # A second attempt would have to run the query again.
+            with typed_table(replace(order, trusts_sample=False), batches, hints=hints) as opened:
                 yield replace(opened, notices=(*opened.notices, *notices))
 
 
 def _connect(file: Path) -> sqlite3.Connection:
-    # The rows are fetched by one of DuckDB's threads, while this thread waits.
+    # The rows are fetched by another thread, while this thread waits.
     database = sqlite3.connect(
         f"{file.as_uri()}?mode=ro", uri=True, isolation_level=None, check_same_thread=False
     )
@@ -107,7 +110,7 @@ def _batches(database: sqlite3.Connection, names: Sequence[str]) -> Iterator[Row
             name: Values.of([_cell(row[index]) for row in batch])
             for index, name in enumerate(names)
         }
-        yield Rows("row", range(start, start + len(batch)), columns)
+        yield Rows("row", len(batch), partial(operator.add, start), columns)
         if len(batch) < _BATCH_ROWS:
             return
         start += len(batch)

@@ -7,11 +7,12 @@ import glob
 import gzip
 import io
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path, PurePath
-from typing import IO, Any, ClassVar, Final
+from typing import IO, Any, ClassVar, Final, NamedTuple
 
 import pyarrow as pa
 
@@ -29,18 +30,21 @@ from accel_dask.model.names import folded
 
 MAX_LINE_CHARACTERS: Final = 64 * 1024 * 1024
 _BATCH_CHARACTERS: Final = 2 * 1024 * 1024
-_UNDECODABLE: Final = "\udcff"
-"""Replaces bytes that cannot be decoded. Valid text never contains this lone surrogate.
-
-The marker is used to find the line with the invalid bytes. An exception from the decoder would not
-identify that line, because files are decoded in blocks.
-"""
+_FIRST_BATCH_CHARACTERS: Final = 64 * 1024
+"""The first batch is small, because inference tries every type on it."""
+_MAX_REPORTS: Final = 4
+"""The number of different notices about the files of one source."""
+_UTF_16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _MARK_ERRORS: Final = "accel-dask-mark"
 
 
 def _mark(error: UnicodeError) -> tuple[str, int]:
+    """Replace bytes that cannot be decoded with a NUL character, which is not valid either.
+
+    An exception from the decoder would not identify the line, because files are decoded in blocks.
+    """
     assert isinstance(error, UnicodeDecodeError)
-    return _UNDECODABLE, error.end
+    return "\0", error.end
 
 
 codecs.register_error(_MARK_ERRORS, _mark)
@@ -63,53 +67,60 @@ class _ReadAhead(io.RawIOBase):
         return self._block.readinto(buffer)
 
 
-class Lines:
-    """The lines of one file, with their line endings."""
+class Block(NamedTuple):
+    """Consecutive lines of a file, with their line endings."""
 
-    def __init__(self, path: str, text: io.TextIOBase) -> None:
-        self.path = path
-        self.number = 0
-        """The number of the line that was read last, counted from 1."""
-        self._text = text
-        self._characters = 0
+    line: int
+    """The number of the first line, counted from 1."""
+    text: str
 
-    def __iter__(self) -> Iterator[str]:
-        try:
-            while line := self._text.readline(MAX_LINE_CHARACTERS):
-                self.number += 1
-                self._characters += len(line)
-                if _UNDECODABLE in line or "\0" in line:
-                    raise self.error(
-                        "The line is not valid text in the file's encoding, which is UTF-8 by "
-                        "default. Set the 'encoding' option, as in encoding=cp1252 or "
-                        "encoding=utf-16. If the file is compressed in a format other than gzip, "
-                        "unpack it first."
-                    )
-                if len(line) == MAX_LINE_CHARACTERS:
-                    raise self.error(
-                        f"The line exceeds the limit of {MAX_LINE_CHARACTERS:,} characters. Write "
-                        "one row per line."
-                    )
-                yield line
-        except (EOFError, gzip.BadGzipFile, zlib.error, UnicodeError) as error:
-            raise self.error(
-                f"The file is incomplete or damaged. Write it again. Cause: {error}",
-                self.number + 1,
-            ) from error
+    def line_at(self, offset: int) -> int:
+        """Return the number of the line that contains the character at `offset`."""
+        return self.line + self.text.count("\n" if "\n" in self.text else "\r", 0, offset)
 
-    def ends_batch(self) -> bool:
-        """Return whether enough text for a batch has been read since the last batch."""
-        if self._characters < _BATCH_CHARACTERS:
-            return False
-        self._characters = 0
-        return True
+    def after(self, offset: int) -> Block:
+        return Block(self.line_at(offset), self.text[offset:])
 
-    def rows(self, positions: Sequence[int], columns: dict[str, Values]) -> Rows:
-        return Rows(f"{self.path}, line", positions, columns)
 
-    def error(self, problem: str, number: int = 0) -> NotAcceleratable:
-        """Return the error for a problem in the line `number`, by default the current line."""
-        return NotAcceleratable(f"{self.path}, line {number or self.number}: {problem}")
+@dataclass(frozen=True, slots=True)
+class TextFile:
+    """An open, decoded file."""
+
+    path: str
+    text: io.TextIOBase
+    expected_columns: frozenset[str]
+    """The columns of the source's first file, or of the previous publish."""
+    report: Callable[[str], None]
+    """Adds a notice about how the file is read."""
+
+    def blocks(self) -> Iterator[Block]:
+        """Yield the text in blocks. Each block ends with a line ending."""
+        line, size = 1, min(_FIRST_BATCH_CHARACTERS, _BATCH_CHARACTERS)
+        while start := self.text.read(size):
+            end = self.text.readline(MAX_LINE_CHARACTERS)
+            block = Block(line, start + end)
+            if (invalid := block.text.find("\0")) >= 0:
+                raise self.error(
+                    "The line is not valid text in the file's encoding, which is UTF-8 by "
+                    "default. Set the 'encoding' option, as in encoding=cp1252 or "
+                    "encoding=utf-16. If the file is compressed in a format other than gzip, "
+                    "unpack it first.",
+                    block.line_at(invalid),
+                )
+            if len(end) == MAX_LINE_CHARACTERS:
+                raise self.error(
+                    f"The line exceeds the limit of {MAX_LINE_CHARACTERS:,} characters. Write "
+                    "one row per line.",
+                    block.line_at(len(start)),
+                )
+            yield block if block.text[-1] in "\r\n" else Block(line, block.text + "\n")
+            line, size = block.line_at(len(block.text)), _BATCH_CHARACTERS
+
+    def rows(self, count: int, line_of: Callable[[int], int], columns: dict[str, Values]) -> Rows:
+        return Rows(f"{self.path}, line", count, line_of, columns)
+
+    def error(self, problem: str, line: int) -> NotAcceleratable:
+        return NotAcceleratable(f"{self.path}, line {line}: {problem}")
 
 
 class TextSource(FileSource):
@@ -131,7 +142,7 @@ class TextSource(FileSource):
         # Excel starts UTF-8 files with a byte order mark.
         self._encoding = "utf-8-sig" if codecs.lookup(encoding).name == "utf-8" else encoding
 
-    def parse(self, lines: Lines) -> Iterator[Rows]:
+    def parse(self, file: TextFile) -> Iterator[Rows]:
         """Yield the rows of one file, or raise `NotAcceleratable` at the first malformed line."""
         raise NotImplementedError
 
@@ -164,11 +175,22 @@ class TextSource(FileSource):
     @contextmanager
     def open_table(self, order: ExtractOrder, scratch: Path) -> Iterator[OpenTable]:  # noqa: ARG002
         listing = self.listing()
+        notices = list(self._unread(listing))
+        reported: dict[str, str] = {}
+
+        def report(path: str, notice: str) -> None:
+            if notice not in reported and len(reported) < _MAX_REPORTS:
+                reported[notice] = path
+                is_first = path == listing.files[0].path
+                notices.insert(len(reported) - 1, notice if is_first else f"{path}: {notice}")
+
+        batches = partial(self._batches, listing, frozenset(dict(order.inferred)), report)
         with (
             self._unchanged(listing, is_preview=order.is_empty),
-            typed_table(order, lambda: self._batches(listing), is_sparse=self.is_sparse) as table,
+            typed_table(order, batches, is_sparse=self.is_sparse) as table,
         ):
-            yield replace(table, notices=(*table.notices, *self._unread(listing)))
+            notices += table.notices
+            yield replace(table, notices=notices)
 
     def _unread(self, listing: Listing) -> Iterator[str]:
         if listing.empty:
@@ -186,21 +208,25 @@ class TextSource(FileSource):
                 "Use a glob pattern to read such files."
             )
 
-    def _batches(self, listing: Listing) -> Iterator[Rows]:
-        first: tuple[str, set[str]] | None = None
+    def _batches(
+        self, listing: Listing, published: frozenset[str], report: Callable[[str, str], None]
+    ) -> Iterator[Rows]:
+        first: frozenset[str] = frozenset()
         offset = 0
-        for file in listing.files:
-            keys = key_values(file.path, self._place.root)
-            with self._lines(file) as lines:
-                for parsed in self.parse(lines):
+        for listed in listing.files:
+            keys = key_values(listed.path, self._place.root)
+            with self._decoded(listed) as text:
+                file = TextFile(listed.path, text, first or published, partial(report, listed.path))
+                for parsed in self.parse(file):
                     rows = self._extended(parsed, keys, offset)
-                    offset += len(rows.positions)
-                    first = first or (file.path, set(rows.columns))
-                    if not self.is_sparse and (different := first[1] ^ set(rows.columns)):
-                        raise lines.error(
-                            f"This file's columns differ from those of {first[0]}. Only one of "
-                            f"the two files has {', '.join(map(repr, sorted(different)))}. Use a "
-                            "glob pattern that matches only files with the same columns.",
+                    offset += rows.count
+                    first = first or frozenset(rows.columns)
+                    if not self.is_sparse and (different := first ^ set(rows.columns)):
+                        raise file.error(
+                            f"This file's columns differ from those of {listing.files[0].path}. "
+                            f"Only one of the two files has "
+                            f"{', '.join(map(repr, sorted(different)))}. Use a glob pattern that "
+                            "matches only files with the same columns, or set the option 'header'.",
                             1,
                         )
                     yield rows
@@ -210,7 +236,7 @@ class TextSource(FileSource):
 
         If the `row_number` option is set, also add a column of row numbers.
         """
-        count, names = len(rows.positions), set(map(folded, rows.columns))
+        count, names = rows.count, set(map(folded, rows.columns))
         columns = dict(rows.columns)
         for key, text in keys:
             if folded(key) not in names:
@@ -221,12 +247,12 @@ class TextSource(FileSource):
                     f"Cannot add the row numbers as {name!r}, because that column exists already. "
                     "Set the 'row_number' option to another column name."
                 )
-            numbers = pa.array(range(offset, offset + count), pa.int64())
+            numbers = pa.arange(offset, offset + count)
             columns = {name: Values.fields(numbers.cast(pa.string())), **columns}
         return replace(rows, columns=columns)
 
     @contextmanager
-    def _lines(self, file: ListedFile) -> Iterator[Lines]:
+    def _decoded(self, file: ListedFile) -> Iterator[io.TextIOBase]:
         with ExitStack() as stack:
             raw = stack.enter_context(closing(self._place.open(file)))
             stream: Any = io.BufferedReader(_ReadAhead(raw))
@@ -235,5 +261,11 @@ class TextSource(FileSource):
                 raise NotAcceleratable(f"{file.path} is a Parquet file. Use --parquet.")
             if start.startswith(b"\x1f\x8b"):
                 stream = stack.enter_context(gzip.GzipFile(fileobj=stream))
-            text = io.TextIOWrapper(stream, self._encoding, _MARK_ERRORS, newline="")
-            yield Lines(file.path, text)
+            try:
+                is_utf_16 = not self._option("encoding") and stream.peek(2)[:2] in _UTF_16_MARKS
+                encoding = "utf-16" if is_utf_16 else self._encoding
+                yield io.TextIOWrapper(stream, encoding, _MARK_ERRORS, newline="")
+            except (EOFError, gzip.BadGzipFile, zlib.error, UnicodeError) as error:
+                raise NotAcceleratable(
+                    f"{file.path} is incomplete or damaged. Write it again. Cause: {error}"
+                ) from error

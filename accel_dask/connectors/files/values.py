@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from accel_dask.connectors.files.notations import (
+    DECIMAL_COMMA,
+    DECIMAL_POINT,
+    all_match,
+    number_notation,
+    plain_numbers,
+    plain_times,
+    time_formats,
+)
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.text_values import pattern_of
 from accel_dask.model.names import quoted_text
-from accel_dask.sql.types import FLOATS, Type
+from accel_dask.sql.types import FLOATS, INTEGERS, Kind, Type
 
 _INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 _SHOWN_CHARACTERS: Final = 60
@@ -71,6 +81,25 @@ _INFERRED_PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
 If the user declares the type, more notations are accepted, such as 007 for the integer 7.
 """
 _DECLARED_BOOLEAN: Final = "(?i:true|false|t|f|yes|no|y|n|1|0)"
+_TIMES: Final = frozenset({"DATE", "TIMESTAMP", "TIMESTAMP_NS", _INSTANT})
+_ARROW_CASTS: Final = frozenset({"BOOLEAN", "BIGINT", "DOUBLE", "DATE", "TIMESTAMP", _INSTANT})
+"""The types that Arrow converts to as DuckDB does, but faster. It fails if any value is invalid."""
+
+
+class TextType(NamedTuple):
+    """A SQL type, and the notation in which a column writes its values."""
+
+    name: str
+    notation: str = ""
+    """A format for `strptime`, or a notation of numbers. Empty for the source's default."""
+
+    @classmethod
+    def parse(cls, text: str) -> TextType:
+        name, _, notation = text.partition(" AS ")
+        return cls(name, notation)
+
+    def __str__(self) -> str:
+        return f"{self.name} AS {self.notation}" if self.notation else self.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +121,11 @@ class Values:
         strings, forms = [text for text, _ in cells], [form for _, form in cells]
         return cls(pa.array(strings, pa.string()), pa.array(forms, pa.int8()))
 
+    @property
+    def are_fields(self) -> bool:
+        """Whether the values are fields of a CSV file, which never mix with other forms."""
+        return not len(self.forms) or bool(self.forms[0].as_py() == Form.FIELD)
+
     def first_rejected(self, converted: pa.Array) -> int | None:
         """Return the index of the first value that is missing in `converted`, if there is one."""
         if converted.null_count == self.strings.null_count:
@@ -105,12 +139,14 @@ class Rows:
 
     unit: str
     """The text that precedes a line or row number in messages, such as `/data/a.csv, line`."""
-    positions: Sequence[int]
+    count: int
+    position_of: Callable[[int], int]
+    """Returns the line or row number for an index into the batch. This can be slow."""
     columns: Mapping[str, Values]
 
     def values(self, name: str) -> Values:
         """Return the values of a column. They are NULL if this batch lacks the column."""
-        return self.columns.get(name) or Values.fields(pa.nulls(len(self.positions), pa.string()))
+        return self.columns.get(name) or Values.fields(pa.nulls(self.count, pa.string()))
 
     def describe(self, name: str, index: int) -> str:
         """Return a value and its position, for a message."""
@@ -118,7 +154,7 @@ class Rows:
         shown = repr(text[:_SHOWN_CHARACTERS]) + ("..." if len(text) > _SHOWN_CHARACTERS else "")
         form = Form(self.columns[name].forms[index].as_py())
         noun = {Form.STRING: "the string ", Form.BYTES: "the bytes "}.get(form, "")
-        return f"{noun}{shown} ({self.unit} {self.positions[index]})"
+        return f"{noun}{shown} ({self.unit} {self.position_of(index)})"
 
 
 def is_stored_as_string(kind: str) -> bool:
@@ -129,14 +165,16 @@ def is_stored_as_string(kind: str) -> bool:
 class Converter:
     """Converts values strictly. DuckDB's casts alone would turn '1.5' into the integer 2."""
 
-    def __init__(self, date_format: str, timestamp_format: str) -> None:
-        """Raise `ConfigError` if a format is invalid. An empty format means ISO 8601."""
+    def __init__(self, option: Callable[[str], str | None]) -> None:
+        """Read the source's options for notations, and raise `ConfigError` if one is invalid."""
+        date_format, timestamp_format = option("date_format"), option("timestamp_format") or ""
+        self._numbers = number_notation(option("decimal") or "", option("thousands") or "")
         self._engine = duckdb.connect(config={"threads": 1, "python_enable_replacements": False})
         self._engine.execute("SET TimeZone = 'UTC'")
         self._types: dict[str, pa.DataType] = {"JSON": pa.json_()}
         has_zone = "%z" in timestamp_format.lower()
         self._formats = {
-            "DATE": date_format,
+            "DATE": date_format or "",
             _INSTANT if has_zone else "TIMESTAMP": timestamp_format,
         }
         for text in filter(None, self._formats.values()):
@@ -160,39 +198,76 @@ class Converter:
             self._types[kind] = empty.schema.types[0]
         return self._types[kind]
 
-    def convert(self, values: Values, kind: str, *, is_declared: bool) -> pa.Array:
-        """Convert `values` to the type `kind`. A value that does not fit becomes NULL.
+    def candidates(self, values: Values, first: str) -> list[TextType]:
+        """Return the types to try for a column whose first value is `first`, best first."""
+        others: list[TextType] = []
+        if values.are_fields and not self._numbers:
+            others += (TextType(name, DECIMAL_POINT) for name in ("BIGINT", "DOUBLE"))
+            others.append(TextType("DOUBLE", DECIMAL_COMMA))
+        if not any(self._formats.values()):
+            others += (TextType(*found) for found in time_formats(first))
+        usual = list(map(TextType, INFERRED_TYPES))
+        position = usual.index(TextType("VARCHAR"))
+        return [*usual[:position], *others, *usual[position:]]
+
+    def convert(self, values: Values, target: TextType, *, is_declared: bool) -> pa.Array:
+        """Convert `values` to the type `target`. A value that does not fit becomes NULL.
 
         Args:
             is_declared: Whether the user chose the type. If so, any notation of a value is
                 accepted, such as 007 for the integer 7.
         """
+        kind, strings = target.name, values.strings
         forms = (*_SCALARS, Form.NESTED) if is_declared else INFERRED_TYPES[kind]
-        fits = _has_form(values, forms)
-        pattern = None if self._formats.get(kind) else _pattern(kind, is_declared=is_declared)
+        if not values.are_fields or Form.FIELD not in forms:
+            strings = pc.if_else(_has_form(values, forms), strings, None)
+        time_format = (target.notation or self._formats.get(kind, "")) if kind in _TIMES else ""
         if labels := Type.of(kind).labels:
-            fits = pc.and_(fits, pc.is_in(values.strings, pa.array(labels)))
-        elif pattern:
-            matches = pc.match_substring_regex(values.strings, f"^(?:{pattern})$")
-            if kind == "DOUBLE":
-                matches = pc.or_(matches, _is_written_as_float(values))
-            fits = pc.and_(fits, matches)
-        strings = pc.if_else(fits, values.strings, None)
+            strings = pc.if_else(pc.is_in(strings, pa.array(labels)), strings, None)
+        elif not time_format and (pattern := _pattern(kind, is_declared=is_declared)):
+            strings = self._plain(replace(values, strings=strings), target, pattern)
         if kind == "VARCHAR" or is_stored_as_string(kind):
             return strings
         if strings.null_count == len(strings):
             return pa.nulls(len(strings), self.arrow_type(kind))
+        if kind in _ARROW_CASTS and not time_format:
+            with suppress(pa.ArrowInvalid):
+                converted = strings.cast(self.arrow_type(kind))
+                if kind != "DOUBLE" or not pc.any(pc.is_inf(converted)).as_py():
+                    return converted
         self._engine.register("cells", pa.table({"v": strings, "form": values.forms}))
-        result = self._engine.sql(f"SELECT {self._cast(kind)} FROM cells").to_arrow_table()  # noqa: S608 - known types
+        cast = self._cast(kind, time_format)
+        result = self._engine.sql(f"SELECT {cast} FROM cells").to_arrow_table()  # noqa: S608 - known types
         return result.column(0).combine_chunks().cast(self.arrow_type(kind))
 
-    def _cast(self, kind: str) -> str:
+    def _plain(self, values: Values, target: TextType, pattern: str) -> pa.Array:
+        """Rewrite the strings to the notation `pattern`. Those that do not match become NULL."""
+        kind, strings = target.name, values.strings
+        is_number = kind in INTEGERS or kind in FLOATS or Type.of(kind).kind is Kind.DECIMAL
+        if is_number and (notation := target.notation or self._numbers):
+            strings = plain_numbers(strings, notation)
+        if values.are_fields and all_match(strings, pattern):
+            return strings
+        if values.are_fields:
+            strings = pc.ascii_trim(strings, " ")
+        if kind in _TIMES:
+            strings = plain_times(strings)
+        if values.are_fields and all_match(strings, pattern):
+            return strings
+        fits = pc.match_substring_regex(strings, f"^(?:{pattern})$")
+        if kind == "DOUBLE" and not values.are_fields:
+            fits = pc.or_(fits, _is_written_as_float(values))
+        return pc.if_else(fits, strings, None)
+
+    def _cast(self, kind: str, time_format: str) -> str:
         """Return the SQL that converts the string `v` to `kind`, or to NULL if that is lossy."""
-        if text := self._formats.get(kind):
-            parsed = f"try_strptime(v, {quoted_text(text)})"
+        if time_format:
+            parsed = f"try_strptime(v, {quoted_text(time_format)})"
             cast = f"TRY_CAST({parsed} AS {kind})"
-            # %Y also accepts two digits, and would read 25 as a year of the first century.
-            return f"CASE WHEN {cast} = {parsed} AND year({parsed}) >= 1000 THEN {cast} END"
+            # %Y also accepts two digits, and would read 25 as a year of the first century. Every
+            # format accepts words such as `epoch`.
+            is_valid = f"year({parsed}) >= 1000 AND regexp_matches(v, '[0-9]')"
+            return f"CASE WHEN {cast} = {parsed} AND {is_valid} THEN {cast} END"
         cast = f"TRY_CAST(v AS {kind})"
         if kind in FLOATS:
             return f"CASE WHEN isfinite({cast}) OR NOT regexp_matches(v, '[0-9]') THEN {cast} END"
