@@ -154,6 +154,9 @@ def main() -> None:
     _hide_token(sys.argv[1:])
     redact_logs()
     skip_final_gc()
+    # Importing NumPy would start a thread for each core, and these threads spin for a while. The
+    # cluster's processes inherit the variable, and none of them multiplies matrices.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     logging.basicConfig(level=os.environ.get("ACCEL_LOG", "WARNING"))
     try:
         app()
