@@ -43,8 +43,9 @@ const age: Format = { show: (at) => <span title={formatTime(`${at}`)}>{formatAge
 const badge: Format = { show: (state) => <span class={`badge ${TONES[`${state}`] ?? "danger"}`}>{state}</span> };
 const query: Format = {
   class: "long",
-  show(value) {
+  show(value, { dialect }) {
     const sql = String(value);
+    if (dialect === "endpoint") return `Endpoint ${sql}`;
     const code = <code>{sql.length > MAX_QUERY_TEXT ? `${sql.slice(0, MAX_QUERY_TEXT)}…` : sql}</code>;
     return <a href={linkTo({ sql, fields: [] })}>{code}</a>;
   },
@@ -55,7 +56,7 @@ interface Section {
   note: string;
   empty: string;
   sql: string;
-  /** The heading and the format of each column of the query, in order. */
+  /** The heading and the format of the query's columns, in order. Further columns are not shown. */
   columns: Record<string, Format>;
 }
 
@@ -86,7 +87,7 @@ WHERE used IS NOT NULL`,
     title: "Slow queries",
     note: "The 10 slowest of the last 24 hours.",
     empty: "No query has run.",
-    sql: `SELECT total_ms, query_text, user_name, outcome, queue_ms, cpu_ms, started_at
+    sql: `SELECT total_ms, query_text, user_name, outcome, queue_ms, cpu_ms, started_at, dialect
 FROM system.queries
 WHERE started_at >= now() - INTERVAL 24 HOUR
   AND NOT (datasets = '[]' AND contains(query_text, 'FROM system.'))
@@ -231,7 +232,7 @@ function Report({ section, content }: { section: Section; content?: Content }) {
             <tbody>
               {content.map((row) => (
                 <tr>
-                  {Object.values(row).map((value, index) => (
+                  {Object.values(row).slice(0, formats.length).map((value, index) => (
                     <td class={formats[index]!.class}>{value !== null && formats[index]!.show(value, row)}</td>
                   ))}
                 </tr>
