@@ -26,7 +26,7 @@ ENGINE_TESTS := tests/executor/test_olap_answers.py tests/sql/fallback/test_olap
 	tests/connectors/test_olap_engines.py tests/connectors/test_olap_schema_changes.py \
 	tests/connectors/test_olap_trino_and_mysql.py
 
-.PHONY: help demo web examples test test-fast test-slow soak plans durations coverage parity check chaos catalogs engines tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
+.PHONY: help demo web dist examples test test-fast test-slow soak plans durations coverage parity check chaos catalogs engines tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
@@ -40,6 +40,11 @@ demo: ## run the demo on real flight data (ONCE=1 exits afterwards; DATA=local u
 web: ## build the web console and the example application (installs Node.js if it is missing)
 	@scripts/setup.sh $(VENV)
 	@$(BIN)/python web/bundle.py
+
+dist: ## build the source distribution and the wheel in dist/, both with the web console
+	@scripts/setup.sh $(VENV) dev
+	rm -rf dist
+	ACCEL_SKIP_WEB=0 $(BIN)/uv build --system-certs --python $(BIN)/python
 
 examples: ## run the notebooks in examples/ on the demo's data and save their output
 	@scripts/setup.sh $(VENV) test

@@ -151,6 +151,19 @@ class MissingPart(ConfigError, ImportError):
     """A required package is not installed. The message gives the command to install it."""
 
 
+def install_advice(requirement: str) -> str:
+    """Return a sentence that explains how to install a requirement, such as `accel-dask[delta]`.
+
+    accel-dask is not on PyPI, so its extras must be installed from a clone or from its wheel.
+    """
+    if (extras := requirement.removeprefix("accel-dask")).startswith("["):
+        return (
+            f'Run pip install ".{extras}" in a clone of the repository, or '
+            f'pip install "PATH_TO_WHEEL{extras}".'
+        )
+    return f'Run: pip install "{requirement}"'
+
+
 class AccessRefused(ConfigError):
     """A source rejected the credentials, or no credentials are configured for it."""
 

@@ -15,6 +15,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 WEB = Path(__file__).resolve().parent
@@ -33,19 +34,16 @@ class BundleError(Exception):
     """A step of the build failed."""
 
 
-def outdated() -> list[str]:
+def outdated(names: Iterable[str] = OUTPUTS) -> list[str]:
     """Return the applications whose bundle is missing or was built from other sources."""
     return [
-        name
-        for name, output in OUTPUTS.items()
-        if (WEB / "src" / name / "main.tsx").exists()
-        and _read_stamp(WEB.parent / output) != _source_digest(name)
+        name for name in names if _read_stamp(WEB.parent / OUTPUTS[name]) != _source_digest(name)
     ]
 
 
-def build(*, check: bool = False) -> None:
+def build(names: Iterable[str] = OUTPUTS, *, check: bool = False) -> None:
     """Build the outdated applications, or raise `BundleError`. With `check`, also check types."""
-    names = outdated()
+    names = outdated(names)
     if not (names or check):
         return
     node, npm = system_node() or _packaged_node()

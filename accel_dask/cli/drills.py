@@ -63,7 +63,8 @@ def noisy_neighbour(
     """Measure how an overloaded tenant affects the latency of another tenant.
 
     Creates two temporary tenants with synthetic data, and measures one tenant's queries while the
-    other overloads the cluster. Exits with code 1 if a limit is exceeded.
+    other overloads the cluster. Exits with code 1 if a limit is exceeded. Available only in a clone
+    of the repository.
     """
     from accel_dask.demo.drill.drill import Plan
     from accel_dask.demo.drill.plot import check_can_plot

@@ -105,7 +105,7 @@ def demo(
 
     Starts a temporary cluster, publishes Iceberg tables, queries them and refreshes them under
     load. Then serves an example application with a live dashboard. Exits with a nonzero code if
-    any check fails.
+    any check fails. Available only in a clone of the repository.
     """
     from accel_dask.system import server_extra  # noqa: F401, I001 - must be imported first
     from accel_dask.cli.downloads import ensure_etcd

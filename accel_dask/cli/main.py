@@ -11,6 +11,7 @@ import os
 import sys
 from collections import UserDict
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Annotated, Any, Final
 
 import typer
@@ -96,12 +97,13 @@ class _LazyGroup(TyperGroup):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self.commands = _LazyCommands(dict.fromkeys(_COMMANDS))
+        absent = () if find_spec("accel_dask.demo") else ("demo", "drill")  # A wheel has no demo.
+        self.commands = _LazyCommands({name: None for name in _COMMANDS if name not in absent})
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         del ctx
         with formatter.section("Commands"):
-            formatter.write_dl([(name, summary) for name, (_, summary) in _COMMANDS.items()])
+            formatter.write_dl([(name, _COMMANDS[name][1]) for name in self.commands])
 
 
 app = typer.Typer(

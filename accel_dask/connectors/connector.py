@@ -13,7 +13,7 @@ from typing import ClassVar, Final
 from accel_dask.connectors.base import SnapshotSource
 from accel_dask.connectors.probe import Probe, SourceFile
 from accel_dask.connectors.secret_options import ENV_SUFFIX, FILE_SUFFIX, with_secrets
-from accel_dask.errors import ConfigError, MissingPart
+from accel_dask.errors import ConfigError, MissingPart, install_advice
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.names import did_you_mean
@@ -233,5 +233,5 @@ class Connector:
         except ImportError as error:
             raise MissingPart(
                 f"{dataset.dataset_id}: The {self.name} connector cannot import {error.name}. "
-                f'Run: pip install "{self.requirement or error.name}"'
+                + install_advice(self.requirement or str(error.name))
             ) from error

@@ -206,6 +206,6 @@ def package_data() -> Path:
         distribution("pyiceberg-core")
     except PackageNotFoundError as error:
         raise MissingPart(
-            f'The demo requires {error.name}. Install it with: pip install "accel-dask[demo]"'
+            f"The demo requires {error.name}. To install it and start the demo, run: make demo"
         ) from error
     return Path(str(located))

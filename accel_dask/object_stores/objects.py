@@ -16,7 +16,13 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from accel_dask.errors import ConfigError, MissingPart, SnapshotGone, SourceUnavailable
+from accel_dask.errors import (
+    ConfigError,
+    MissingPart,
+    SnapshotGone,
+    SourceUnavailable,
+    install_advice,
+)
 from accel_dask.object_stores.errors import is_bucket_missing, link_error, store_error
 from accel_dask.object_stores.options import (
     Connection,
@@ -300,7 +306,7 @@ def _library() -> Any:
         import obstore
     except ImportError as error:
         raise MissingPart(
-            'Reading from object stores requires obstore. Run: pip install "accel-dask[server]"'
+            "Reading from object stores requires obstore. " + install_advice("accel-dask[server]")
         ) from error
     return obstore
 

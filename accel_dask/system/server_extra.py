@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import Final
 
-from accel_dask.errors import MissingPart
+from accel_dask.errors import MissingPart, install_advice
 
 PACKAGES: Final = (
     "dask",
@@ -44,6 +44,6 @@ for _name in PACKAGES:
     if find_spec(_name) is None:
         raise MissingPart(
             f"This feature needs the server extra of accel-dask, but the package {_name} is not "
-            'installed. Run: pip install "accel-dask[server]"',
+            "installed. " + install_advice("accel-dask[server]"),
             name=_name,
         )

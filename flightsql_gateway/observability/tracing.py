@@ -17,7 +17,7 @@ from typing import Final
 
 from accel_dask import __version__
 from accel_dask.config import TracingSettings
-from accel_dask.errors import MissingPart
+from accel_dask.errors import MissingPart, install_advice
 from flightsql_gateway.observability.activity import safe_statement
 from flightsql_gateway.observability.receipts import Receipt
 
@@ -32,8 +32,8 @@ try:
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ImportError as error:
     raise MissingPart(
-        "The setting tracing.endpoint needs the otel extra of accel-dask. Run: pip install "
-        '"accel-dask[otel]"',
+        "The setting tracing.endpoint needs the otel extra of accel-dask. "
+        + install_advice("accel-dask[otel]"),
         name=error.name,
     ) from error
 

@@ -549,7 +549,7 @@ def test_a_demo_without_its_data_starts_nothing(
     error = CliRunner().invoke(app, ["demo", "--once"]).exception
     assert isinstance(error, MissingPart)
     assert missing in str(error)
-    assert 'pip install "accel-dask[demo]"' in str(error)
+    assert "make demo" in str(error)
 
 
 def test_demo_without_object_store_suggests_local_data(

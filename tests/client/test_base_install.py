@@ -78,7 +78,7 @@ def test_cluster_commands_name_the_missing_extra(bare_env: dict[str, str], comma
     done = run_with_base(COMMAND, *command.split(), env=bare_env)
     (message,) = done.stderr.splitlines()
     assert message.startswith("error ")
-    assert message.endswith('pip install "accel-dask[server]"')
+    assert 'pip install ".[server]"' in message
     assert (done.returncode, done.stdout) == (1, "")
 
 
@@ -89,7 +89,7 @@ def test_query_without_gateway_names_the_connection_options(bare_env: dict[str, 
 
 def test_local_cluster_import_names_the_missing_extra(bare_env: dict[str, str]) -> None:
     done = run_with_base("from accel_dask.local import LocalAccelCluster", env=bare_env)
-    assert done.stderr.splitlines()[-1].endswith('pip install "accel-dask[server]"')
+    assert 'pip install ".[server]"' in done.stderr.splitlines()[-1]
 
 
 def test_server_check_matches_the_server_extra() -> None:

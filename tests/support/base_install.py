@@ -1,4 +1,4 @@
-"""A simulated plain `pip install accel-dask`, in which extras cannot be imported."""
+"""A simulated installation without extras, in which their packages cannot be imported."""
 
 from __future__ import annotations
 

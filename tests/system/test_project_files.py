@@ -13,6 +13,8 @@ from packaging.utils import canonicalize_name
 from required_programs import find_program
 from scheduling import ROOT
 
+from accel_dask import __version__
+
 WORKFLOWS = sorted((ROOT / ".github" / "workflows").glob("*.yml"))
 PYTHONS = re.findall(r"Python :: (3\.\d+)", " ".join(declared()["classifiers"]))
 
@@ -65,3 +67,28 @@ def test_workflows_call_existing_make_targets() -> None:
 def test_ci_runs_on_every_supported_python() -> None:
     workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())
     assert workflow["jobs"]["test"]["strategy"]["matrix"]["python"] == PYTHONS
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("CHANGELOG.md", "\n## {} ("),
+        ("deploy/compose.yaml", "accel-dask:{}"),
+        ("deploy/helm/accel-dask/Chart.yaml", "appVersion: {}\n"),
+        ("docs/how-to/deploy-with-containers.md", "accel-dask:{}"),
+        ("docs/how-to/install.md", "accel_dask-{}-"),
+        ("integrations/superset/pyproject.toml", 'version = "{}"'),
+    ],
+)
+def test_file_has_the_version_of_the_package(file: str, text: str) -> None:
+    assert text.format(__version__) in (ROOT / file).read_text()
+
+
+def test_no_page_or_message_installs_the_package_by_name() -> None:
+    """The package is not on PyPI. The pattern also matches across adjacent string literals."""
+    by_name = re.compile(
+        r"""(?:pipx?|uv tool) install(?:[\s"'\\]|f["']|--?[\w-]+)+accel[-_]dask(?!-\d)"""
+    )
+    files = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.ipynb")]
+    files += [*ROOT.glob("accel_dask/**/*.py"), *ROOT.glob("flightsql_gateway/**/*.py")]
+    assert [file for file in files if by_name.search(file.read_text())] == []

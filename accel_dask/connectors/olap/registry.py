@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from accel_dask.connectors.olap.dbapi import OlapEngine
 from accel_dask.connectors.olap.settings import EngineSettings
-from accel_dask.errors import MissingPart
+from accel_dask.errors import MissingPart, install_advice
 
 
 def open_engine(settings: EngineSettings, dialect: str) -> OlapEngine:
@@ -34,6 +34,6 @@ def open_engine(settings: EngineSettings, dialect: str) -> OlapEngine:
     except ImportError as error:
         extra = "trino" if settings.kind == "trino" else "olap"
         raise MissingPart(
-            f'The {settings} requires {error.name}. Run: pip install "accel-dask[{extra}]"'
+            f"The {settings} requires {error.name}. " + install_advice(f"accel-dask[{extra}]")
         ) from error
     return FlightSqlEngine(settings)

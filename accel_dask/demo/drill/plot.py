@@ -27,7 +27,7 @@ def check_can_plot(file: Path) -> None:
         import_module("matplotlib")
     except ImportError as error:
         raise MissingPart(
-            '--plot requires matplotlib. Install it with: pip install "accel-dask[plot]"'
+            "--plot requires matplotlib. Install it with: pip install matplotlib"
         ) from error
 
 

@@ -28,7 +28,7 @@ class SailServer:
             EngineUnavailable: If the server does not start.
         """
         bin_directory = str(Path(sys.executable).parent)
-        sail = program("sail", bin_directory, how='pip install "accel-dask[demo]"')
+        sail = program("sail", bin_directory, how="pip install pysail")
         self.process = ServerProcess("sail")
         self.uri = f"grpc://127.0.0.1:{self.process.port}"
         self._engine = FlightSqlEngine(EngineSettings(kind=self.kind, uri=self.uri))

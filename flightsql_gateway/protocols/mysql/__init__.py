@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
-from accel_dask.errors import MissingPart
+from accel_dask.errors import MissingPart, install_advice
 
 if find_spec("mysql_mimic") is None:
     raise MissingPart(
-        'The MySQL protocol requires mysql-mimic. Run: pip install "accel-dask[mysql]"',
+        "The MySQL protocol requires mysql-mimic. " + install_advice("accel-dask[mysql]"),
         name="mysql_mimic",
     )
