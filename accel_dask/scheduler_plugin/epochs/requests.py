@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from accel_dask.access.changes import column_error, delays_permissions
@@ -127,7 +127,7 @@ class Publishing:
         self._pins = Pins()
         self._stored: dict[str, tuple[DatasetId, EpochNumber]] = {}
         self._view: ClusterView | None = None
-        self._with_working_store: ClusterView | None = None
+        self._with_working_store: Callable[[], ClusterView | None] = lambda: None
         self._awaiting_store: set[DatasetId] = set()
         """The datasets whose publish needs memory that idle tenants cannot release at present."""
         self._rows_read: dict[DatasetId, int] = {}
@@ -150,7 +150,8 @@ class Publishing:
     def commits(self, round_: Round) -> Iterator[Commit]:
         """Start planning new publish requests, and yield a commit for each finished plan."""
         view = self._view = round_.view
-        self._with_working_store, self._awaiting_store = with_working_store(view), set()
+        self._with_working_store = cache(partial(with_working_store, view))
+        self._awaiting_store = set()
         self._abandon_overdue(round_)
         cutoff = round_.ages.now - self._settings.tick_seconds
         self._taken_at = {key: at for key, at in self._taken_at.items() if at > cutoff}
@@ -389,7 +390,7 @@ class Publishing:
         except QuotaExceeded as error:
             if freed := make_room(round_, outcome, self._could_evict):
                 return freed
-            if self._with_working_store and fits(self._with_working_store, outcome):
+            if (repaired := self._with_working_store()) is not None and fits(repaired, outcome):
                 self._awaiting_store.add(request.dataset_id)
                 return None
             if self._may_wait(round_, outcome, job):
