@@ -31,6 +31,7 @@ _COMPARISONS: Final = (
 )  # fmt: skip
 _NAMES: Final = (exp.Table, exp.TableAlias, exp.Column, exp.Dot)
 """The nodes in which DuckDB could read a string as a name."""
+_KEYS: Final = (exp.Ordered, exp.Group, exp.Rollup, exp.Cube, exp.GroupingSets)
 
 
 def parse_endpoint(endpoint: Endpoint) -> ParsedQuery:
@@ -51,15 +52,25 @@ def parse_endpoint(endpoint: Endpoint) -> ParsedQuery:
 
 
 def _is_name(node: exp.Expr) -> bool:
-    """Return whether a string in place of `node` could be a name or a pattern for names."""
-    if isinstance(node.parent, _NAMES) or node.arg_key in {"alias", "using"}:
+    """Return whether a constant in place of `node` could select a table or columns."""
+    if isinstance(node.parent, _NAMES) or node.arg_key in {"alias", "using"} or _is_position(node):
         return True
     while (parent := node.parent) is not None and not isinstance(parent, exp.Query):
         is_pattern = isinstance(parent, exp.Binary) and parent.left.is_star
         if is_pattern or isinstance(parent, exp.Columns | exp.Star):
             return True
+        if isinstance(parent, exp.Pivot) and parent.unpivot and node.arg_key != "this":
+            return True
         node = parent
     return False
+
+
+def _is_position(node: exp.Expr) -> bool:
+    """Return whether an integer in place of `node` would be the position of a result column."""
+    while isinstance(node.parent, exp.Paren | exp.Tuple):
+        node = node.parent
+    is_distinct_key = isinstance(node.parent, exp.Distinct) and node.arg_key == "on"
+    return is_distinct_key or isinstance(node.parent, _KEYS)
 
 
 def check_endpoint(endpoint: Endpoint, schema: Schema) -> None:

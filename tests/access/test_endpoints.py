@@ -211,6 +211,26 @@ def test_optional_filters_keep_their_meaning(condition: str) -> None:
         assert duckdb.execute(statement_for(endpoint, arguments)).fetchall() == expected
 
 
+@pytest.mark.parametrize(
+    ("sql", "status"),
+    [
+        ("SELECT k, v FROM orders UNPIVOT (v FOR k IN (region, $x))", 400),
+        ("SELECT name, value FROM (UNPIVOT orders ON $x)", 400),
+        ("SELECT region, email FROM orders ORDER BY ($x) DESC", 400),
+        ("SELECT region, count(*) FROM orders GROUP BY $x", 400),
+        ("SELECT DISTINCT ON ($x) region, email FROM orders", 400),
+        ("SELECT region FROM orders ORDER BY region = $x", 200),
+        ("UNPIVOT (SELECT region FROM orders WHERE email = $x) ON region", 200),
+        ("PIVOT orders ON region IN ($x) USING sum(amount) GROUP BY customer", 200),
+    ],
+)
+def test_placeholder_cannot_select_a_column(site: Site, sql: str, status: int) -> None:
+    parameters = [{"name": "x", "type": "VARCHAR"}]
+    body = {"name": "choosing", "sql": sql, "parameters": parameters, "replace": True}
+    response = site.send(ADMIN, "POST", "/v1/endpoints", json=body)
+    assert (response.status_code, "only for a value" in response.text) == (status, status == 400)
+
+
 def test_missing_unknown_and_repeated_parameters_are_named(site: Site) -> None:
     for query, name in (("", "region"), ("region=a&sql=b", "sql"), ("region=a&region=b", "region")):
         problem = site.rows("browser", f"total?{query}")
