@@ -75,6 +75,8 @@ LAYOUTS: dict[str, tuple[str, list[str], list[Any], str]] = {
     "leading comments": ('# one, two\n# "3, 4, 5\na,b\n1,x\n2,y\n', AB, TABLE, "skip=2"),
     "inner comments": ("a,b\n1,x\n# later\n2,y\n", AB, TABLE, "comment='#'"),
     "hash as data": ("#,b\n#1,x\n2,y\n", ["#", "b"], [["#1", "x"], ["2", "y"]], "header=true"),
+    "hash as a name": ("#,b\n1,x\n2,3\n", ["#", "b"], [["1", "x"], ["2", "3"]], "header=true"),
+    "unnamed index": (",b\n1,x\n2,3\n", ["column1", "b"], [["1", "x"], ["2", "3"]], "header=true"),
     "backslashes": ('a,b\n1,"x\\",y"\n2,"C:\\temp\\\\"\n', AB, [["1", 'x",y'], ["2", "C:\\temp\\"]],
                     "escape"),
     "final backslash": ('a,b\n1,"C:\\"\n', AB, [["1", "C:\\"]], "header=true"),
@@ -135,6 +137,14 @@ def test_malformed_row_after_the_sample_is_refused_with_its_line(
 def test_detection_does_not_hide_a_malformed_row(text: str, line: int) -> None:
     with pytest.raises(NotAcceleratable, match=rf"a\.csv, line {line}:"):
         parse(text)
+
+
+@pytest.mark.parametrize("kind", [TextFile, LineByLine])
+def test_detected_comment_character_does_not_drop_a_later_row(kind: type[TextFile]) -> None:
+    text = "a,b\n# note\n" + "1,x\n" * 400 + '2,"y\n#3,z"\n#4,z\n'
+    with pytest.raises(NotAcceleratable, match=r"line 405: .*'comment'"):
+        parse(text, kind)
+    assert parse(text, kind, comment="#")[1][-1] == ["2", "y\n#3,z"]
 
 
 @pytest.mark.parametrize("kind", [TextFile, LineByLine])

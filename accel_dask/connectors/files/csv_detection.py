@@ -200,6 +200,8 @@ def _count_titles(dialect: Dialect, rows: Sequence[_Row], width: int, given: Giv
     table = [_values(dialect, row) for row in rows]
 
     def is_header(index: int) -> bool:
+        if any(_kind(value) and not _YEAR.fullmatch(value) for value in table[index]):
+            return False  # It is more likely a row with an outlier, such as `1,unknown`.
         below = [values for values in table[index + 1 :] if len(values) == width]
         is_header, is_certain = _has_header(table[index], below, replace(given, has_header=None))
         return is_header and is_certain and 2 * sum(map(bool, table[index])) > width

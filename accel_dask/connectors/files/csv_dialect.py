@@ -7,7 +7,7 @@ the text before Arrow parses it, and find the line of a row for an error message
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
@@ -66,16 +66,26 @@ class Dialect:
         pattern = f"^(?:{self._record_pattern(padding='')})*$"
         return bool(pc.match_substring_regex(pa.scalar(text, pa.string()), pattern).as_py())
 
-    def records(self, text: str, start: int = 0) -> Iterator[Record]:
-        """Yield the records of `text` from the offset `start`, without the comment lines."""
+    def records(
+        self, text: str, on_comment: Callable[[int], None] = lambda _: None
+    ) -> Iterator[Record]:
+        """Yield the records of `text`, and call `on_comment` with the offset of each comment."""
+        start = 0
         while start < len(text):
             is_comment = bool(self.comment) and text[start] == self.comment
             valid = None if is_comment else self._record.match(text, start)
             found = valid or LINE.match(text, start)
             assert found is not None
-            if not is_comment:
+            if is_comment:
+                on_comment(start)
+            else:
                 yield Record(start, found[0], valid is not None)
             start = found.end()
+
+    def width_at(self, text: str, start: int) -> int:
+        """Return the number of fields of the record at offset `start`, or 0 if it is invalid."""
+        record = self._record.match(text, start)
+        return len(self.fields(record[0])) if record else 0
 
     def is_unfinished(self, text: str, start: int) -> bool:
         """Return whether `text` ends inside a quoted field of the record at the offset `start`."""

@@ -184,6 +184,7 @@ class _Parser:
         self._file, self._layout, self._names = file, layout, names
         self._may_escape = "escape" not in given.characters
         """Whether the escape character can still become a backslash without changing a value."""
+        self._is_comment_given = "comment" in given.characters
         self._convert_options = csv.ConvertOptions(
             column_types=dict.fromkeys(names, pa.string()),
             null_values=list(given.nulls),
@@ -237,7 +238,7 @@ class _Parser:
         if 0 < end < len(text) and dialect.is_plain(text[:end]):
             return self._rows(block, text[:end]), block.after(end)
         end, plain = len(text), []
-        for record in dialect.records(text):
+        for record in dialect.records(text, partial(self._check_comment, block)):
             if not record.is_valid:
                 end = record.start
                 is_long = len(text) - end > MAX_LINE_CHARACTERS
@@ -283,6 +284,17 @@ class _Parser:
 
     def _line_of(self, block: Block, index: int) -> int:
         return block.line_at(next(itertools.islice(self._records(block), index, None)).start)
+
+    def _check_comment(self, block: Block, start: int) -> None:
+        """Raise an error if a line could be a row, and only detection has made it a comment."""
+        dialect = self._dialect
+        if not self._is_comment_given and dialect.width_at(block.text, start) == len(self._names):
+            raise self._file.error(
+                f"The line starts with {dialect.comment!r} like the file's comments, but has as "
+                "many fields as a row. If it is a comment, set the option 'comment' to "
+                f"{dialect.comment!r}. If it is a row, put its first field in quotes.",
+                block.line_at(start),
+            )
 
     def _check_widths(self, block: Block) -> None:
         for record in self._records(block):
