@@ -87,7 +87,13 @@ def open_sources(
             "the variable, or use `accel-dask dataset create`."
         )
     options = dict(map(parse_key_value, option or ()))
-    places = [_resolve(location) for location in locations]
+    urls = [urlsplit(one) for one in set(locations) if one.startswith(("http://", "https://"))]
+    if len({(url.netloc, url.path) for url in urls}) < len(urls):
+        raise ConfigError(
+            "Several URLs have the same host and path, so their datasets would have the same name. "
+            "Open each of them with a separate command, and choose its name with --name."
+        )
+    places = [_resolve(location, name) for location in locations]
     # `up` repeats the options of its previous start.
     arguments = ["up"] if has_options(home() / "cluster") else ["up", "--postgres"]
     # The imports and the inspection of the sources overlap with the start of the cluster.
@@ -110,7 +116,7 @@ def open_sources(
         _launch_browser(link)
 
 
-def _resolve(location: str) -> str:
+def _resolve(location: str, name: str | None) -> str:
     """Return an absolute path or a URL. A file on a web server is downloaded first."""
     parts = urlsplit(location)
     if parts.scheme in {"http", "https"}:
@@ -119,7 +125,8 @@ def _resolve(location: str) -> str:
         if parts.username:
             raise ConfigError("The URL contains a user name. Download the file, and open the copy.")
         # The query string is omitted, so that a URL with a new signature refreshes the dataset.
-        key = hashlib.sha256(f"{parts.netloc}{parts.path}".encode()).hexdigest()[:16]
+        # It can also select other data, so a dataset with another name gets its own file.
+        key = hashlib.sha256(f"{name or ''}/{parts.netloc}{parts.path}".encode()).hexdigest()[:16]
         file = home() / "downloads" / key / (PurePosixPath(unquote(parts.path)).name or "download")
         download(location, file)
         return str(file)

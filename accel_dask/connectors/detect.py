@@ -28,6 +28,8 @@ _SIGNATURES: Final = {
 }
 """How the files of each connector begin. The first three commonly have the suffix `.db`."""
 _SIGNATURE_BYTES: Final = 4096
+_ESCAPED: Final = re.compile(r"\[[*?\[]\]")
+"""Matches a character that `glob.escape` has made literal."""
 _NOT_IN_NAME: Final = re.compile(r"/*[^/]*[*?\[].*|/metadata/[^/]*\.metadata\.json$|/+$")
 
 
@@ -49,7 +51,7 @@ def detect_tables(
         ConfigError: If `location` contains no table in a supported format.
         SourceUnavailable: If `location` cannot be listed.
     """
-    label = _NOT_IN_NAME.sub("", location).rpartition("/")[2]
+    label = _NOT_IN_NAME.sub("", _ESCAPED.sub("_", location)).rpartition("/")[2]
     name = identifier(re.sub(r"(?<=.)\.[A-Za-z]\w*(\.gz)?$", "", label))
 
     def only(source: SourceSpec) -> tuple[DiscoveredTable, ...]:

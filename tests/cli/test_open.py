@@ -144,6 +144,11 @@ def test_time_column_is_the_sort_column_unless_the_source_has_one(open_: Open) -
     assert sorts == {"local.rides": ("day",), "local.orders": (), "local.shops": ("day",)}
 
 
+def test_brackets_in_a_file_name_are_not_a_pattern(open_: Open, tmp_path: Path) -> None:
+    (tmp_path / "report[1].csv").write_text(CSV)
+    assert list(open_(str(tmp_path / "report[1].csv"))) == ["local.report_1"]
+
+
 def test_opening_again_keeps_the_settings_that_are_not_given(open_: Open) -> None:
     first = open_("rides.csv", "--sort-by", "id", "--option", "null_values=NA")
     assert open_("rides.csv") == first
@@ -211,6 +216,19 @@ def test_truncated_download_keeps_the_previous_file(open_: Open, web: str, tmp_p
     with pytest.raises(SourceUnavailable):
         open_(f"{web}/remote.csv?cut")
     assert file.read_text() == CSV
+
+
+def test_urls_with_other_query_strings_do_not_replace_each_other(
+    open_: Open, web: str, tmp_path: Path
+) -> None:
+    urls = [f"{web}/export.csv?year={year}" for year in (2024, 2025)]
+    (tmp_path / "export.csv").write_text(CSV)
+    first = Path(open_(urls[0], "--name", "a")["local.a"].source.option("path") or "")
+    (tmp_path / "export.csv").write_text(CSV + "3,2025-01-03\n")
+    open_(urls[1], "--name", "b")
+    assert first.read_text() == CSV
+    with pytest.raises(ConfigError, match="--name"):
+        open_(*urls)
 
 
 @pytest.mark.parametrize(
