@@ -18,7 +18,7 @@ from accel_dask.access.claims import value_test
 from accel_dask.errors import InvalidRequest
 from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.names import did_you_mean, quoted_text
-from accel_dask.sql.lexer.placeholders import placeholders, replaced
+from accel_dask.sql.lexer.placeholders import placeholders, with_numbers
 from accel_dask.sql.lexer.tokens import code_tokens, without_terminator
 from accel_dask.sql.types import Kind, Type
 
@@ -77,10 +77,8 @@ def numbered(sql: str) -> tuple[str, int]:
 
     Also return the number of placeholders that were replaced.
     """
-    if not (names := placeholder_names(sql)):
-        return sql, 0
-    numbers: dict[int | str, str] = {one.lower(): f"${n}" for n, one in enumerate(names, 1)}
-    return replaced(sql, numbers), len(placeholders(sql))
+    count = sum(isinstance(one.key, str) for one in placeholders(sql))
+    return with_numbers(sql), count
 
 
 def statement_for(endpoint: Endpoint, arguments: Arguments) -> str:

@@ -55,6 +55,17 @@ def parameter_names(sql: str) -> list[str]:
     return list(dict.fromkeys(one.key for one in placeholders(sql) if isinstance(one.key, str)))
 
 
+def with_numbers(sql: str) -> str:
+    """Return `sql` with `$1` for the first of its `parameter_names`, and so on.
+
+    >>> with_numbers("SELECT $b, '$c', $A + $b")
+    "SELECT $1, '$c', $2 + $1"
+    """
+    if not (names := parameter_names(sql)):
+        return sql
+    return replaced(sql, {name: f"${number}" for number, name in enumerate(names, 1)})
+
+
 def replaced(sql: str, replacements: Mapping[int | str, str]) -> str:
     """Return `sql` with each placeholder replaced by the SQL text for its key.
 

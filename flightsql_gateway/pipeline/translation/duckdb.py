@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
-from accel_dask.sql.lexer.placeholders import parameter_names, replaced
+from accel_dask.sql.lexer.placeholders import with_numbers
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 
 
@@ -18,8 +18,8 @@ class DuckDbDialect:
     name: Final = "duckdb"
 
     def translate(self, text: str, context: TranslationContext) -> Translation[None]:  # noqa: ARG002
-        if len(text) <= MAX_TEXT_BYTES and (names := parameter_names(text)):
-            text = replaced(text, {name: f"${number}" for number, name in enumerate(names, 1)})
+        if len(text) <= MAX_TEXT_BYTES:
+            text = with_numbers(text)
         return Translation(text, None)
 
 
