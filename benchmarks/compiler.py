@@ -243,8 +243,8 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
     length = setup.options.seconds
 
     def spelled(page: Page) -> Page:
-        texts = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
-        return replace(page, queries=tuple(map(Statement, texts)))
+        statements = (setup.spell(query.sql(POSTGRES, page.spelling)) for query in page.queries)
+        return replace(page, queries=tuple(map(Statement, statements)))
 
     def send(name: str, pages: Sequence[Page]) -> tuple[list[Request], float]:
         """Return the requests with their responses, and the gateway's CPU seconds."""

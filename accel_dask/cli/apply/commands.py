@@ -79,8 +79,7 @@ PruneOption = Annotated[
     typer.Option(
         "--prune",
         help="Delete the tenants, quotas, users, identity providers, roles, datasets, views and "
-        "endpoints "
-        "that are in no file. Uploaded datasets are deleted only with their tenant.",
+        "endpoints that are in no file. Uploaded datasets are deleted only with their tenant.",
     ),
 ]
 TenantsOption = Annotated[

@@ -204,8 +204,8 @@ class Reader(Walker):
         parameters = tuple(self._parameter(*entry) for entry in declared.items())
         if "sql" not in fields:
             self.report(value.place, "The field 'sql' is required.")
-        elif "sql" in (texts := self._options(fields)):
-            endpoint = Endpoint(tenant=tenant, name=name, parameters=parameters, **texts)
+        elif "sql" in (definition := self._options(fields)):
+            endpoint = Endpoint(tenant=tenant, name=name, parameters=parameters, **definition)
             self._endpoints.append(normalized(endpoint))
 
     def _parameter(self, name: str, value: Value) -> Parameter:

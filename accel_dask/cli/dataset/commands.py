@@ -379,10 +379,10 @@ def dataset_show(
     epoch = view.serving_epoch(dataset_id)
     columns = epoch.columns if epoch else ()
     described = descriptions_of(declared, epoch) if epoch else NO_DESCRIPTIONS
-    texts = dict(described.columns)
+    by_column = dict(described.columns)
     if as_json:
         types = {column.name: column.type for column in columns}
-        shown = {"description": described.table, "column_descriptions": texts}
+        shown = {"description": described.table, "column_descriptions": by_column}
         print_json({**to_json(rows[0]), "settings": settings, "columns": types, **shown})
         return
     table = Table("setting", "value")
@@ -392,9 +392,9 @@ def dataset_show(
     if described.table:
         console.print(described.table)
     if columns:
-        table = Table("column", "type", *["description"] * bool(texts))
+        table = Table("column", "type", *["description"] * bool(by_column))
         for column in columns:
-            table.add_row(column.name, type_of(column), *filter(None, [texts.get(column.name)]))
+            table.add_row(column.name, type_of(column), *filter(None, [by_column.get(column.name)]))
         console.print(table)
     print_datasets(rows)
     if rows[0].failure:

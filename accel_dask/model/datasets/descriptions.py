@@ -43,8 +43,8 @@ class Descriptions:
         Values that are not strings are ignored, and control characters are removed. If a column is
         listed several times, its last description counts.
         """
-        texts = {name: text for name, raw in columns if (text := shortened(raw, characters))}
-        return cls(shortened(table, characters), tuple(sorted(texts.items())))
+        by_column = {name: text for name, raw in columns if (text := shortened(raw, characters))}
+        return cls(shortened(table, characters), tuple(sorted(by_column.items())))
 
     def only(self, names: Iterable[str]) -> Descriptions:
         """Return the descriptions of the table and of the columns in `names`.
@@ -55,8 +55,8 @@ class Descriptions:
         if not self.columns:
             return self
         spellings = {folded(name): name for name in names}
-        texts = {spellings.get(folded(name)): text for name, text in self.columns}
-        return Descriptions(self.table, tuple(sorted((n, t) for n, t in texts.items() if n)))
+        by_column = {spellings.get(folded(name)): text for name, text in self.columns}
+        return Descriptions(self.table, tuple(sorted((n, t) for n, t in by_column.items() if n)))
 
     def within(self, size_bytes: int) -> Descriptions:
         """Shorten the longest descriptions until the encoded record fits in `size_bytes`.

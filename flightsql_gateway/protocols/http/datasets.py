@@ -208,8 +208,8 @@ class _Tables:
 
 
 def _columns(route: DatasetRoute) -> tuple[DatasetColumn, ...]:
-    texts = dict(route.descriptions.columns)
+    by_column = dict(route.descriptions.columns)
     return tuple(
-        DatasetColumn(one.name, one.type, is_nullable(one), texts.get(one.name, UNSET))
+        DatasetColumn(one.name, one.type, is_nullable(one), by_column.get(one.name, UNSET))
         for one in route.columns
     )

@@ -196,7 +196,7 @@ def run_query(call: HttpCall, arguments: QueryArguments) -> Rows:
 
 def call_endpoint(name: str, call: HttpCall, arguments: dict[str, Any]) -> Rows:
     """Call an endpoint, and return its first rows. A null argument counts as omitted."""
-    texts = {}
+    values = {}
     for key, value in arguments.items():
         items = value if isinstance(value, list) else [] if value is None else [value]
         if value == [] or not all(isinstance(item, str | int | float) for item in items):
@@ -204,8 +204,8 @@ def call_endpoint(name: str, call: HttpCall, arguments: dict[str, Any]) -> Rows:
                 f"Parameter {key[:100]!r} must be a string, a number, a boolean or a non-empty "
                 "array of these."
             )
-        texts[key] = [item if isinstance(item, str) else json.dumps(item) for item in items]
-    result = endpoints.run_endpoint(call, name, texts, call.options)
+        values[key] = [item if isinstance(item, str) else json.dumps(item) for item in items]
+    result = endpoints.run_endpoint(call, name, values, call.options)
     return _rows(call, result, MAX_ROWS, _endpoint_advice)
 
 
