@@ -208,6 +208,10 @@ class Timings:
     def cpu_ms(self, key: Any) -> float:
         return 1000 * statistics.median(self._cpu[key])
 
+    def mean_cpu_ms(self, key: Any) -> float:
+        """Return the mean, which unlike the median includes rare work such as collections."""
+        return 1000 * statistics.mean(self._cpu[key])
+
 
 def ratio(name: str, label: str, value: float, base: float, **target: float) -> Measurement:
     """Return a ratio of two values. The target applies only to this checkout."""
@@ -379,6 +383,8 @@ def unseen(setup: Setup) -> Iterator[Measurement]:
     setup.note_rollup_use(100)
     cpu = {name: timings.cpu_ms(name) for name in clients}
     yield from against_baseline("gateway CPU ms", cpu, 0.5)
+    means = {name: timings.mean_cpu_ms(name) for name in clients}
+    yield from against_baseline("the same as a mean", means, None)
     floor = cpu | {THIS: timings.cpu_ms("floor")}
     yield from against_baseline("floor: the same for a compiled statement", floor, None)
     yield from against_baseline("ms", {name: timings.latency_ms(name) for name in clients}, None)

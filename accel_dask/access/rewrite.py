@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from sqlglot import exp
@@ -138,6 +139,11 @@ def rewrite(
     return _Rewriter(names, relations, missing_claims, parameters).rewritten()
 
 
+def _is_safe(names: Names, relations: Mapping[int, Relation], place: Place) -> bool:
+    relation = relations[id(names.bindings.nodes[place.table])]
+    return folded(relation.columns[place.column].name) in relation.safe
+
+
 class _Rewriter:
     def __init__(
         self,
@@ -152,13 +158,13 @@ class _Rewriter:
             Table(reference, relation, relation.selection(missing_claims), self._names)
             for reference, relation in zip(parsed.tables, relations, strict=True)
         ]
-        self._relations = {id(table.reference.node): table.relation for table in self._tables}
+        by_node = {id(table.reference.node): table.relation for table in self._tables}
         known = {
             id(node): constant
             for node, index in placeholders(parsed)
             if index < len(parameters) and (constant := parameters[index]) is not None
         }
-        self._conditions = Conditions(self._names, self._is_safe, known)
+        self._conditions = Conditions(names, partial(_is_safe, names, by_node), known)
         literals = (
             Edit(start=at.start, end=at.end, replacement=holes.hole(holes.LITERAL, at.number))
             for at in parsed.literals
@@ -201,10 +207,6 @@ class _Rewriter:
         assumptions = tuple(self._conditions.assumptions.values())
         lists_labels = bool(self._casts.types) or any(t.relation.lists_labels for t in self._tables)
         return Rewritten(sql, has_barrier, fixed, assumptions, lists_labels, parts)
-
-    def _is_safe(self, place: Place) -> bool:
-        relation = self._relations[id(self._names.bindings.nodes[place.table])]
-        return folded(relation.columns[place.column].name) in relation.safe
 
     def _has_safe_aggregates(self, relation: Relation) -> bool:
         """Return whether the statement's aggregates are safe to run on hidden rows of `relation`.

@@ -204,29 +204,8 @@ def evaluator(
             the current time, in microseconds since 1970.
         number_of: Returns the index of a literal's value, or None if the literal is fixed.
     """
-
-    def compiled(node: exp.Expr) -> _Compiled | Constant:
-        while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
-            node = node.this
-        if isinstance(node, exp.Literal):
-            return _compiled_literal(node, number_of(node))
-        if (
-            with_clock
-            and (kind := CLOCK_KINDS.get(called(node)))
-            and not any(node.iter_expressions())
-        ):
-            return lambda values: _as_time(kind, Constant(TIMESTAMPTZ, int(values[-1])))
-        function, operands = _operation(node) or _unknown()
-        parts = [compiled(operand) for operand in operands]
-        if all(isinstance(part, Constant) for part in parts):
-            return function(*parts)
-        first, *others = calls = [_callable(part) for part in parts]
-        if not others:
-            return lambda values: function(first(values))
-        return lambda values: function(*[call(values) for call in calls])
-
     try:
-        compute = compiled(node)
+        compute = _compiled(node, with_clock, number_of)
     except _UNKNOWN:
         return lambda _: None
     if isinstance(compute, Constant):
@@ -239,6 +218,25 @@ def evaluator(
             return None
 
     return evaluate
+
+
+def _compiled(
+    node: exp.Expr, with_clock: bool, number_of: Callable[[exp.Expr], int | None]
+) -> _Compiled | Constant:
+    while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
+        node = node.this
+    if isinstance(node, exp.Literal):
+        return _compiled_literal(node, number_of(node))
+    if with_clock and (kind := CLOCK_KINDS.get(called(node))) and not any(node.iter_expressions()):
+        return lambda values: _as_time(kind, Constant(TIMESTAMPTZ, int(values[-1])))
+    function, operands = _operation(node) or _unknown()
+    parts = [_compiled(operand, with_clock, number_of) for operand in operands]
+    if all(isinstance(part, Constant) for part in parts):
+        return function(*parts)
+    first, *others = calls = [_callable(part) for part in parts]
+    if not others:
+        return lambda values: function(first(values))
+    return lambda values: function(*[call(values) for call in calls])
 
 
 def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:

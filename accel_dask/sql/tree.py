@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
@@ -150,6 +150,22 @@ class Omitted(NamedTuple):
         )
 
 
+class _Owner:
+    """Frees a tree as soon as no `ParsedQuery` has it; see `ParsedQuery.owning_tree`."""
+
+    __slots__ = ("nodes",)
+
+    def __init__(self) -> None:
+        self.nodes: Sequence[exp.Expr] = ()
+
+    def __del__(self) -> None:
+        for node in self.nodes:
+            # With None, a node that is still in use would look like a root instead of raising an
+            # error. The assignment is for a node that the parser has put into the tree twice.
+            node.parent = None
+            del node.parent
+
+
 @dataclass(frozen=True, kw_only=True)
 class ParsedQuery:
     """A parsed statement that the SQL gate has checked and accepted.
@@ -175,6 +191,31 @@ class ParsedQuery:
     """The literals that can be parameters. Only `parse_fingerprint` finds them."""
     fixed: tuple[int, ...] = ()
     """The indexes in `Fingerprint.literals` of all other literals, such as a LIMIT count."""
+    _owner: _Owner = field(default_factory=_Owner, repr=False, compare=False)
+    """The copies that `dataclasses.replace` makes share this object."""
+
+    def owning_tree(self) -> ParsedQuery:
+        """Return this object, whose last copy will now free the tree.
+
+        A node and its parent refer to each other, so a tree that was cached for a while would
+        otherwise remain until a full garbage collection, which stops all queries. After this call,
+        code that keeps a node must also keep the statement.
+        """
+        self._owner.nodes = self.nodes
+        return self
+
+    def with_tree(self, nodes: tuple[exp.Expr, ...]) -> ParsedQuery:
+        """Return this statement with a copy of its tree, which consists of `nodes`."""
+        copies: dict[int, Any] = dict(zip(map(id, self.nodes), nodes, strict=True))
+        return replace(
+            self,
+            tree=nodes[0],
+            nodes=nodes,
+            tables=tuple([replace(one, node=copies[id(one.node)]) for one in self.tables]),
+            series=tuple([copies[id(call)] for call in self.series]),
+            literals=tuple([replace(one, node=copies[id(one.node)]) for one in self.literals]),
+            _owner=_Owner(),
+        ).owning_tree()
 
     @property
     def parameters(self) -> int:

@@ -13,9 +13,10 @@ the rollup.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 from sqlglot import exp
@@ -146,7 +147,9 @@ class RollupMatch:
         self._bound = names
         self._scope = SelectScope(select, names)
         self.times: Final = TimeUses(self._scope, scan, text, names)
-        self.computed: Final = ComputedDimensions(self._scope, scan, names, self._measure_column)
+        # A cycle would keep the statement in memory until the next garbage collection.
+        resolve = partial(type(self)._measure_column, weakref.proxy(self))  # noqa: SLF001
+        self.computed: Final = ComputedDimensions(self._scope, scan, names, resolve)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self._arguments: dict[int, Expression | None] = {}

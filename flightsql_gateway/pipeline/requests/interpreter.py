@@ -12,24 +12,50 @@ from typing import Final
 
 _SWITCH_SECONDS: Final = 1e-5
 FULL_COLLECTION_INTERVAL: Final = 64
-"""The number of long compilations between two full garbage collections."""
+"""The minimum number of long compilations between two full garbage collections."""
 MAX_PAUSE_SECONDS: Final = 1.0
 """The limit on the total time that one compilation spends paused."""
 _CALLS_PER_CHECK: Final = 64
-_YOUNG_COLLECTIONS: Final = 50
-"""Python must collect the middle generation at least this many times before it starts another full
-garbage collection.
-"""
+HEAP_GROWTH: Final = 1.5
+"""The factor by which the heap must have grown since the last full garbage collection."""
+_COLLECTIONS_PER_CHECK: Final = 10
+"""Measuring the heap takes as long as a young collection, so it is not done after each."""
+_NEVER: Final = 2**31 - 1
 
 
-def collect_fully_less_often() -> None:
-    """Make full garbage collections rarer: one per 400,000 new objects instead of 90,000.
+class FullCollections:
+    """Lets Python run a full garbage collection only after the heap has grown.
 
-    A full collection stops all threads while it scans every cached syntax tree. The cost of this
-    setting is that evicted trees are freed later.
+    A full collection stops all threads for about a second per million objects, and a tenant's
+    cached statements can have that many. By default, Python starts one when enough objects are new,
+    even if as many old objects have been freed. The caches and receipts of a busy gateway would
+    then cause regular pauses, although they leave no garbage.
     """
-    youngest, middle, _ = gc.get_threshold()
-    gc.set_threshold(youngest, middle, _YOUNG_COLLECTIONS)
+
+    def __init__(self) -> None:
+        self._limit = 0.0
+        self._collections = itertools.count(1)
+
+    def install(self) -> None:
+        """Apply the rule to this process from now on."""
+        if sys.getallocatedblocks():  # Without Python's own allocator, the heap's size is unknown.
+            gc.callbacks.append(self._on_collection)
+            self._on_collection("stop", {"generation": 2})
+
+    def is_due(self) -> bool:
+        return sys.getallocatedblocks() >= self._limit
+
+    def _on_collection(self, phase: str, details: dict[str, int]) -> None:
+        if phase != "stop" or details["generation"] == 0:
+            return
+        if details["generation"] == 2:
+            self._limit = HEAP_GROWTH * sys.getallocatedblocks()
+            gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
+        elif next(self._collections) % _COLLECTIONS_PER_CHECK == 0 and self.is_due():
+            gc.set_threshold(*gc.get_threshold()[:2], 0)
+
+
+FULL_COLLECTIONS: Final = FullCollections()
 
 
 @contextmanager
@@ -67,8 +93,7 @@ class LongCompilations:
     Automatic garbage collection is disabled. Otherwise, a large syntax tree would trigger full
     collections, and each would stop all threads for tens of milliseconds. Young objects are
     collected before and after each compilation instead. As a side effect, Python never starts a
-    full collection, although only a full collection frees the trees that caches have evicted. This
-    class therefore runs a full collection once every `FULL_COLLECTION_INTERVAL` compilations.
+    full collection, so this class runs one if the heap has grown; see `FullCollections`.
     """
 
     def __init__(self) -> None:
@@ -79,7 +104,8 @@ class LongCompilations:
 
     def begin(self) -> None:
         # Free the previous syntax tree now. Freeing many trees at once would cause a long pause.
-        gc.collect(1 if next(self._numbers) % FULL_COLLECTION_INTERVAL else 2)
+        is_full = next(self._numbers) % FULL_COLLECTION_INTERVAL == 0 and FULL_COLLECTIONS.is_due()
+        gc.collect(2 if is_full else 1)
         with self._lock:
             if not self._count:
                 self._saved = sys.getswitchinterval(), gc.isenabled()

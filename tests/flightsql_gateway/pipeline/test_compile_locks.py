@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import gc
+import subprocess
 import sys
 import threading
 import weakref
@@ -165,6 +166,34 @@ def test_old_garbage_is_freed_during_a_stream_of_large_statements(
         assert evicted() is None
     finally:
         compilations.end()
+
+
+_COLLECTIONS = """
+import collections, gc
+from flightsql_gateway.pipeline.requests.interpreter import FULL_COLLECTIONS
+
+cache = collections.deque(([] for _ in range(300_000)), maxlen=300_000)
+FULL_COLLECTIONS.install()
+gc.collect()
+full = lambda: gc.get_stats()[2]["collections"]
+before = full()
+for _ in range(200):  # Replace the entries several times, as a busy cache does.
+    cache.extend([[] for _ in range(30_000)])
+print(full() - before)
+for _ in range(2_000_000):  # Now each evicted entry is garbage with a cycle.
+    cache.append(entry := [])
+    entry.append(entry)
+print(full() - before, len(gc.get_objects()))
+"""
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="The collector can be incremental.")
+def test_full_collection_runs_only_if_heap_grows() -> None:
+    output = subprocess.check_output([sys.executable, "-c", _COLLECTIONS], text=True)
+    without_garbage, with_garbage, objects = map(int, output.split())
+    assert without_garbage == 0
+    assert with_garbage > 0
+    assert objects < 1_000_000
 
 
 @pytest.mark.parametrize("name", ["compile_cpu_percent", "cache_entries_per_tenant"])

@@ -12,6 +12,7 @@ import pytest
 from access_site import PROTOCOLS, access_site
 from planner_spread_world import ACME
 from planning_gateway import ADMIN, PlanningGateway, planning_gateway
+from sqlglot import exp
 from waiting import wait_until
 
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
@@ -115,6 +116,34 @@ def test_rewrites_parse_no_name_again(
     alias, table = f"once_{role}", "eastern" if role == "view" else "sales"
     gateway.plan(statement.format(alias=alias, table=table), user=USERS[role])
     assert sum(alias in text for text in parsed) == 1, parsed
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+@pytest.mark.parametrize("role", ["none", "policy"])
+def test_evicted_statement_leaves_no_garbage_for_full_collection(
+    gateway: PlanningGateway, dialect: str, role: str
+) -> None:
+    def plan(alias: str) -> None:
+        conditions = CONDITIONS["filters"].format(day=11)
+        sql = TILE.format(alias=alias, table="sales", conditions=conditions)
+        gateway.plan(sql, dialect, USERS[role])
+
+    def evict() -> None:
+        gateway.app.pipeline.planner.caches[ACME]._entries._entries.clear()
+
+    plan(f"first_{role}_{dialect}")
+    evict()
+    plan(f"evicted_{role}_{dialect}")
+    gc.collect()
+    gc.disable()
+    try:
+        before = sum(type(one) is exp.Select for one in gc.get_objects())
+        evict()
+        after = sum(type(one) is exp.Select for one in gc.get_objects())
+        gc.collect()
+        assert before > after == sum(type(one) is exp.Select for one in gc.get_objects())
+    finally:
+        gc.enable()
 
 
 @pytest.mark.without("verification", because="it parses a sample of statements in the background")

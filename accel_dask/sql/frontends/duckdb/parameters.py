@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from sqlglot import exp
 
@@ -70,7 +70,7 @@ def parse_fingerprint(
     """
     text = sql if isinstance(sql, Composed) else fingerprint.text
     try:
-        parsed = parse(text, tenant, quota)
+        parsed = parse(text, tenant, quota).owning_tree()
     except QueryError:
         if text != sql:  # Report the line and column in the text with its comments.
             parse(sql, tenant, quota)
@@ -135,7 +135,7 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
         edits=tuple(map(moved, parsed.edits)),
         marks=tuple(map(moved, parsed.marks)),
         literals=(),
-    )
+    ).owning_tree()
 
 
 def unshared(parsed: ParsedQuery) -> ParsedQuery:
@@ -143,17 +143,9 @@ def unshared(parsed: ParsedQuery) -> ParsedQuery:
     if not parsed.literals:
         return parsed
     nodes = nodes_of(copied(parsed.tree, (), [0], {}))
-    copies: dict[int, Any] = dict(zip(map(id, parsed.nodes), nodes, strict=True))
     if parsed.find_all(exp.With):
         find_ctes(nodes[0])
-    return replace(
-        parsed,
-        tree=nodes[0],
-        nodes=nodes,
-        tables=tuple([replace(one, node=copies[id(one.node)]) for one in parsed.tables]),
-        series=tuple([copies[id(call)] for call in parsed.series]),
-        literals=tuple([replace(one, node=copies[id(one.node)]) for one in parsed.literals]),
-    )
+    return parsed.with_tree(nodes)
 
 
 def rewritten(
@@ -169,7 +161,7 @@ def rewritten(
     replaced = {(edit.start, edit.end) for edit in edits}
     marks = [mark for mark in numbered_marks(parsed) if (mark.start, mark.end) not in replaced]
     sql = SplicedText(parsed, [*marks, *edits, *names]).all()
-    result = parse(sql, tenant, quota, has_markers=True)
+    result = parse(sql, tenant, quota, has_markers=True).owning_tree()
     # Every marker is written as a string, also if it stands for a number.
     numbers = {n.this for n in parsed.find_all(exp.Literal) if not n.is_string}
     for node in result.find_all(exp.Literal):

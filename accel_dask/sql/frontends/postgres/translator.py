@@ -217,6 +217,7 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         own.defer = condition if defer else None
         (query,) = tree.trees.values()
         found = translate(query, log.observe(own))
+        own.defer = None  # Otherwise only the garbage collector could free the context.
         return found.sql, _Result(replace(found, sql=""), own.datasets, own.parameters.kinds)
 
     def _translate_predicate(

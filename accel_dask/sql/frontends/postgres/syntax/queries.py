@@ -39,7 +39,7 @@ class QueryParser:
 
     def __init__(self, tokens: Tokens) -> None:
         self._tokens = tokens
-        self._expressions = ExpressionParser(tokens, self.query)
+        self._expressions = ExpressionParser(tokens, lambda first: QueryParser(tokens).query(first))
         self._expression = self._expressions.expression
 
     def query(self, first: QueryTree | None = None) -> QueryTree:

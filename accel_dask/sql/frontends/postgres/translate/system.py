@@ -141,26 +141,26 @@ def character_of_name(_: Context, name: Value, index: Value) -> Value:
     return composed("left({0}, 1)", types.CHAR, name)
 
 
+def _is_from_catalog(argument: Expression) -> bool:
+    match argument:
+        case Name((*_, column)):
+            return column.endswith(("acl", "options", "privs"))
+        case Call("coalesce", arguments):
+            return all(map(_is_from_catalog, arguments))
+        case _:
+            return isinstance(argument, Call) and argument.name == "acldefault"
+
+
 def expands_nothing(node: Expression) -> bool:
     """Return whether `node` is a call, such as `aclexplode(relacl)`, that never returns rows.
 
     Such a call expands a catalog column that lists privileges or options. These columns are always
     NULL.
     """
-
-    def is_from_catalog(argument: Expression) -> bool:
-        match argument:
-            case Name((*_, column)):
-                return column.endswith(("acl", "options", "privs"))
-            case Call("coalesce", arguments):
-                return all(map(is_from_catalog, arguments))
-            case _:
-                return isinstance(argument, Call) and argument.name == "acldefault"
-
     return (
         isinstance(node, Call)
         and node.name in EXPANDING_FUNCTIONS
-        and all(map(is_from_catalog, node.arguments))
+        and all(map(_is_from_catalog, node.arguments))
     )
 
 
