@@ -36,8 +36,12 @@ KEYS: Final = ("accel", "clickhouse", "duckdb")
 WITHOUT_CACHE: Final = {"ACCEL_GATEWAY_RESULT_CACHE": "false"}
 _SMALL_SERVERS: Final = (sys.executable, "-m", "dashboard_load.small_servers")
 _LOAD_SECONDS: Final = 900
-_STABLE_SECONDS: Final = 20
-"""How long the automatic rollups must stay unchanged under load before a warm-up ends."""
+_STABLE_SECONDS: Final = 65
+"""How long the automatic rollups must stay unchanged under load before a warm-up ends.
+
+The master replaces no rollup in its first minute.
+"""
+_BUFFER_SECONDS: Final = 20
 
 
 @dataclass(frozen=True)
@@ -156,7 +160,7 @@ class Accel(Server):
             if is_stable or time.monotonic() - started > limit_seconds:
                 break
         # New rollups come with a new executor, which starts with empty buffers.
-        while time.monotonic() - changed_at < _STABLE_SECONDS:
+        while time.monotonic() - changed_at < _BUFFER_SECONDS:
             step(next(numbers))
         self.settle()
         outcome = "the rollups were stable" if is_stable else "it reached --learn-seconds"

@@ -2,18 +2,22 @@
 
 The load is a numbered sequence of batches that cost about the same, and every server receives the
 same sequence. A fixed number of pages is in progress at all times, so the servers are never idle.
-The servers take turns in several rounds, so changes in the machine's speed affect them alike.
+In each of several rounds, the servers take turns of a few seconds, so changes in the machine's
+speed affect them alike.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import math
 import statistics
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +31,11 @@ from dashboard_load.workload import Page
 
 MAX_SPREAD: Final = 0.15
 _WARM_UP_STEP_SECONDS: Final = 2
+_TURN_SECONDS: Final = 1
+"""A turn ends with the first slice of a batch that ends after this time."""
+_SLICES: Final = 6
+_MIN_SLICE: Final = 8
+"""A slice has at least this many times `Load.concurrency` pages, because its end is less busy."""
 
 
 @dataclass(frozen=True)
@@ -71,19 +80,29 @@ class Client:
 
         self.server.warm_up(step, limit_seconds)
 
-    def run_round(self, load: Load, min_seconds: float) -> None:
-        """Run whole batches for at least `min_seconds`."""
-        units, seconds, cpu_before = 0, 0.0, self.server.cpu_by_role()
+    def turns(self, load: Load, min_seconds: float) -> Iterator[bool]:
+        """Run one round of whole batches for at least `min_seconds`, and yield after each turn."""
+        units, seconds, turn_started, cpu = 0, 0.0, 0.0, Counter[str]()
+        cpu.subtract(self.server.cpu_by_role())
         while seconds < min_seconds:
-            requests = self.pools.prepare(load.batch(self.batches))
-            run = self.pools.run(requests, concurrency=load.concurrency)
-            seconds += time.time() - run.started_at
+            pages = sorted(load.batch(self.batches), key=attrgetter("due"))
+            step = max(math.ceil(len(pages) / _SLICES), _MIN_SLICE * load.concurrency)
+            for start in range(0, len(pages), step):
+                requests = self.pools.prepare(pages[start : start + step])
+                run = self.pools.run(requests, concurrency=load.concurrency)
+                seconds += time.time() - run.started_at
+                self.latencies += run.latencies()
+                self.requests += requests
+                if seconds - turn_started >= _TURN_SECONDS:
+                    cpu.update(self.server.cpu_by_role())
+                    self.server.settle()
+                    yield True
+                    turn_started = seconds
+                    cpu.subtract(self.server.cpu_by_role())
             units += load.units_per_batch
             self.batches += 1
-            self.latencies += run.latencies()
-            self.requests += requests
+        cpu.update(self.server.cpu_by_role())
         self.rates.append(units / seconds)
-        cpu = self.server.cpu_by_role() - cpu_before
         roles = ", ".join(f"{role} {1000 * used / units:.1f}" for role, used in cpu.items())
         note(
             f"round {len(self.rates)}, {self.server.name:11}{units / seconds:8.2f} {load.unit}/s "
@@ -97,7 +116,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that `open_clients` and `compare` read, except `--seconds`."""
     add = parser.add_argument
     add("--data", type=Path, metavar="DIRECTORY", help="keep data and results here for reuse")
-    add("--learn-seconds", type=float, default=120, help="time limit of accel-dask's warm-up")
+    add("--learn-seconds", type=float, default=240, help="time limit of accel-dask's warm-up")
     add("--servers", nargs="+", choices=servers.KEYS, default=servers.KEYS)
     add("--rounds", type=int, default=3, help="number of times that each server is measured")
     add("--seed", default="0", help="selects another random load")
@@ -121,13 +140,19 @@ def open_clients(
         yield clients
 
 
+def _spread(name: str, rounds: Sequence[float]) -> Measurement:
+    spread = (max(rounds) - min(rounds)) / statistics.median(rounds)
+    return Measurement(f"{name}: range of the rounds / their median", spread, at_most=MAX_SPREAD)
+
+
 def compare(
     clients: Sequence[Client], database: Database, load: Load, options: argparse.Namespace
 ) -> Iterator[Measurement]:
     """Measure each server's rate, check a sample of its results, and update the chart."""
     for _ in range(options.rounds):
-        for client in clients:
-            client.run_round(load, options.seconds or 8)
+        turns = [client.turns(load, options.seconds or 8) for client in clients]
+        while turns := [one for one in turns if next(one, False)]:
+            pass
     for client in clients:
         name, rates, latencies = client.server.name, client.rates, client.latencies
         note(
@@ -139,8 +164,7 @@ def compare(
         with database.open() as plain:
             wrong = check_sample(client.requests, plain)
         yield Measurement(f"{name}: {load.unit}/s", client.rate)
-        spread = (max(rates) - min(rates)) / client.rate
-        yield Measurement(f"{name}: range of the rounds / their median", spread, at_most=MAX_SPREAD)
+        yield _spread(name, rates)
         yield Measurement(
             f"{name}: wrong or failed results", wrong, at_most=0 if is_accel else None
         )
@@ -150,9 +174,10 @@ def compare(
         ratios = [ours / theirs for ours, theirs in zip(first.rates, other.rates, strict=True)]
         yield Measurement(
             f"{' / '.join(names)} (rounds: {', '.join(f'{one:.2f}' for one in ratios)})",
-            first.rate / other.rate,
+            statistics.median(ratios),
             at_least=load.target if names == ("accel-dask", "ClickHouse") else None,
         )
+        yield _spread(" / ".join(names), ratios)
     rates = {client.server.name: client.rates for client in clients}
     (results := options.data / "results").mkdir(parents=True, exist_ok=True)
     panel = {"title": load.title, "unit": load.unit, "rates": rates}

@@ -54,8 +54,12 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     """
     _check_types(connection, table)
     name = quoted(table.table)
+    # DuckDB would choose Zstandard, and then decompress the bitmaps that a filter rejects too.
+    bitmaps = {column.name for measure, column in table.measures if measure.function == BITMAP}
     declared = ", ".join(
-        f"{quoted(c.name)} {c.type}{' NOT NULL' if is_not_null(c) else ''}" for c in table.columns
+        f"{quoted(column.name)} {column.type}{' NOT NULL' if is_not_null(column) else ''}"
+        f"{' USING COMPRESSION uncompressed' if column.name in bitmaps else ''}"
+        for column in table.columns
     )
     numbers = ", ".join(str(number + 1) for number in range(len(table.dimensions)))
     order = f" ORDER BY {numbers}" if numbers else ""

@@ -15,7 +15,7 @@ from accel_dask.model.datasets.measures.syntax import UnsupportedExpression
 
 BITMAP: Final = "bitstring_agg"
 MAX_BITS: Final = 2**25
-BITS_PER_ROW: Final = 48
+BITS_PER_ROW: Final = 128
 """Combining this many bits takes as long as counting one row of the dataset."""
 _MAX_BOUND: Final = 2**62
 _MIN_STEP: Final = 256
