@@ -170,8 +170,9 @@ def test_page_with_changing_filters_gets_a_few_general_rollups(rows: int) -> Non
     plain = [one for one in site.rollups if "bitstring_agg" not in str(one.measures)]
     assert len([one for one in plain if "store" not in one.dimensions]) == 1
     assert len(plain) <= 5
-    # With 16,000 rows a day, a daily bitmap takes as long to read as those rows.
-    assert bool(site.serving(page()[-1])) is (rows > 6_000_000)
+    # A bitmap takes as long to read as 4,700 rows. The smaller table has 16,000 rows a day.
+    assert site.serving(page()[-1])
+    assert bool(site.serving(page("status")[-1])) is (rows > 6_000_000)
 
 
 def test_rollup_gets_the_filters_of_other_tiles_if_they_cost_little() -> None:

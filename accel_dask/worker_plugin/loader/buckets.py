@@ -59,6 +59,8 @@ class BucketFunction:
         value, hashed_type = _hashed(quoted(key.name), Type.of(key.type))
         self.key_sql: Final = f"CAST({value} AS {hashed_type})"
         """The expression whose values `buckets` takes. It must be evaluated in `connection`."""
+        self.column: Final = task.columns.index(key) if hashed_type == key.type else None
+        """The index of the column that equals `key_sql`, if there is one."""
         self.counts: Final = np.zeros(task.distribution.buckets, np.int64)
         """The number of rows in each bucket that `buckets` has seen."""
         connection.execute("SET arrow_lossless_conversion = true")
@@ -69,7 +71,12 @@ class BucketFunction:
             keys = keys.view(pa.int64())
         elif isinstance(keys, pa.ExtensionArray):  # a UUID
             keys = keys.storage
-        buckets = transform.bucket(keys, len(self.counts))
+        if pa.types.is_string(keys.type) or pa.types.is_large_string(keys.type):
+            # Hashing a string takes several times as long as finding that it is a repetition.
+            encoded = keys.dictionary_encode()
+            buckets = transform.bucket(encoded.dictionary, len(self.counts)).take(encoded.indices)
+        else:
+            buckets = transform.bucket(keys, len(self.counts))
         numbers = _numbers(buckets, np.int32)
         if buckets.null_count:
             bits = np.unpackbits(np.frombuffer(buckets.buffers()[0], np.uint8), bitorder="little")
@@ -159,8 +166,9 @@ def _divide(
     # Generated names cannot collide, and Arrow does not support every name.
     names = ", ".join(f"c{number}" for number in range(len(task.columns)))
     values = ", ".join(f"CAST({quoted(column.name)} AS {column.type})" for column in task.columns)
+    key = ", key" if function.column is None else ""
     query = (
-        f"SELECT key, hash({names}), {names} FROM (SELECT {function.key_sql}, {values} FROM "
+        f"SELECT hash({names}), {names}{key} FROM (SELECT {function.key_sql}, {values} FROM "
         f"({rows})) AS keyed(key, {names})"
     )
     connection.execute("SET arrow_large_buffer_size = true")
@@ -179,22 +187,27 @@ def _divide(
 def _write(
     batches: pa.RecordBatchReader, function: BucketFunction, staged: Mapping[int, _Staged]
 ) -> None:
-    """Append each row to its bucket's file. The first columns are its key and its hash."""
-    schema = batches.schema.remove(0).remove(0)
+    """Append each row to its bucket's file.
+
+    The first column is the row's hash. The last is its key, unless `function.column` is.
+    """
+    end = len(batches.schema) - (function.column is None)
+    key = end if function.column is None else 1 + function.column
+    schema = pa.schema([*batches.schema][1:end])
     with ExitStack() as files:
         writers = {
             bucket: files.enter_context(pa.ipc.new_stream(str(one.file), schema))
             for bucket, one in staged.items()
         }
         for batch in batches:
-            buckets, hashes = function.buckets(batch[0]), _numbers(batch[1], np.uint64)
-            rows = batch.select(range(2, batch.num_columns))
+            buckets, hashes = function.buckets(batch[key]), _numbers(batch[0], np.uint64)
+            rows = batch.select(range(1, end))
             for bucket, one in staged.items():
                 own = np.flatnonzero(buckets == bucket)
                 indexes = pa.Array.from_buffers(pa.int64(), len(own), [None, pa.py_buffer(own)])
                 writers[bucket].write(rows.take(indexes))
-                one.hash_xor ^= int(np.bitwise_xor.reduce(hashes[own]))
-                one.hash_sum += int(hashes[own].sum())
+                one.hash_xor ^= int(np.bitwise_xor.reduce(taken := hashes[own]))
+                one.hash_sum += int(taken.sum())
 
 
 def _numbers(array: pa.Array, dtype: type[np.integer[Any]]) -> NDArray[Any]:
