@@ -29,6 +29,7 @@ MAX_CHARACTERS: Final = 1000
 _TEXT: Final = re.compile(rf"[^\0\ud800-\udfff]{{0,{MAX_CHARACTERS}}}")
 _FLOAT: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 _BEFORE_FILTER: Final = (["where", "("], ["and", "("])
+_QUERY_WORDS: Final = frozenset(["select", "with", "from", "values"])
 _FORMS: Final = {
     "BOOLEAN": "true or false",
     "DATE": "such as 2026-03-01",
@@ -156,7 +157,7 @@ class _Use(NamedTuple):
     end: int
     key: str
     is_in_list: bool
-    """Whether it has the form `IN ($name)`."""
+    """Whether it is an item of a list, as in `IN ($name, 'US')`."""
     condition: tuple[int, int] | None
     """If it begins `($name IS NULL OR condition)`, the start and end of that condition."""
 
@@ -172,10 +173,20 @@ def _uses(sql: str) -> list[_Use]:
         if before in _BEFORE_FILTER and after == ["is", "null", "or"]:
             closing = _end_of_expression(words, at + 5)
             condition = (found[at + 4].end, found[closing].start) if closing else None
-        uses.append(
-            _Use(start, end, str(key), [*before, *after[:1]] == ["in", "(", ")"], condition)
-        )
+        previous, following = "".join(before[-1:]), "".join(after[:1])
+        is_item = previous in {"(", ","} and following in {")", ","} and _is_in_list(words, at)
+        uses.append(_Use(start, end, str(key), is_item, condition))
     return uses
+
+
+def _is_in_list(words: Sequence[str], position: int) -> bool:
+    """Return whether the innermost parentheses around a word are those of a list after IN."""
+    depth = 0
+    for at in range(position - 1, 0, -1):
+        depth += (words[at] in {")", "]", "}"}) - (words[at] in {"(", "[", "{"})
+        if depth < 0:
+            return words[at - 1 : at + 1] == ["in", "("] and words[at + 1] not in _QUERY_WORDS
+    return False
 
 
 def _end_of_expression(words: Sequence[str], start: int) -> int:

@@ -212,6 +212,24 @@ def test_optional_filters_keep_their_meaning(condition: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("sql", "kind", "values", "expected"),
+    [
+        ("SELECT $x::BIGINT * $x", "BIGINT", ["100000"], 10**10),
+        ("SELECT 'b' IN ($x, 'US')", "VARCHAR[]", ["a", "b"], True),
+        ("SELECT 'b' NOT IN (lower('US'), $x)", "VARCHAR[]", ["a", "b"], False),
+        ("SELECT 2 IN (len($x), 7)", "VARCHAR[]", ["a", "b"], True),
+        ("SELECT (1, ['a']) IN (SELECT 1, $x)", "VARCHAR[]", ["a"], True),
+    ],
+)
+def test_value_is_written_to_suit_its_position(
+    sql: str, kind: str, values: list[str], expected: object
+) -> None:
+    parameters = (Parameter(name="x", type=kind),)
+    endpoint = Endpoint(tenant=TENANT, name="typed", sql=sql, parameters=parameters)
+    assert duckdb.execute(statement_for(endpoint, {"x": values})).fetchall() == [(expected,)]
+
+
+@pytest.mark.parametrize(
     ("sql", "status"),
     [
         ("SELECT k, v FROM orders UNPIVOT (v FOR k IN (region, $x))", 400),
@@ -219,6 +237,10 @@ def test_optional_filters_keep_their_meaning(condition: str) -> None:
         ("SELECT region, email FROM orders ORDER BY ($x) DESC", 400),
         ("SELECT region, count(*) FROM orders GROUP BY $x", 400),
         ("SELECT DISTINCT ON ($x) region, email FROM orders", 400),
+        ("SELECT orders[$x] FROM orders", 400),
+        ("SELECT (o)[lower($x)] FROM (FROM orders) AS o", 400),
+        ("SELECT struct_extract(o, $x) FROM orders AS o", 400),
+        ("SELECT MAP {'a': region}[$x] FROM orders", 200),
         ("SELECT region FROM orders ORDER BY region = $x", 200),
         ("UNPIVOT (SELECT region FROM orders WHERE email = $x) ON region", 200),
         ("PIVOT orders ON region IN ($x) USING sum(amount) GROUP BY customer", 200),
