@@ -7,9 +7,10 @@ the memory of one gateway process.
 
 from __future__ import annotations
 
+import math
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 from cachetools import TTLCache
@@ -22,14 +23,17 @@ from flightsql_gateway.protocols.http.calls import HttpCall, json_response
 from flightsql_gateway.protocols.http.problems import problem_response
 
 LINK_SECONDS: Final = 300
-_MAX_LINKS: Final = 256
+MAX_LINKS: Final = 8
+"""The number of valid links of one user. A further link replaces that user's oldest one."""
 
 
 class SignInLinks:
     """Issues and redeems the codes of sign-in links. Use this class only on the event loop."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._tokens = TTLCache[str, str](_MAX_LINKS, LINK_SECONDS, clock)
+        self._tokens = TTLCache[str, str](math.inf, LINK_SECONDS, clock)
+        self._issued = TTLCache[Hashable, list[str]](math.inf, LINK_SECONDS, clock)
+        """The hashes of each user's latest codes."""
 
     async def issue(self, call: HttpCall) -> Response:
         """Return a code that can be exchanged once for the caller's own token."""
@@ -42,6 +46,10 @@ class SignInLinks:
         # If the header is repeated, the last one was authenticated.
         authorization = call.request.headers.getlist("authorization")[-1]
         self._tokens[hash_token(code)] = authorization.partition(" ")[2].strip()
+        issued = [*self._issued.get(call.principal.owner, ()), hash_token(code)]
+        if len(issued) > MAX_LINKS:
+            self._tokens.pop(issued.pop(0), None)
+        self._issued[call.principal.owner] = issued
         return json_response({"code": code})
 
     async def redeem(self, request: Request) -> Response:

@@ -167,7 +167,10 @@ def test_sign_in_link_yields_the_own_token_once(monkeypatch: pytest.MonkeyPatch)
         assert issue(code).status_code == 401, "a code is not a token"
         assert issue("secret-of-acme", **{"x-accel-as": "ann"}).status_code == 403
         assert redeem("").status_code == 401
-        assert redeem(code).json() == {"token": token}
+        others = [issue("secret-of-acme").json()["code"] for _ in range(300)]
+        assert redeem(others[-sign_in_links.MAX_LINKS - 1]).status_code == 401
+        assert redeem(others[-sign_in_links.MAX_LINKS]).status_code == 200
+        assert redeem(code).json() == {"token": token}, "another user cannot displace a link"
         assert redeem(code).status_code == 401
         now[0] += sign_in_links.LINK_SECONDS + 1
         assert redeem(late).status_code == 401
