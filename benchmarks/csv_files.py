@@ -9,6 +9,7 @@
 A publish is timed from its request until the epoch is READY on a local cluster. It includes the
 inference of types, the extraction to Parquet, the load and the validation. DuckDB creates a table
 in memory, in a process that is already running. The two alternate, and the medians are compared.
+The floor is DuckDB's own time for the same two copies, without checks or new processes.
 The exit status is 1 if the limit is missed.
 """
 
@@ -61,6 +62,16 @@ def duckdb_seconds(file: Path) -> float:
         return time.perf_counter() - started
 
 
+def floor_seconds(file: Path) -> float:
+    """Return the time that DuckDB alone needs to write Parquet, and a database file from that."""
+    with tempfile.TemporaryDirectory() as directory, duckdb.connect(f"{directory}/t.db") as engine:
+        engine.execute("SET enable_progress_bar = false")
+        started, extract = time.perf_counter(), f"'{directory}/t.parquet'"
+        engine.execute(f"COPY (FROM '{file}') TO {extract} (COMPRESSION zstd, COMPRESSION_LEVEL 1)")
+        engine.execute(f"CREATE TABLE t AS FROM {extract}; CHECKPOINT")
+        return time.perf_counter() - started
+
+
 def publish_seconds(cluster: LocalAccelCluster, file: Path, name: str, rows: int) -> float:
     source = SourceSpec(connector="csv", options=(("path", str(file)),))
     dataset = Dataset(tenant=TenantId("bench"), name=name, source=source)
@@ -93,15 +104,19 @@ def main() -> int:
             )
             os.sync()
             runs = [
-                (duckdb_seconds(file), publish_seconds(cluster, file, f"{name}{run}", args.rows))
+                (
+                    duckdb_seconds(file),
+                    publish_seconds(cluster, file, f"{name}{run}", args.rows),
+                    floor_seconds(file),
+                )
                 for run in range(args.repeat)
             ]
-            plain, ours = map(statistics.median, zip(*runs, strict=True))
+            plain, ours, floor = map(statistics.median, zip(*runs, strict=True))
             ratios.append(ours / plain)
             print(
                 f"{name:8} {args.rows:,} rows, {file.stat().st_size / 1e6:.0f} MB: publish "
                 f"{ours:.2f} s / DuckDB {plain:.2f} s = {ratios[-1]:.1f}  <= {MAX_RATIO} "
-                f"{'ok' if ratios[-1] <= MAX_RATIO else 'MISSED'}"
+                f"{'ok' if ratios[-1] <= MAX_RATIO else 'MISSED'} (floor {floor / plain:.1f})"
             )
     return 0 if max(ratios) <= MAX_RATIO else 1
 

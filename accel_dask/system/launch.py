@@ -95,6 +95,8 @@ class Job:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             start_new_session=True,
+            # Otherwise, importing NumPy starts a spinning thread for each core.
+            env={"OPENBLAS_NUM_THREADS": "1", **os.environ},
         )
         self.pid = self._process.pid
 

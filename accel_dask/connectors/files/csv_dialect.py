@@ -64,7 +64,9 @@ class Dialect:
             return True
         # Arrow's regular expressions are much faster than Python's, but do not report positions.
         pattern = f"^(?:{self._record_pattern(padding='')})*$"
-        return bool(pc.match_substring_regex(pa.scalar(text, pa.string()), pattern).as_py())
+        # Matching bytes is four times as fast as matching characters.
+        kind = pa.binary() if pattern.isascii() else pa.string()
+        return bool(pc.match_substring_regex(pa.scalar(text, kind), pattern).as_py())
 
     def records(
         self, text: str, on_comment: Callable[[int], None] = lambda _: None
