@@ -91,9 +91,9 @@ def common_flags(version: Version, members: int, tls: TlsFiles | None) -> dict[s
                 f"{side}key-file": tls.key_file,
             }
     if members == 1:
-        # A sole member sends no heartbeats, but its timer still wakes it. etcd requires five
-        # heartbeats per election timeout.
-        flags["heartbeat-interval"] = "200"
+        # A sole member waits for up to one election timeout when it starts. It sends no heartbeats,
+        # but their timer still wakes it, and etcd requires five of them per election timeout.
+        flags |= {"heartbeat-interval": "50", "election-timeout": "250"}
     elif version < (3, 6, 0):
         flags["experimental-initial-corrupt-check"] = "true"
     else:
