@@ -1,7 +1,7 @@
 """Optimizations that can be disabled individually, to measure what each one saves.
 
-`scripts/compare_gateways.py --without all` runs these measurements. Each optimization saves 1 to 5%
-of a small query's time. The optimizations affect only speed, never results.
+`scripts/compare_gateways.py --without all` runs these measurements. The optimizations affect only
+speed, never results.
 """
 
 from __future__ import annotations

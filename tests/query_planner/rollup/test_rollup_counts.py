@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from pathlib import Path
 
 import duckdb
 import pytest
@@ -166,6 +167,19 @@ def test_loader_rejects_a_value_outside_the_bounds_and_a_wrong_bitmap() -> None:
         connection.execute(f"UPDATE {table.table} SET \"{table.columns[1].name}\" = '01'")
         with pytest.raises(ValidationFailed):
             check_rollup(connection, ShardId("s"), table)
+
+
+def test_bitmaps_are_stored_uncompressed(tmp_path: Path) -> None:
+    rollup = parse_rollup("r: g; bitstring_agg(x, 0, 499999)")
+    columns = [Column(name=name, type="BIGINT") for name in "gx"]
+    table = rollup_table(DatasetId(ACME, "t"), rollup, columns)
+    with duckdb.connect(tmp_path / "rollup.duckdb") as connection:
+        connection.execute("CREATE TABLE data AS SELECT i % 50 AS g, i AS x FROM range(9999) t(i)")
+        build_rollup(connection, table)
+        connection.execute("CHECKPOINT")
+        segments = connection.sql(f"FROM pragma_storage_info('{table.table}')")
+        found = segments.filter("segment_type = 'BIT'").project("compression").distinct()
+        assert found.fetchall() == [("Uncompressed",)]
 
 
 def test_floating_point_dimension_keeps_the_sign_of_zero() -> None:
