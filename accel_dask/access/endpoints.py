@@ -18,12 +18,11 @@ from accel_dask.access.relations import names_of, parse_definition
 from accel_dask.access.schema import Schema
 from accel_dask.errors import InvalidQuery, NotResident, QueryError
 from accel_dask.model.access.endpoints import Endpoint, Parameter
-from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.printers.duckdb import placeholders
-from accel_dask.sql.tree import ParsedQuery, called
+from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import Kind, Type, without_enums
 
 _COMPARISONS: Final = (
@@ -32,7 +31,6 @@ _COMPARISONS: Final = (
 )  # fmt: skip
 _NAMES: Final = (exp.Table, exp.TableAlias, exp.Column, exp.Dot)
 """The nodes in which DuckDB could read a string as a name."""
-_SUBSCRIPTS: Final = frozenset({"struct_extract", "struct_extract_at", "array_extract"})
 _KEYS: Final = (exp.Ordered, exp.Group, exp.Rollup, exp.Cube, exp.GroupingSets)
 
 
@@ -48,8 +46,7 @@ def parse_endpoint(endpoint: Endpoint) -> ParsedQuery:
         raise InvalidQuery("The placeholders of an endpoint need names, as in $region.")
     # Values are written where the lexer finds placeholders, so the parser must find the same ones.
     uses = placeholders(parsed)
-    is_name = any(_is_name(node) or _is_field_of_row(node, parsed) for node, _ in uses)
-    if is_name or not len(uses) == len(parsed.marks) == count:
+    if not len(uses) == len(parsed.marks) == count or any(_is_name(node) for node, _ in uses):
         raise InvalidQuery("A placeholder can stand only for a value, not for a table or column.")
     return parsed
 
@@ -64,18 +61,6 @@ def _is_name(node: exp.Expr) -> bool:
             return True
         if isinstance(parent, exp.Pivot) and parent.unpivot and node.arg_key != "this":
             return True
-        node = parent
-    return False
-
-
-def _is_field_of_row(node: exp.Expr, parsed: ParsedQuery) -> bool:
-    """Return whether `node` is in a subscript of a table's whole row, as in `orders[$name]`."""
-    tables = {folded(one.alias_or_name) for one in parsed.find_all(exp.Table, exp.Subquery)}
-    while (parent := node.parent) is not None and not isinstance(parent, exp.Query):
-        if isinstance(parent, exp.Bracket) or called(parent) in _SUBSCRIPTS:
-            operands = (one.unnest() for one in parent.iter_expressions() if one is not node)
-            if any(isinstance(one, exp.Column) and folded(one.name) in tables for one in operands):
-                return True
         node = parent
     return False
 
