@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import gc
+import itertools
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,9 +17,12 @@ from planning_gateway import ADMIN, PlanningGateway, planning_gateway
 from sqlglot import exp
 from waiting import wait_until
 
+from accel_dask.errors import QueryError
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
 from accel_dask.model.principal import Principal
+from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.grammar import Parser
+from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.frontends.mysql import translator as mysql
 from accel_dask.sql.frontends.postgres.syntax import tokens as postgres
 from accel_dask.sql.tree import ParsedQuery
@@ -144,6 +149,18 @@ def test_evicted_statement_leaves_no_garbage_for_full_collection(
         assert before > after == sum(type(one) is exp.Select for one in gc.get_objects())
     finally:
         gc.enable()
+
+
+def test_statements_share_no_node() -> None:
+    """Freeing one statement would otherwise remove a parent link from the tree of another."""
+    accepted = 0
+    for name, count in itertools.product(Parser.FUNCTIONS, range(4)):
+        sql = f"SELECT {name}({', '.join('abc'[:count])}) FROM t"
+        with suppress(QueryError):
+            first, second = (Statement(sql).parsed(ACME, Quota()) for _ in range(2))
+            assert set(map(id, first.nodes)).isdisjoint(map(id, second.nodes)), sql
+            accepted += 1
+    assert accepted > 300
 
 
 @pytest.mark.without("verification", because="it parses a sample of statements in the background")

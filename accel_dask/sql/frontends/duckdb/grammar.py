@@ -48,6 +48,10 @@ def _call(
     is_detached = bool(arguments) and arguments[-1].parent is None
     if is_detached and len(arguments) > len([*node.iter_expressions()]):
         return exp.Anonymous(this=name.lower(), expressions=arguments)
+    for key, child in node.args.items():
+        # A constant such as the scale of `epoch_ms` is one node that all of sqlglot's trees share.
+        if type(child) is exp.Literal and not any(child is one for one in arguments):
+            node.set(key, child.copy())
     return node
 
 
