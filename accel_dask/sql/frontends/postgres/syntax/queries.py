@@ -39,6 +39,7 @@ class QueryParser:
 
     def __init__(self, tokens: Tokens) -> None:
         self._tokens = tokens
+        # `self.query` would form a cycle, which only the garbage collector could free.
         self._expressions = ExpressionParser(tokens, lambda first: QueryParser(tokens).query(first))
         self._expression = self._expressions.expression
 
