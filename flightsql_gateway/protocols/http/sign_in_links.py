@@ -7,7 +7,6 @@ the memory of one gateway process.
 
 from __future__ import annotations
 
-import math
 import secrets
 import time
 from collections.abc import Callable, Hashable
@@ -25,14 +24,15 @@ from flightsql_gateway.protocols.http.problems import problem_response
 LINK_SECONDS: Final = 300
 MAX_LINKS: Final = 8
 """The number of valid links of one user. A further link replaces that user's oldest one."""
+_MAX_TOTAL_LINKS: Final = 20_000
 
 
 class SignInLinks:
     """Issues and redeems the codes of sign-in links. Use this class only on the event loop."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._tokens = TTLCache[str, str](math.inf, LINK_SECONDS, clock)
-        self._issued = TTLCache[Hashable, list[str]](math.inf, LINK_SECONDS, clock)
+        self._tokens = TTLCache[str, str](_MAX_TOTAL_LINKS, LINK_SECONDS, clock)
+        self._issued = TTLCache[Hashable, list[str]](_MAX_TOTAL_LINKS, LINK_SECONDS, clock)
         """The hashes of each user's latest codes."""
 
     async def issue(self, call: HttpCall) -> Response:
@@ -45,8 +45,9 @@ class SignInLinks:
         code = secrets.token_urlsafe(24)
         # If the header is repeated, the last one was authenticated.
         authorization = call.request.headers.getlist("authorization")[-1]
-        self._tokens[hash_token(code)] = authorization.partition(" ")[2].strip()
-        issued = [*self._issued.get(call.principal.owner, ()), hash_token(code)]
+        hashed = hash_token(code)
+        self._tokens[hashed] = authorization.partition(" ")[2].strip()
+        issued = [*self._issued.get(call.principal.owner, ()), hashed]
         if len(issued) > MAX_LINKS:
             self._tokens.pop(issued.pop(0), None)
         self._issued[call.principal.owner] = issued
