@@ -30,6 +30,7 @@ _TEXT: Final = re.compile(rf"[^\0\ud800-\udfff]{{0,{MAX_CHARACTERS}}}")
 _FLOAT: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 _BEFORE_FILTER: Final = (["where", "("], ["and", "("])
 _QUERY_WORDS: Final = frozenset(["select", "with", "from", "values"])
+_NESTING: Final = dict.fromkeys("([{", 1) | dict.fromkeys(")]}", -1)
 _FORMS: Final = {
     "BOOLEAN": "true or false",
     "DATE": "such as 2026-03-01",
@@ -183,7 +184,7 @@ def _is_in_list(words: Sequence[str], position: int) -> bool:
     """Return whether the innermost parentheses around a word are those of a list after IN."""
     depth = 0
     for at in range(position - 1, 0, -1):
-        depth += (words[at] in {")", "]", "}"}) - (words[at] in {"(", "[", "{"})
+        depth -= _NESTING.get(words[at], 0)
         if depth < 0:
             return words[at - 1 : at + 1] == ["in", "("] and words[at + 1] not in _QUERY_WORDS
     return False
@@ -195,5 +196,5 @@ def _end_of_expression(words: Sequence[str], start: int) -> int:
     for at, word in enumerate(words[start:], start):
         if depth == 0 and word in {")", ","}:
             return at if word == ")" else 0
-        depth += (word in {"(", "[", "{"}) - (word in {")", "]", "}"})
+        depth += _NESTING.get(word, 0)
     return 0

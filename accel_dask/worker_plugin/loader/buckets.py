@@ -164,18 +164,20 @@ def _divide(
     """Write the `rows` of the `staged` buckets to their files, and return all buckets' counts."""
     task, function = order.task, BucketFunction(connection, order.task)
     # Generated names cannot collide, and Arrow does not support every name.
-    names = ", ".join(f"c{number}" for number in range(len(task.columns)))
+    columns = [f"c{number}" for number in range(len(task.columns))]
+    names = ", ".join(columns)
     values = ", ".join(f"CAST({quoted(column.name)} AS {column.type})" for column in task.columns)
-    key = ", key" if function.column is None else ""
+    key = "key" if function.column is None else columns[function.column]
+    exported = ", ".join(dict.fromkeys([*columns, key]))
     query = (
-        f"SELECT hash({names}), {names}{key} FROM (SELECT {function.key_sql}, {values} FROM "
+        f"SELECT hash({names}), {exported} FROM (SELECT {function.key_sql}, {values} FROM "
         f"({rows})) AS keyed(key, {names})"
     )
     connection.execute("SET arrow_large_buffer_size = true")
     size, count = sum(f.size_bytes for f in task.files), sum(f.record_count for f in task.files)
     batch_rows = min(max(_BATCH_BYTES * count // max(1, size), _MIN_BATCH_ROWS), _MAX_BATCH_ROWS)
     try:
-        _write(connection.sql(query).to_arrow_reader(batch_rows), function, staged)
+        _write(connection.sql(query).to_arrow_reader(batch_rows), columns, key, function, staged)
     except (OSError, pa.ArrowException) as error:
         # Arrow drops the class of DuckDB's errors, so let DuckDB raise such an error again.
         connection.execute(f"SELECT sum(hash({values})) FROM ({rows})").fetchall()
@@ -185,15 +187,14 @@ def _divide(
 
 
 def _write(
-    batches: pa.RecordBatchReader, function: BucketFunction, staged: Mapping[int, _Staged]
+    batches: pa.RecordBatchReader,
+    columns: Sequence[str],
+    key: str,
+    function: BucketFunction,
+    staged: Mapping[int, _Staged],
 ) -> None:
-    """Append each row to its bucket's file.
-
-    The first column is the row's hash. The last is its key, unless `function.column` is.
-    """
-    end = len(batches.schema) - (function.column is None)
-    key = end if function.column is None else 1 + function.column
-    schema = pa.schema([*batches.schema][1:end])
+    """Append the `columns` of each row to its bucket's file. A batch starts with the row hashes."""
+    schema = pa.schema(map(batches.schema.field, columns))
     with ExitStack() as files:
         writers = {
             bucket: files.enter_context(pa.ipc.new_stream(str(one.file), schema))
@@ -201,7 +202,7 @@ def _write(
         }
         for batch in batches:
             buckets, hashes = function.buckets(batch[key]), _numbers(batch[0], np.uint64)
-            rows = batch.select(range(1, end))
+            rows = batch.select(columns)
             for bucket, one in staged.items():
                 own = np.flatnonzero(buckets == bucket)
                 indexes = pa.Array.from_buffers(pa.int64(), len(own), [None, pa.py_buffer(own)])

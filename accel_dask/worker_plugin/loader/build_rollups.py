@@ -14,7 +14,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted
 from accel_dask.model.serving.ticket import shard_relation
-from accel_dask.worker_plugin.loader.validate import is_not_null
+from accel_dask.worker_plugin.loader.validate import column_definition
 
 
 def build_joined_rollup(
@@ -57,8 +57,8 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     # DuckDB would choose Zstandard, and then decompress the bitmaps that a filter rejects too.
     bitmaps = {column.name for measure, column in table.measures if measure.function == BITMAP}
     declared = ", ".join(
-        f"{quoted(column.name)} {column.type}{' NOT NULL' if is_not_null(column) else ''}"
-        f"{' USING COMPRESSION uncompressed' if column.name in bitmaps else ''}"
+        column_definition(column)
+        + (" USING COMPRESSION uncompressed" if column.name in bitmaps else "")
         for column in table.columns
     )
     numbers = ", ".join(str(number + 1) for number in range(len(table.dimensions)))

@@ -35,7 +35,6 @@ from accel_dask.model.datasets.measurements import (
     one_per_column,
 )
 from accel_dask.model.datasets.parquet_types import CONVERSION_ERROR_MARKER
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
 from accel_dask.readers.source_files import (
     PathOf,
@@ -48,7 +47,7 @@ from accel_dask.sql.types import BLOB, JSON, VARCHAR, Type
 from accel_dask.worker_plugin.loader.derive import check_merged, delete_ranges, rows_of_parts
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 from accel_dask.worker_plugin.loader.source_statistics import check_each_file
-from accel_dask.worker_plugin.loader.validate import Loaded, is_not_null, validate
+from accel_dask.worker_plugin.loader.validate import Loaded, column_definition, validate
 
 logger = logging.getLogger(__name__)
 
@@ -279,7 +278,8 @@ def _from_shards(
 def _insert_sorted(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, rows: str, slices: int
 ) -> None:
-    connection.execute(f"CREATE TABLE main.data ({_column_list(task.columns)})")
+    columns = ", ".join(map(column_definition, task.columns))
+    connection.execute(f"CREATE TABLE main.data ({columns})")
     for slice_of_rows in _slices(connection, task, rows, slices):
         connection.execute(f"INSERT INTO main.data {slice_of_rows}{_order_by(task)}")
 
@@ -314,12 +314,6 @@ def _open_database(order: LoadOrder, file: Path, spill: Path) -> duckdb.DuckDBPy
     connection.execute("SET parquet_metadata_cache = true")  # Footers are read twice.
     connection.execute("SET enable_progress_bar = false")  # It would write to standard output.
     return connection
-
-
-def _column_list(columns: tuple[Column, ...]) -> str:
-    return ", ".join(
-        f"{quoted(c.name)} {c.type}{' NOT NULL' if is_not_null(c) else ''}" for c in columns
-    )
 
 
 def _order_by(task: LoadTask) -> str:

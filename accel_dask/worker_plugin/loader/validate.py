@@ -137,6 +137,11 @@ def _check_schema(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None
         )
 
 
+def column_definition(column: Column) -> str:
+    """Return the SQL that declares `column` in the table of a shard or a rollup."""
+    return f"{quoted(column.name)} {column.type}{' NOT NULL' if is_not_null(column) else ''}"
+
+
 def is_not_null(column: Column) -> bool:
     """Return whether `column` is declared NOT NULL in the shard file.
 
