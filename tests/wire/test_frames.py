@@ -269,6 +269,18 @@ def test_restarted_executor_gets_a_new_connection() -> None:
             here.send()
 
 
+def test_request_on_a_closed_connection_is_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The caller has already been told of the failure, and may have sent the request again."""
+    with site(lambda _: Answering([ROWS])) as here:
+        ended = threading.Event()
+        monkeypatch.setattr(here.server, "mark_authenticated", lambda _: here.server.end_all())
+        monkeypatch.setattr(here.server, "_ended", lambda _: ended.set())
+        with pytest.raises(ExecutorUnavailable):
+            frames(here.send())
+        assert ended.wait(DEADLINE)
+        assert not here.asked.is_set()
+
+
 @pytest.mark.parametrize("cut", [1, 7, 9, 40, 200, 400, 1000])
 def test_truncated_response_is_an_error(cut: int) -> None:
     whole = b"".join(

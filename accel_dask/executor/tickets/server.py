@@ -121,10 +121,13 @@ class TicketServer:
             self._changed.wait_for(lambda: not self._open, seconds)
 
     def end_all(self) -> None:
-        """Shut down all open connections, cutting off any unsent responses."""
+        """Shut down all open connections, cutting off any unsent responses.
+
+        A request that has arrived but has not started is not run.
+        """
         with self._lock:
-            for connection in self._open:
-                end(connection)
+            for connection in tuple(self._open):
+                self._end(connection)
 
     def _accept(self) -> None:
         poll = select.poll()
