@@ -215,7 +215,9 @@ class HostSettings:
     possible, the host uses a directory on disk and issues a warning.
     """
     spill_dir: str = ""
-    """Directory where loaders spill large sorts. If empty, the temporary directory is used."""
+    """Directory where loaders spill large sorts and divide rows into buckets. If empty, the
+    temporary directory is used.
+    """
     memory_bytes: int = 0
     """Total memory for shard files and executors. With 0, half of the machine's memory is used."""
     host: str = "127.0.0.1"

@@ -32,7 +32,7 @@ from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder
-from accel_dask.model.ids import ShardId, WorkerId
+from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.shard_store.store import ShardStore
@@ -234,15 +234,12 @@ def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
     async def background() -> Response:
         return await _respond(agent.enforcer.background_files)
 
-    async def read_shard(shard_id: ShardId, offset: int) -> bytes:
-        return await asyncio.to_thread(agent.read_shard, shard_id, offset)
-
     nanny.handlers.update(
         {
             "accel_load": load,
             "accel_inventory": inventory,
             "accel_background": background,
-            peers.HANDLER: read_shard,
+            peers.HANDLER: peers.dask_handler(agent.read_for_peer),
         }
     )
 

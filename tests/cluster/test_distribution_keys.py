@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 from collections.abc import Callable, Iterator
@@ -41,6 +42,7 @@ from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.moves import active_move, drain_progress
 from accel_dask.model.tenant import MIB, Quota
+from accel_dask.worker_plugin.copies.exchange import MIN_BYTES
 
 QUERIES: Final = int(os.environ.get("ACCEL_KEYED_CLUSTER_QUERIES", "40"))
 HOSTS: Final = 3
@@ -225,6 +227,20 @@ def test_advice_of_a_refusal_makes_the_query_run(site: Site) -> None:
         outcome = CliRunner().invoke(app, [*shlex.split(command)[1:], *config])
         assert outcome.exit_code == 0, outcome.output
     site.check(sql)
+
+
+def test_hosts_exchange_the_rows_of_large_files(site: Site) -> None:
+    rows = 1 + MIN_BYTES // (16 * HOSTS)  # A hash takes at least 16 bytes in any file.
+    for first in range(0, HOSTS * rows, rows):
+        numbers = f"range({first}, {first + rows}) t(i)"
+        site.append("wide", f"SELECT i % 997 AS k, md5(i::TEXT) AS v FROM {numbers}")
+    wide = site.lakehouse.dataset("acme", "wide", spread=Spread.SPREAD, distribute_by="k")
+    publish_all(site.cluster, [wide])
+    site.check("SELECT k, count(*) AS n, bit_xor(hash(v)) AS v FROM wide GROUP BY k ORDER BY k")
+    with site.cluster.dask_client() as dask:
+        hosts = dask.sync(dask.scheduler.broadcast, msg={"op": "accel_inventory"}, nanny=True)
+    assert any(json.loads(one["ok"])["splits"]["downloaded"] for one in hosts.values())
+    admin.delete_dataset(site.cluster.store, wide.dataset_id)
 
 
 @pytest.mark.chaos

@@ -155,8 +155,8 @@ class Site:
             host.uploads.start()
         return host
 
-    def read_peer(self, address: str, shard_id: ShardId, offset: int) -> bytes:
-        return peers.read_shard(self.hosts[address].files, shard_id, offset)
+    def read_peer(self, address: str, name: str, offset: int) -> bytes:
+        return peers.read_shard(self.hosts[address].files, ShardId(name), offset)
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from accel_dask.model.datasets.dataset import Rollup, SourceSpec
@@ -131,6 +132,33 @@ class RollupOrder:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BucketRows:
+    """The rows of one bucket in a `Split`. Only `count` is known if they were not stored."""
+
+    count: int
+    file_bytes: int = 0
+    hash_xor: int = 0
+    """Together with `hash_sum`, the parts of the rows' checksum."""
+    hash_sum: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Split:
+    """The files `start` to `stop` (exclusive) of a task, whose rows are divided into buckets."""
+
+    start: int
+    stop: int
+    directory: str = ""
+    buckets: tuple[BucketRows, ...] = ()
+    """The rows of every bucket, once they have been divided."""
+    contradictions: tuple[Contradiction, ...] = ()
+
+    def file(self, bucket: int) -> Path:
+        """Return the Arrow stream file with the rows of `bucket`."""
+        return Path(self.directory, f"{bucket}.arrow")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LoadOrder:
     """A loader's complete input: the shard to build and its resource limits."""
 
@@ -172,6 +200,10 @@ class LoadOrder:
     This is never the shard directory.
     """
     memory_bytes: int = 0
+    split: Split | None = None
+    """If set, the loader only divides these files into all buckets, and builds no shard."""
+    splits: tuple[Split, ...] = ()
+    """The files that are already divided. The loader reads only the other files."""
 
     @property
     def tasks(self) -> tuple[LoadTask, ...]:

@@ -170,6 +170,7 @@ class HostAgent:
             enforcer,
             downloads=self.downloads,
             releases=self._releases,
+            read_peer=read_peer,
         )
         self._direct_loads = HostDirectLoads(store, self.worker, self.loads.load)
         self._merges = HostMerges(store, self.loads)
@@ -324,15 +325,17 @@ class HostAgent:
             "shards": {shard_id: str(state) for shard_id, state in scanned.files},
             "loads": sorted(scanned.loads),
             "downloads": dict(self.downloads.counts),
+            "splits": dict(self.loads.exchange.counts),
             "pending_uploads": self.uploads.pending,
             "shard_store_problem": self.uploads.problem,
             "executors": [keeper.describe() for keeper in self._all_keepers()],
             "enforcement": self.enforcer.report(),
         }
 
-    def read_shard(self, shard_id: ShardId, offset: int) -> bytes:
-        """Respond to a peer that copies a file; see `peers.read_shard`."""
-        return read_shard(self._files, shard_id, offset)
+    def read_for_peer(self, name: str, offset: int) -> bytes:
+        """Respond to a peer that copies a file; see `Exchange.read` and `peers.read_shard`."""
+        split = self.loads.exchange.read(name, offset)
+        return split or read_shard(self._files, ShardId(name), offset)
 
     def _view_changed(self, view: ClusterView) -> None:
         old, self._notified = self._notified, view

@@ -41,6 +41,7 @@ from accel_dask.model.datasets.epoch import OPEN_STATES
 from accel_dask.model.datasets.load_plan import (
     LoadOrder,
     ShardManifest,
+    Split,
     no_room_for_rollup,
 )
 from accel_dask.model.freshness import urgency
@@ -54,6 +55,8 @@ from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.agent.storage import as_disk_full
 from accel_dask.worker_plugin.copies.choices import DatasetFile
 from accel_dask.worker_plugin.copies.downloads import Downloads
+from accel_dask.worker_plugin.copies.exchange import Exchange
+from accel_dask.worker_plugin.copies.peers import ReadPeer
 from accel_dask.worker_plugin.enforcement.confinement import Role
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds, is_runnable
@@ -99,6 +102,7 @@ class HostLoads:
         *,
         downloads: Downloads,
         releases: Releases,
+        read_peer: ReadPeer | None,
     ) -> None:
         self._store = store
         self._settings = settings
@@ -109,6 +113,7 @@ class HostLoads:
         self._on_change = on_change
         self._enforcer = enforcer
         self.spill_dir = _spill_dir(settings, worker)
+        self.exchange = Exchange(worker, self.spill_dir, view, read_peer)
         self._downloads = downloads
         self._releases = releases
         self._numbers = itertools.count(1)
@@ -201,10 +206,23 @@ class HostLoads:
                 return
 
     def _build(self, order: LoadOrder, is_wanted: Callable[[], bool]) -> None:
-        def urgency_after(seconds: float) -> float | None:
+        shard_id, started = order.task.shard_id, time.monotonic()
+
+        def urgency_now(_: float) -> float | None:
+            seconds = time.monotonic() - started
             return None if order.is_merge else urgency(self._view(), order, time.time_ns(), seconds)
 
-        built = self._run(run_loader, order, order.task.shard_id, is_wanted, urgency_after)
+        def divide(split: Split) -> Split:
+            own = replace(order, split=split)
+            divided = self._run(loader_result, own, shard_id, is_wanted, urgency_now).split
+            assert divided is not None
+            return divided
+
+        with self.exchange.splits(
+            order, divide, lambda: not self._is_closing and is_wanted()
+        ) as splits:
+            order = replace(order, splits=splits)
+            built = self._run(run_loader, order, shard_id, is_wanted, urgency_now)
         self._files.loaded(built)
         for task in order.tasks:
             if task.shard_id != built.shard_id:

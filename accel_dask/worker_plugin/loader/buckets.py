@@ -1,7 +1,8 @@
 """Build the shards of several buckets from one pass over their source files.
 
 The pass hashes every row, and appends the rows of each wanted bucket to an Arrow file in the spill
-directory. Each shard is then built from its bucket's file.
+directory. Each shard is then built from its bucket's files. The pass skips the files that this host
+or its peers have already divided; see `copies.exchange`.
 
 The pass also counts the rows of every bucket. These counts must add up to the source's row count,
 and each shard must have the count and the checksum of its bucket. No row is therefore lost,
@@ -14,7 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import partial, reduce
+from itertools import chain
+from operator import xor
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,9 +29,10 @@ from pyiceberg_core import transform  # type: ignore[import-untyped]
 
 from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.distribution import NULL_BUCKET
-from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
+from accel_dask.model.datasets.load_plan import BucketRows, LoadOrder, LoadTask, Split
 from accel_dask.model.datasets.measurements import one_per_column
 from accel_dask.model.names import quoted
+from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.readers.source_files import PathOf, check_unchanged, file_identities, filtered
 from accel_dask.readers.source_rows import open_rows
 from accel_dask.sql.types import Kind, Type
@@ -38,6 +42,7 @@ from accel_dask.worker_plugin.loader.build_shard import (
     new_database,
     out_of_memory,
 )
+from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.source_statistics import check_each_file
 from accel_dask.worker_plugin.loader.validate import Loaded, row_checksum
 
@@ -104,23 +109,51 @@ def _hashed(key: str, kind: Type) -> tuple[str, str]:
 
 
 def bucket_builder(
-    order: LoadOrder, tasks: Sequence[LoadTask], spill: Path, path_of: PathOf
+    order: LoadOrder, tasks: Sequence[LoadTask], spill: Path, on_progress: ProgressCallback | None
 ) -> Callable[[LoadOrder, Path], Loaded]:
     """Return a function that builds the shard file of one of `tasks`, which have the same files.
 
     See `load_shard` for errors.
     """
     if len(order.task.buckets) == 1:
+        path_of = fetch(order, spill / "objects", on_progress)
         return partial(_build_whole, spill=spill, path_of=path_of)
-    task, identities = order.task, file_identities(order.task.files)
-    buckets = (one.bucket for one in tasks if one.bucket is not None)
-    staged = {bucket: _Staged(spill / f"{bucket}.arrow") for bucket in buckets}
+    buckets = [one.bucket for one in tasks if one.bucket is not None]
+    splits = list(order.splits)
+    for start, stop in _gaps(splits, len(order.task.files)):
+        directory = spill / str(start)
+        directory.mkdir()
+        gap = Split(start=start, stop=stop, directory=str(directory))
+        splits.append(divide(order, gap, buckets, directory, on_progress))
+    splits.sort(key=lambda split: split.start)
+    return partial(_build_bucket, spill=spill, splits=splits)
+
+
+def _gaps(splits: Sequence[Split], files: int) -> list[tuple[int, int]]:
+    """Return the ranges of a task's `files` that are in none of the disjoint `splits`."""
+    starts = sorted([0, *(split.stop for split in splits)])
+    stops = sorted([*(split.start for split in splits), files])
+    return [(a, b) for a, b in zip(starts, stops, strict=True) if a < b or not splits]
+
+
+def divide(
+    order: LoadOrder,
+    split: Split,
+    buckets: Sequence[int],
+    spill: Path,
+    on_progress: ProgressCallback | None,
+) -> Split:
+    """Read the files of `split`, store the rows of `buckets`, and return the completed split."""
+    group, task = order.task, replace(order.task, files=order.task.files[split.start : split.stop])
+    order = replace(order, task=task)
+    path_of, identities = fetch(order, spill / "objects", on_progress), file_identities(task.files)
+    staged = {bucket: _Staged(split.file(bucket)) for bucket in buckets}
     try:
         with new_database(order, spill / "pass.duckdb", spill) as connection:
             source = open_rows(connection, task, path_of=path_of)
             contradictions = [*source.contradictions]
             if task.buckets[0] in staged:  # One of the loaders of these files suffices.
-                contradictions += check_each_file(connection, source)
+                contradictions += check_each_file(connection, source, group.files)
             expected = source.count if task.row_filter is None else None
             # Without a count to check, rows that wrong Parquet statistics hide would go unnoticed.
             distrusted = {column.name for column in task.columns if expected is None}
@@ -129,21 +162,37 @@ def bucket_builder(
         raise out_of_memory(order, error) from error
     check_unchanged(identities)
     _check_counts(order, counts, expected)
+    rows = [BucketRows(count=count) for count in counts]
+    for bucket, one in staged.items():
+        rows[bucket] = BucketRows(
+            count=counts[bucket],
+            file_bytes=one.file.stat().st_size,
+            hash_xor=one.hash_xor,
+            hash_sum=one.hash_sum % 2**64,
+        )
+    return replace(split, buckets=tuple(rows), contradictions=one_per_column(contradictions))
 
-    def build_bucket(own: LoadOrder, file: Path) -> Loaded:
-        assert own.task.bucket is not None
-        count, rows = counts[own.task.bucket], staged[own.task.bucket]
-        size = task.source_bytes * len(task.buckets) * count // max(1, sum(counts))
-        own = replace(own, task=replace(own.task, rows=count, source_bytes=size))
-        with pa.memory_map(str(rows.file)) as mapped:
-            loaded = build_from_arrow(own, file, spill, pa.ipc.open_stream(mapped).read_all())
-        rows.file.unlink()
-        if loaded.row_checksum != row_checksum(rows.hash_xor, rows.hash_sum):
-            raise ValidationFailed(f"{own}: the rows differ from those in the source files.")
-        found = one_per_column((*loaded.contradictions, *contradictions))
-        return replace(loaded, contradictions=found)
 
-    return build_bucket
+def _build_bucket(order: LoadOrder, file: Path, spill: Path, splits: Sequence[Split]) -> Loaded:
+    """Build a shard from the rows of its bucket in `splits`, and remove their files."""
+    task, bucket = order.task, order.task.bucket
+    assert bucket is not None
+    parts = [split.buckets[bucket] for split in splits]
+    count = sum(part.count for part in parts)
+    total = sum(rows.count for split in splits for rows in split.buckets)
+    size = task.source_bytes * len(task.buckets) * count // max(1, total)
+    order = replace(order, task=replace(task, rows=count, source_bytes=size))
+    with ExitStack() as files:
+        mapped = [files.enter_context(pa.memory_map(str(one.file(bucket)))) for one in splits]
+        table = pa.concat_tables(pa.ipc.open_stream(one).read_all() for one in mapped)
+        loaded = build_from_arrow(order, file, spill, table)
+    for split in splits:
+        split.file(bucket).unlink()
+    hash_xor = reduce(xor, (part.hash_xor for part in parts))
+    if loaded.row_checksum != row_checksum(hash_xor, sum(part.hash_sum for part in parts)):
+        raise ValidationFailed(f"{order}: the rows differ from those in the source files.")
+    found = chain(loaded.contradictions, *(split.contradictions for split in splits))
+    return replace(loaded, contradictions=one_per_column(found))
 
 
 @dataclass(slots=True)

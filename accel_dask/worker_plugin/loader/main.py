@@ -20,7 +20,13 @@ from typing import Final
 
 from accel_dask.errors import AccelError, ShardDamaged
 from accel_dask.model.codec import decode, encode
-from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, LoadTask, ShardManifest
+from accel_dask.model.datasets.load_plan import (
+    SHARD_FORMAT,
+    LoadOrder,
+    LoadTask,
+    ShardManifest,
+    Split,
+)
 from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.system.launch import die_with
 from accel_dask.system.ownership import make_own_directory
@@ -57,7 +63,7 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
     if not missing:
         return shards.manifest(shard_id)
     temporary = shards.temporary_file(shard_id, os.getpid())
-    spill = Path(order.spill_dir) / f"{shard_id}.{os.getpid()}.spill"
+    spill = _spill_of(order)
     try:
         make_own_directory(spill)
         builder = cache(partial(_source_builder, order, missing, spill, on_progress))
@@ -71,6 +77,23 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
     finally:
         unlink_database(temporary)
         shutil.rmtree(spill, ignore_errors=True)
+
+
+def load_split(order: LoadOrder, on_progress: ProgressCallback | None = None) -> Split:
+    """Divide the files of `order.split` into all buckets. See `load_shard` for errors."""
+    from accel_dask.worker_plugin.loader.buckets import divide
+
+    assert order.split is not None
+    spill = _spill_of(order)
+    try:
+        make_own_directory(spill)
+        return divide(order, order.split, order.task.buckets, spill, on_progress)
+    finally:
+        shutil.rmtree(spill, ignore_errors=True)
+
+
+def _spill_of(order: LoadOrder) -> Path:
+    return Path(order.spill_dir) / f"{order.task.shard_id}.{os.getpid()}.spill"
 
 
 def _is_stored(shards: ShardDir, task: LoadTask) -> bool:
@@ -89,13 +112,12 @@ def _source_builder(
     order: LoadOrder, tasks: Sequence[LoadTask], spill: Path, on_progress: ProgressCallback | None
 ) -> Callable[[LoadOrder, Path], Loaded]:
     """Fetch the source files, and return a function that builds the file of one of `tasks`."""
-    path_of = fetch(order, spill / "objects", on_progress)
     if order.task.distribution is None:
-        return partial(build, spill=spill, path_of=path_of)
+        return partial(build, spill=spill, path_of=fetch(order, spill / "objects", on_progress))
     # Importing Arrow takes longer than a small load without a key.
     from accel_dask.worker_plugin.loader.buckets import bucket_builder
 
-    return bucket_builder(order, tasks, spill, path_of)
+    return bucket_builder(order, tasks, spill, on_progress)
 
 
 def _manifest(task: LoadTask, loaded: Loaded, file: Path, started: float) -> ShardManifest:
@@ -157,6 +179,8 @@ def main() -> int:
     try:
         if order.rollups:
             result = LoaderResult(rollups=load_rollups(order, _ProgressWriter(result_fd)))
+        elif order.split:
+            result = LoaderResult(split=load_split(order, _ProgressWriter(result_fd)))
         else:
             result = LoaderResult(ok=load_shard(order, _ProgressWriter(result_fd)))
     except AccelError as error:

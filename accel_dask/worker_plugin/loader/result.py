@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from accel_dask.model.datasets.load_plan import ShardManifest
+from accel_dask.model.datasets.load_plan import ShardManifest, Split
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,10 +37,11 @@ class RollupOutcome:
 class LoaderResult:
     """One line of a loader's output. Exactly one field is set.
 
-    The last line has `ok`, `rollups` or `error`, and earlier lines have `progress`.
+    The last line has `ok`, `rollups`, `split` or `error`, and earlier lines have `progress`.
     """
 
     ok: ShardManifest | None = None
     error: LoaderError | None = None
     progress: LoaderProgress | None = None
     rollups: tuple[RollupOutcome, ...] = ()
+    split: Split | None = None

@@ -17,11 +17,13 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import TypeVar
 
 from accel_dask.errors import ConfigError, MalformedData, ShardDamaged
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import ShardManifest
 from accel_dask.model.ids import ShardId
+from accel_dask.object_stores.sinks import Chunk
 from accel_dask.system.ownership import make_own_directory
 
 logger = logging.getLogger(__name__)
@@ -30,6 +32,8 @@ _SHARD_ID = re.compile(r"[0-9a-f]{32}")
 _TEMPORARY = re.compile(r"[0-9a-f]{32}\.(\d+)\.tmp\.(duckdb|duckdb\.wal|json|spill)")
 _LOADER_MODULE = b"accel_dask.worker_plugin.loader.main"
 _MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
+
+_Chunk = TypeVar("_Chunk", bound=Chunk)
 
 
 class ShardDir:
@@ -220,7 +224,7 @@ def file_sha256(file: Path) -> str:
         return hashlib.file_digest(opened, "sha256").hexdigest()
 
 
-def verified_chunks(chunks: Iterable[bytes], manifest: ShardManifest) -> Iterator[bytes]:
+def verified_chunks(chunks: Iterable[_Chunk], manifest: ShardManifest) -> Iterator[_Chunk]:
     """Yield the chunks of a shard file, and then raise `ShardDamaged` if their SHA-256 is wrong."""
     digest = hashlib.sha256()
     for chunk in chunks:

@@ -15,26 +15,26 @@ import duckdb
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
-from accel_dask.model.datasets.snapshot import Column, ColumnStats
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile
 from accel_dask.model.names import quoted
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.readers.source_rows import SourceRows
 
 
 def check_each_file(
-    connection: duckdb.DuckDBPyConnection, source: SourceRows
+    connection: duckdb.DuckDBPyConnection, source: SourceRows, among: Sequence[DataFile] = ()
 ) -> Iterator[Contradiction]:
     """Compare each source file's statistics with its rows, and yield any mismatches.
 
     A column is checked only if it can distinguish between files: there must be two files whose
-    ranges of values in that column do not overlap.
+    ranges of values in that column do not overlap. If `source` has only some files of a shard,
+    `among` lists all of them.
     """
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}
     claims = {path: file_stats(task.columns, file) for path, file in files.items()}
-    columns = [
-        c for c in task.columns if _separates(c, [claim.get(c.name) for claim in claims.values()])
-    ]
+    compared = [file_stats(task.columns, file) for file in among] or claims.values()
+    columns = [c for c in task.columns if _separates(c, [claim.get(c.name) for claim in compared])]
     if not columns:
         return
     # Name the extra column that holds the file's path so that it cannot collide with a real column.
