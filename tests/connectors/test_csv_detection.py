@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from source_loads import dataset
 
 from accel_dask.connectors.connectivity import check_connectivity
+from accel_dask.connectors.files.csv_dialect import Dialect
 from accel_dask.connectors.files.csv_files import CsvSource
 from accel_dask.connectors.files.text_files import Block, TextFile
 from accel_dask.connectors.files.values import Converter, TextType, Values
@@ -181,6 +182,15 @@ def test_values_survive_writing_and_parsing(
     with patch(f"{FILES}.csv_files._SAMPLE_CHARACTERS", 1):
         found = parse(text.getvalue(), kind, **options)
     assert found[1] == [[value or None for value in row] for row in table]
+
+
+@settings(max_examples=500, deadline=None)
+@given(text=st.text('a,"" \n\ré', max_size=9), delimiter=st.sampled_from(", "))
+def test_text_is_plain_only_if_the_grammar_accepts_it(text: str, delimiter: str) -> None:
+    dialect, data = Dialect(delimiter), f"{text}\n".encode()
+    with patch.object(Dialect, "_are_quotes_at_edges", return_value=False):
+        expected = dialect.is_plain(data)
+    assert dialect.is_plain(data) == expected
 
 
 TEN = datetime(2025, 3, 1, 10, tzinfo=UTC)

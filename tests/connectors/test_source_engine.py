@@ -14,6 +14,7 @@ from typing import Any
 
 import duckdb
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from accounts import ACCOUNTS, Execute, make_accounts, transfer, writing
 from olap_world import EngineWorld, Worlds
@@ -763,6 +764,26 @@ def test_one_more_row_changes_one_file(tmp_path: Path, monkeypatch: pytest.Monke
     random.Random(5).shuffle(numbers)
     assert write("shuffled", numbers) == before
     after = write("after", [*numbers, 7_777])
+    assert len(before) > 10
+    assert len(after - before) <= 2
+
+
+def test_rows_in_place_keep_their_order_and_their_other_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accel_dask.connectors.database.write_files._FILE_BYTES", 30_000)
+    numbers = list(range(60_000, 0, -1))
+
+    def write(name: str, values: list[int], batch_rows: int) -> set[str]:
+        (directory := tmp_path / name).mkdir()
+        table = pa.table({"id": values, "text": [f"row {value}" for value in values]})
+        order = Order("", (), keeps_rows_in_place=True)
+        files = write_files(table.schema, table.to_batches(batch_rows), order, directory)
+        assert pa.concat_tables(pq.read_table(directory / file) for file in files) == table
+        return set(files)
+
+    before = write("before", numbers, 1000)
+    after = write("after", [*numbers[:7_777], -1, *numbers[7_777:]], 777)
     assert len(before) > 10
     assert len(after - before) <= 2
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 import hashlib
 import itertools
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -26,7 +27,8 @@ from accel_dask.errors import NotAcceleratable
 from accel_dask.model.names import quoted_text
 
 _STEP_ROWS: Final = 2048
-"""The number of rows to add to a file between two checks of its size."""
+"""The smallest number of rows to add to a file between two checks of its size."""
+_MAX_STEP_ROWS: Final = 8 * _STEP_ROWS
 _GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
@@ -82,12 +84,17 @@ def write_files(
         if any(isinstance(kind, (pa.UuidType, pa.JsonType)) for kind in values):
             engine.execute("SET arrow_lossless_conversion = true")  # preserves UUID and JSON
         engine.execute(f"SET temp_directory = {quoted_text(str(directory / 'spill'))}")
-        engine.register("incoming", reader)
+        rows: Iterable[pa.RecordBatch]
         try:
-            rows = engine.sql(_sorted_sql(schema, order)).to_arrow_reader(_STEP_ROWS * 8)
-            kinds = map(_stored_type, rows.schema.types)
-            stored = pa.schema(list(map(pa.field, schema.names, kinds)))
-            stream = _Stream(rows)
+            empty = pa.Table.from_batches([], reader.schema)
+            kinds = engine.from_arrow(empty).to_arrow_table().schema.types
+            stored = pa.schema(list(map(pa.field, schema.names, map(_stored_type, kinds))))
+            if order.keeps_rows_in_place and kinds == schema.types:
+                rows = (b.append_column("part", pa.repeat("", len(b))) for b in source.batches())
+            else:
+                engine.register("incoming", reader)
+                rows = engine.sql(_sorted_sql(schema, order)).to_arrow_reader(_MAX_STEP_ROWS)
+            stream = _Stream(rows, partial(_first_boundary, engine.cursor()))
             while stream.fill():
                 partition = stream.partition
                 partitions.add(partition)
@@ -99,7 +106,7 @@ def write_files(
                         "date."
                     )
         except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports late errors.
-            if source.error is not None:
+            if source.error is not None and source.error is not error:
                 raise source.error from error
             raise
         return tuple(written) or (_write(directory, "", stored, []),)
@@ -150,21 +157,27 @@ def _sorted_sql(schema: pa.Schema, order: Order) -> str:
     first = [f"c{schema.get_field_index(name)}" for name in order.sort_by]
     by = ", ".join(dict.fromkeys((*first, *names)))
     order_by = "" if order.keeps_rows_in_place else f" ORDER BY part, {by}"
-    return (
-        f"SELECT {', '.join(names)}, {partition} AS part, "  # noqa: S608 - generated names
-        f"hash({', '.join(names)}) % {_BOUNDARY_ROWS} = 0 AS picked "
-        f"FROM incoming{order_by}"
-    )
+    return f"SELECT *, {partition} AS part FROM incoming{order_by}"  # noqa: S608 - generated names
+
+
+def _first_boundary(engine: duckdb.DuckDBPyConnection, rows: pa.RecordBatch) -> int:
+    """Return the index of the first boundary row, or -1 if there is none."""
+    is_boundary = f"hash({', '.join(rows.schema.names[:-1])}) % {_BOUNDARY_ROWS} = 0"
+    found = engine.from_arrow(pa.table(rows)).select(is_boundary).fetchall()
+    return next((index for index, (is_found,) in enumerate(found) if is_found), -1)
 
 
 class _Stream:
     """Splits sorted rows into files and row groups.
 
-    Rows are taken in steps of `_STEP_ROWS`, counted from the start of each file. The content of a
-    file therefore depends only on its own rows, and not on the files before it.
+    Rows are taken in steps that grow with the file, counted from its start. The content of a file
+    therefore depends only on its own rows, and not on the files before it.
     """
 
-    def __init__(self, rows: Iterable[pa.RecordBatch]) -> None:
+    def __init__(
+        self, rows: Iterable[pa.RecordBatch], first_boundary: Callable[[pa.RecordBatch], int]
+    ) -> None:
+        self._first_boundary = first_boundary
         self._rows = iter(rows)
         self._pending: pa.RecordBatch | None = None
 
@@ -183,29 +196,33 @@ class _Stream:
 
     def groups(self) -> Iterator[pa.Table]:
         """Yield the row groups of one file."""
-        partition, file_bytes, is_finished = self.partition, 0, False
+        partition, file_bytes, file_rows, is_finished = self.partition, 0, 0, False
         while not is_finished:
             group: list[pa.RecordBatch] = []
             size = rows = 0
             while not is_finished and rows < _GROUP_ROWS and size < _GROUP_BYTES:
-                step, is_finished = self._step(partition, file_bytes + size)
+                count = min(max(_STEP_ROWS, (file_rows + rows) // 16), _MAX_STEP_ROWS)
+                count = min(count, _GROUP_ROWS - rows)
+                step, is_finished = self._step(partition, file_bytes + size, count)
                 group += step
                 rows += sum(part.num_rows for part in step)
                 size += sum(part.nbytes for part in step)
-            file_bytes += size
+            file_bytes, file_rows = file_bytes + size, file_rows + rows
             if group:
-                yield pa.Table.from_batches(group).drop_columns(["part", "picked"])
+                yield pa.Table.from_batches(group).drop_columns("part")
 
-    def _step(self, partition: str, file_bytes: int) -> tuple[list[pa.RecordBatch], bool]:
-        """Return up to `_STEP_ROWS` more rows, and whether the file ends after them."""
+    def _step(
+        self, partition: str, file_bytes: int, count: int
+    ) -> tuple[list[pa.RecordBatch], bool]:
+        """Return up to `count` more rows, and whether the file ends after them."""
         parts: list[pa.RecordBatch] = []
-        missing = _STEP_ROWS
+        missing = count
         while missing:
             if not self.fill() or self.partition != partition:
                 return parts, True
             assert self._pending is not None
             part = self._pending.slice(0, missing)
-            length, is_end = _length(part, partition, file_bytes)
+            length, is_end = self._length(part, partition, file_bytes)
             parts.append(part.slice(0, length))
             self._pending = self._pending.slice(length)
             missing -= length
@@ -213,28 +230,32 @@ class _Stream:
                 return parts, True
         return parts, file_bytes >= 8 * _FILE_BYTES
 
+    def _length(self, part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int, bool]:
+        """Return `(count, is_end)` for the batch `part`.
 
-def _length(part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int, bool]:
-    """Return `(count, is_end)` for the batch `part`.
-
-    `count` is the number of its rows that go into the current file. `is_end` is true if the file
-    ends after those rows.
-    """
-    length, is_end = part.num_rows, False
-    if str(part["part"][-1]) != partition:
-        length, is_end = pc.index(pc.not_equal(part["part"], partition), value=True).as_py(), True
-    if file_bytes >= _FILE_BYTES:
-        picked = pc.index(part["picked"].slice(0, length), value=True).as_py()
-        if picked >= 0:
-            return picked + 1, True
-    return length, is_end
+        `count` is the number of its rows that go into the current file. `is_end` is true if the
+        file ends after those rows.
+        """
+        length, is_end = part.num_rows, False
+        if str(part["part"][-1]) != partition:
+            length = pc.index(pc.not_equal(part["part"], partition), value=True).as_py()
+            is_end = True
+        if file_bytes >= _FILE_BYTES:
+            picked = self._first_boundary(part.slice(0, length))
+            if picked >= 0:
+                return picked + 1, True
+        return length, is_end
 
 
 def _write(directory: Path, partition: str, schema: pa.Schema, groups: Iterable[pa.Table]) -> str:
     """Write one file with these row groups, and return its path relative to `directory`."""
     file = directory / "unnamed.parquet"
     with pq.ParquetWriter(
-        file, schema, compression="zstd", dictionary_pagesize_limit=_DICTIONARY_BYTES
+        file,
+        schema,
+        compression="zstd",
+        dictionary_pagesize_limit=_DICTIONARY_BYTES,
+        write_batch_size=_MAX_STEP_ROWS,
     ) as writer:
         for group in groups:
             table = group.combine_chunks().rename_columns(schema.names)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -56,17 +57,31 @@ class Dialect:
         pattern = f"{_escaped(self.escape)}[{special}]?"
         return re.sub(pattern, lambda found: found[0].ljust(2, self.escape), text)
 
-    def is_plain(self, text: str) -> bool:
-        """Return whether `text` has only complete records that Arrow can parse as they are."""
-        if self.comment and self.comment in text:
+    def is_plain(self, data: bytes) -> bool:
+        """Return whether the UTF-8 `data` has only complete records that Arrow can parse as is."""
+        if self.comment and self.comment.encode() in data:
             return False
-        if not self.quote or self.quote not in text:
+        if not self.quote or self.quote.encode() not in data:
+            return True
+        if not self.escape and self.delimiter.isascii() and self._are_quotes_at_edges(data):
             return True
         # Arrow's regular expressions are much faster than Python's, but do not report positions.
         pattern = f"^(?:{self._record_pattern(padding='')})*$"
         # Matching bytes is four times as fast as matching characters.
         kind = pa.binary() if pattern.isascii() else pa.string()
-        return bool(pc.match_substring_regex(pa.scalar(text, kind), pattern).as_py())
+        return bool(pc.match_substring_regex(pa.scalar(data, kind), pattern).as_py())
+
+    def _are_quotes_at_edges(self, data: bytes) -> bool:
+        """Return whether every quote starts a field, ends a field, or is doubled in between.
+
+        This holds for most files, and is several times faster to check than the grammar.
+        """
+        codes = np.frombuffer(data, np.uint8)
+        quotes = np.flatnonzero(codes == ord(self.quote))
+        # The byte before the first one is taken to be the last one, which ends a line.
+        outside = np.concatenate((codes[quotes[::2] - 1], codes[quotes[1::2] + 1]))
+        edges = f"{self.delimiter}{self.quote}\r\n".encode()
+        return len(quotes) % 2 == 0 and not outside.tobytes().translate(None, edges)
 
     def records(
         self, text: str, on_comment: Callable[[int], None] = lambda _: None

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
@@ -231,12 +232,12 @@ class _Parser:
 
     def _take(self, block: Block, *, is_last: bool) -> tuple[Rows, Block]:
         """Parse the complete records at the start of `block`, and return the remaining text too."""
-        dialect, text = self._dialect, block.text
-        if dialect.is_plain(text):
-            return self._rows(block, text), Block(block.line, "")
-        end = 0 if is_last else _end_of_paired_quotes(text, dialect.quote)
-        if 0 < end < len(text) and dialect.is_plain(text[:end]):
-            return self._rows(block, text[:end]), block.after(end)
+        dialect, text, data = self._dialect, block.text, block.text.encode()
+        end = 0 if is_last else _end_of_paired_quotes(data, dialect.quote.encode())
+        if 0 < end < len(data) and dialect.is_plain(start := data[:end]):
+            return self._rows(block, start), block.after(len(text) - len(data[end:].decode()))
+        if dialect.is_plain(data):
+            return self._rows(block, data), Block(block.line, "")
         end, plain = len(text), []
         for record in dialect.records(text, partial(self._check_comment, block)):
             if not record.is_valid:
@@ -246,9 +247,9 @@ class _Parser:
                     raise _quote_error(self._file, block.line_at(end))
                 break
             plain.append(dialect.unpadded(record.text))
-        return self._rows(block, "".join(plain)), block.after(end)
+        return self._rows(block, "".join(plain).encode()), block.after(end)
 
-    def _rows(self, block: Block, plain: str) -> Rows:
+    def _rows(self, block: Block, plain: bytes) -> Rows:
         """Parse `plain`, which has the first records of `block` in the form that Arrow expects."""
         dialect, delimiter = self._dialect, self._dialect.delimiter
         options = csv.ParseOptions(
@@ -258,7 +259,9 @@ class _Parser:
             newlines_in_values=True,
             ignore_empty_lines=len(self._names) > 1,  # With one column, a blank line is a NULL.
         )
-        data = plain.replace(delimiter, options.delimiter).encode()
+        data = (
+            plain if delimiter.isascii() else plain.replace(delimiter.encode(), _STAND_IN.encode())
+        )
         columns = [pa.array([], pa.string())] * len(self._names)
         try:
             if data:
@@ -307,14 +310,15 @@ class _Parser:
                 )
 
 
-def _end_of_paired_quotes(text: str, quote: str) -> int:
+def _end_of_paired_quotes(data: bytes, quote: bytes) -> int:
     """Return the last start of a line that follows an even number of quotes.
 
     A record usually starts there, so this is a fast guess at where an unfinished record starts.
     """
-    end, count = len(text), text.count(quote) if quote else 0
+    end = len(data)
+    count = np.count_nonzero(np.frombuffer(data, np.uint8) == quote[0]) if quote else 0
     while count % 2:
-        start = text.rfind("\n", 0, end - 1) + 1
-        count -= text.count(quote, start, end)
+        start = data.rfind(b"\n", 0, end - 1) + 1
+        count -= data.count(quote, start, end)
         end = start
     return end

@@ -11,11 +11,11 @@ import re
 import shlex
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Final
+from typing import Final, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -38,8 +38,8 @@ SAMPLE_ROWS: Final = 100_000
 """A sample ends with the batch that reaches this number of rows."""
 _SAMPLE_BATCHES: Final = 20
 """A sample also ends after this many batches, which limits the time for wide or many files."""
-_BATCHES_AHEAD: Final = 8
-"""The number of batches that another thread parses while earlier ones are converted and written."""
+_BATCHES_AHEAD: Final = 4
+"""The number of batches by which parsing can lead conversion, and conversion can lead writing."""
 _DATE_LIKE: Final = re.compile(
     r"\d{1,4}([./-])(\d{1,2}|[A-Za-z]{3})\1\d{2,4}([ T:]\d{1,2}:\d\d.{0,40})?"
     r"|[\w ,]{5,20} \d\d:\d\d:\d\d.{0,20}"
@@ -55,6 +55,7 @@ _NULL_LIKE: Final = re.compile(r"[^\d,\s]{1,10}")
 _NUMBERS: Final = (DECIMAL_POINT, DECIMAL_COMMA)
 _STRING: Final = TextType("VARCHAR")
 _NO_HINTS: Final[Mapping[str, str]] = MappingProxyType({})
+_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -180,12 +181,8 @@ def typed_table(
         NotAcceleratable: If a value does not fit the type of its column.
         SampleMisleading: If `order.trusts_sample` is set, and a later row contradicts the sample.
     """
-    with closing(Converter(order.dataset.source.option)) as converter:
-        reader = ThreadPoolExecutor(1, "parse")
-        try:
-            yield _Table(order, batches, converter, reader, is_sparse=is_sparse).open(hints)
-        finally:
-            reader.shutdown(cancel_futures=True)
+    with closing(Converter(order.dataset.source.option)) as converter, ExitStack() as threads:
+        yield _Table(order, batches, converter, threads, is_sparse=is_sparse).open(hints)
 
 
 class _Table:
@@ -194,12 +191,12 @@ class _Table:
         order: ExtractOrder,
         batches: Callable[[], Iterable[Rows]],
         converter: Converter,
-        reader: Executor,
+        threads: ExitStack,
         *,
         is_sparse: bool,
     ) -> None:
         self._order, self._all_batches, self._converter = order, batches, converter
-        self._reader, self._is_sparse = reader, is_sparse
+        self._threads, self._is_sparse = threads, is_sparse
         dataset = order.dataset
         self._schema = declared_schema(
             str(dataset.dataset_id), dataset.source.option("schema") or ""
@@ -320,14 +317,20 @@ class _Table:
         return ReadColumn(name, arrow_type, "", notice=notice, served_type=served)
 
     def _read(self, columns: Sequence[ReadColumn], is_empty: bool) -> Iterator[pa.RecordBatch]:
-        parsed = (rows for _, _, rows in self._batches())
-        ahead = deque(self._reader.submit(next, parsed, None) for _ in range(_BATCHES_AHEAD))
-        while (rows := ahead.popleft().result()) is not None:
-            ahead.append(self._reader.submit(next, parsed, None))
-            batch = self._batch(rows, columns)
-            # A preview also converts its sample, to report a wrong declaration early.
+        parsed = self._ahead("parse", (rows for _, _, rows in self._batches()))
+        # A preview also converts its sample, to report a wrong declaration early.
+        for batch in self._ahead("convert", (self._batch(rows, columns) for rows in parsed)):
             if not is_empty:
                 yield batch
+
+    def _ahead(self, name: str, items: Iterator[_T]) -> Iterator[_T]:
+        """Yield `items`, which a new thread computes in advance."""
+        thread = ThreadPoolExecutor(1, name)
+        self._threads.callback(thread.shutdown, cancel_futures=True)
+        ahead = deque(thread.submit(next, items, None) for _ in range(_BATCHES_AHEAD))
+        while (item := ahead.popleft().result()) is not None:
+            ahead.append(thread.submit(next, items, None))
+            yield item
 
     def _batch(self, rows: Rows, columns: Sequence[ReadColumn]) -> pa.RecordBatch:
         if self._order.trusts_sample and not all(map(self._type_of, rows.columns)):

@@ -29,7 +29,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import folded
 
 MAX_LINE_CHARACTERS: Final = 64 * 1024 * 1024
-_BATCH_CHARACTERS: Final = 2 * 1024 * 1024
+_BATCH_CHARACTERS: Final = 4 * 1024 * 1024
 _FIRST_BATCH_CHARACTERS: Final = 64 * 1024
 """The first batch is small, because inference tries every type on it."""
 _MAX_REPORTS: Final = 4

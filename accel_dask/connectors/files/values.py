@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -114,7 +115,7 @@ class Values:
     @classmethod
     def fields(cls, strings: pa.Array) -> Values:
         """Wrap an array of strings as fields of a CSV file."""
-        return cls(strings, pa.repeat(pa.scalar(int(Form.FIELD), pa.int8()), len(strings)))
+        return cls(strings, pa.array(np.full(len(strings), Form.FIELD, np.int8)))
 
     @classmethod
     def of(cls, cells: Sequence[tuple[str | None, Form]]) -> Values:

@@ -13,8 +13,6 @@ from itertools import islice
 from pathlib import Path, PurePath, PurePosixPath
 from typing import IO, Final, Protocol
 
-from fsspec.utils import glob_translate
-
 from accel_dask.connectors.parquet.listing import (
     PARQUET_SUFFIXES,
     ListedFile,
@@ -136,6 +134,8 @@ class ObjectPlace:
         self._objects = objects
         self._pattern = None
         if glob.has_magic(self._location):
+            from fsspec.utils import glob_translate  # It takes a tenth of a second to import.
+
             self._pattern = re.compile(glob_translate(self._location))
 
     @property
