@@ -140,9 +140,10 @@ class LoadDispatcher:
         """Run exactly these loads: start any new ones and cancel all others."""
         if loads != self._wanted:
             self._wanted = loads
-            self._wake()
+            self.wake()
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """Check the loads and the Dask workers now, instead of at the next tick."""
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._changed.set)
 
@@ -288,7 +289,7 @@ class LoadDispatcher:
             retries=0,
             priority=1,  # Run before users' queued tasks, since this task mostly just waits.
         )
-        future.add_done_callback(lambda _: self._wake())  # Dask calls this on another thread.
+        future.add_done_callback(lambda _: self.wake())  # Dask calls this on another thread.
         self._runs[slot] = _Run(wanted, address, future)
         self._trim_span()
         logger.info("Submitted load %s (shard %s) to %s.", wanted.name, wanted.shard_id, address)

@@ -193,6 +193,12 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         if self._store is not None:
             await asyncio.to_thread(self._store.close)
 
+    def add_worker(self, scheduler: Any, worker: str) -> None:
+        """Submit the loads that have been waiting for a Dask worker."""
+        del scheduler, worker
+        if self._loads is not None:
+            self._loads.wake()
+
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
         """Return the workers that Dask can remove when it scales the cluster down.
 

@@ -20,6 +20,7 @@ from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.scheduler_plugin import loads as module
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
+from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin
 from accel_dask.system.retry import Backoff
 
 STARTED: list[str] = []
@@ -128,6 +129,22 @@ def test_a_load_waits_for_its_host() -> None:
             dispatcher.want((wanted_load("a"),))
             await asyncio.sleep(0.1)
             assert STARTED == []
+            async with host(scheduler):
+                await until(lambda: STARTED == ["a"])
+
+    asyncio.run(run())
+
+
+def test_load_starts_as_soon_as_its_host_joins(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_TICK_SECONDS", 3600)
+
+    async def run() -> None:
+        async with dispatching() as (scheduler, dispatcher):
+            plugin = AccelSchedulerPlugin()
+            plugin._loads = dispatcher
+            scheduler.add_plugin(plugin)
+            dispatcher.want((wanted_load("a"),))
+            await until(lambda: bool(scheduler.tasks))  # The dispatcher has found no host.
             async with host(scheduler):
                 await until(lambda: STARTED == ["a"])
 
