@@ -38,6 +38,8 @@ _CHARACTER_NAMES: Final = {
     "comment": {"none": ""},
 }
 """The options that name a character, each with the words that can stand for one."""
+_MAX_QUOTED_LINES: Final = 1000
+"""If more lines with quotes follow an unpaired quote, it is probably in a field such as 5"."""
 _STAND_IN: Final = "\x1f"
 """Replaces a delimiter that is not ASCII, which Arrow does not support."""
 
@@ -311,14 +313,16 @@ class _Parser:
 
 
 def _end_of_paired_quotes(data: bytes, quote: bytes) -> int:
-    """Return the last start of a line that follows an even number of quotes.
+    """Return the last start of a line that follows an even number of quotes, or 0 if it is far.
 
     A record usually starts there, so this is a fast guess at where an unfinished record starts.
     """
     end = len(data)
     count = np.count_nonzero(np.frombuffer(data, np.uint8) == quote[0]) if quote else 0
-    while count % 2:
-        start = data.rfind(b"\n", 0, end - 1) + 1
+    for _ in range(_MAX_QUOTED_LINES):
+        if count % 2 == 0:
+            return end
+        start = data.rfind(b"\n", 0, data.rfind(quote, 0, end)) + 1
         count -= data.count(quote, start, end)
         end = start
-    return end
+    return 0
