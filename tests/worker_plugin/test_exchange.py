@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import duckdb
 import pytest
+from distributed.core import Server
 from load_orders import load_order
 from source_loads import dataset, plan
 
@@ -149,11 +152,43 @@ def test_split_of_a_failing_peer_is_read_from_the_source(
     assert site.exchanges[B].counts == {"divided": 1, "downloaded": 1, "missed": 1}
 
 
-def test_rows_that_change_in_transit_fail_the_load(site: Site) -> None:
+def test_rows_that_change_in_transit_are_read_from_the_source(site: Site) -> None:
     site.start(A, C)
     site.tamper = lambda host, name, chunk: chunk.replace(b"v1", b"w1")
     with site.exchanged(B) as order, pytest.raises(ValidationFailed, match="rows differ"):
         load_shard(order)
+    own = site.order(B)
+    rows = site.exchanges[B].build(
+        own, lambda split: load_split(replace(own, split=split)), site.rows, lambda: True
+    )
+    assert rows == site.expected(B)
+
+
+def test_load_stops_waiting_for_a_slow_peer(site: Site) -> None:
+    site.tamper = lambda *_: exchange._IN_PROGRESS
+    with site.exchanged(B):
+        assert site.exchanges[B].counts == {"divided": 1, "downloaded": 0, "missed": 2}
+
+
+def test_host_with_little_space_divides_only_its_own_buckets(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.start(A, C)
+    monkeypatch.setattr(exchange, "_SPACE_PER_BYTE", 2**50)
+    with site.exchanged(B) as order:
+        assert site.rows(order) == site.expected(B)
+    assert site.exchanges[B].counts == {"divided": 0, "downloaded": 2, "missed": 1}
+
+
+def test_nanny_without_the_handler_counts_as_unreachable() -> None:
+    async def read() -> None:
+        async with Server({}) as server:
+            await server.listen("tcp://127.0.0.1:0")
+            reader = peers.dask_reader(SimpleNamespace(connection_args={}))
+            await asyncio.to_thread(reader, server.address, "name", 0)
+
+    with pytest.raises(ConnectionError, match="still starting"):
+        asyncio.run(read())
 
 
 @pytest.mark.parametrize("other", [{"tenant": "globex"}, {"dataset": "other"}])
@@ -168,11 +203,14 @@ def test_second_load_of_a_host_copies_the_split_of_the_first(site: Site) -> None
     site.start(A, B, C)
     with site.exchanged(A, site.order(C)) as order:
         assert site.rows(order) == site.expected(C)
-    assert site.exchanges[A].counts["divided"] == 1
+    assert site.exchanges[A].counts == {"divided": 1, "downloaded": 3, "missed": 2}
 
 
 @pytest.mark.parametrize("error", [DiskFull("full"), SnapshotGone("gone")])
-def test_peers_stop_waiting_for_a_split_that_fails(site: Site, error: Exception) -> None:
+def test_peers_stop_waiting_for_a_split_that_fails(
+    site: Site, error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exchange, "_SLOWEST_BYTES_PER_SECOND", 1)
     is_dividing, is_awaited = threading.Event(), threading.Event()
 
     def fail(_: Split) -> Split:
@@ -199,7 +237,10 @@ def test_peers_stop_waiting_for_a_split_that_fails(site: Site, error: Exception)
         assert failing.exception() is (None if isinstance(error, DiskFull) else error)
 
 
-def test_load_that_is_no_longer_needed_stops_waiting(site: Site) -> None:
+def test_load_that_is_no_longer_needed_stops_waiting(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exchange, "_SLOWEST_BYTES_PER_SECOND", 1)
     asked: list[str] = []
     site.tamper = lambda host, *_: asked.append(host) or exchange._IN_PROGRESS  # type: ignore[func-returns-value]
     with site.exchanges[A].splits(site.order(A), lambda own: own, lambda: len(asked) < 2) as splits:

@@ -28,6 +28,7 @@ _BYTES_PER_PASS = 256 * 1024 * 1024
 _MIN_BUCKETS_PER_PASS = 4
 """One loader builds as many buckets as fit in `_BYTES_PER_PASS` of source files, but at least this
 many. There is a limit because the loader stores their uncompressed rows in the spill directory.
+A host that has enough free space also stores its share of all buckets; see `copies.exchange`.
 """
 
 

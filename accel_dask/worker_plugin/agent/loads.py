@@ -218,11 +218,12 @@ class HostLoads:
             assert divided is not None
             return divided
 
-        with self.exchange.splits(
-            order, divide, lambda: not self._is_closing and is_wanted()
-        ) as splits:
-            order = replace(order, splits=splits)
-            built = self._run(run_loader, order, shard_id, is_wanted, urgency_now)
+        built = self.exchange.build(
+            order,
+            divide,
+            lambda own: self._run(run_loader, own, shard_id, is_wanted, urgency_now),
+            lambda: not self._is_closing and is_wanted(),
+        )
         self._files.loaded(built)
         for task in order.tasks:
             if task.shard_id != built.shard_id:

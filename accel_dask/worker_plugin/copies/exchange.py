@@ -21,9 +21,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
-from accel_dask.errors import DiskFull, MalformedData
+from accel_dask.errors import DiskFull, MalformedData, ValidationFailed
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode, digest, encode
 from accel_dask.model.datasets.distribution import bucket_shard_id
@@ -31,6 +31,7 @@ from accel_dask.model.datasets.epoch import OPEN_STATES
 from accel_dask.model.datasets.load_plan import LoadOrder, Split
 from accel_dask.model.ids import DatasetId, WorkerId
 from accel_dask.object_stores.sinks import Chunk
+from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.copies.peers import ReadPeer, read_chunk, remote_chunks
 
 logger = logging.getLogger(__name__)
@@ -39,8 +40,14 @@ MIN_BYTES: Final = 32 * 1024 * 1024
 """Smaller source files are read by every host, which is faster than starting another loader."""
 _START_SECONDS: Final = 2.0
 """How long after its own start a load expects that the peers have started theirs."""
+_SLOWEST_BYTES_PER_SECOND: Final = 1024 * 1024
+"""A load stops waiting for a peer that divides its source files more slowly than this."""
+_SPACE_PER_BYTE: Final = 10
+"""A host divides its split only if the spill directory has this multiple of its size free."""
 _POLL_SECONDS: Final = 0.1
 _IN_PROGRESS: Final = b"in progress"
+
+_T = TypeVar("_T")
 
 
 def plan_splits(view: ClusterView, order: LoadOrder) -> dict[WorkerId, Split]:
@@ -92,6 +99,27 @@ class Exchange:
             return _IN_PROGRESS if split_id in self._offers and not bucket else b""
         return read_chunk(split.file(int(bucket)), offset) if bucket else encode(split)
 
+    def build(
+        self,
+        order: LoadOrder,
+        divide: Callable[[Split], Split],
+        build: Callable[[LoadOrder], _T],
+        is_wanted: Callable[[], bool],
+    ) -> _T:
+        """Call `build` with an order that lists the exchanged `splits`, and return its result.
+
+        If the rows do not match their checksums, `build` is called again without them.
+        """
+        with self.splits(order, divide, is_wanted) as splits:
+            try:
+                return build(replace(order, splits=splits))
+            except ValidationFailed as error:
+                if not splits:
+                    raise
+                # A peer with another release of DuckDB can have computed other checksums.
+                logger.warning("Reading all files of %s from the source: %s", order, error)
+        return build(order)
+
     @contextmanager
     def splits(
         self, order: LoadOrder, divide: Callable[[Split], Split], is_wanted: Callable[[], bool]
@@ -113,13 +141,16 @@ class Exchange:
             for host in sorted(planned, key=lambda host: (host < self._worker, host)):
                 split = replace(planned[host], directory=str(root / str(planned[host].start)))
                 split_id = _split_id(order, split)
+                size = sum(file.size_bytes for file in order.task.files[split.start : split.stop])
                 try:
-                    Path(split.directory).mkdir(parents=True)
+                    make_own_directory(Path(split.directory))
                     if host == self._worker and self._claim(split_id):
-                        found.append(self._offer(split_id, partial(divide, split), offers))
+                        own = partial(_divide_if_room, divide, split, size)
+                        found.append(self._offer(split_id, own, offers))
                     else:
                         peer = _Peer(partial(read_peer, self._address(host)), is_wanted)
-                        found.append(peer.download(split_id, split, order.buckets, expected_by))
+                        offered = peer.wait_for(split_id, expected_by, size)
+                        found.append(peer.download(split_id, offered, split, order.buckets))
                         self.counts["downloaded"] += 1
                 except (OSError, MalformedData, DiskFull) as error:
                     logger.info("Reading the split of %s for %s: %s", host, order, error)
@@ -150,6 +181,13 @@ class Exchange:
         return member.record.nanny_address
 
 
+def _divide_if_room(divide: Callable[[Split], Split], split: Split, source_bytes: int) -> Split:
+    # Filling the disk would also fail the host's other loads.
+    if shutil.disk_usage(split.directory).free < _SPACE_PER_BYTE * source_bytes:
+        raise DiskFull("The spill directory might not have room for the rows of all buckets.")
+    return divide(split)
+
+
 def _split_id(order: LoadOrder, split: Split) -> str:
     # Datasets with the same files have the same shard IDs, but may not have the same access.
     group = bucket_shard_id(order.task.shard_id, 0)
@@ -163,15 +201,18 @@ class _Peer:
     read: Callable[[str, int], Chunk]
     is_wanted: Callable[[], bool]
 
-    def download(
-        self, split_id: str, wanted: Split, buckets: Sequence[int], expected_by: float
-    ) -> Split:
-        """Wait until the host has divided a split, and copy `buckets` to `wanted.directory`."""
+    def wait_for(self, split_id: str, expected_by: float, source_bytes: int) -> Split:
+        """Return the host's record of a split, which it should have started by `expected_by`."""
+        deadline = expected_by + source_bytes / _SLOWEST_BYTES_PER_SECOND
         while (offered := bytes(self._read(split_id, 0))) in {b"", _IN_PROGRESS}:
-            if not offered and time.monotonic() > expected_by:
-                raise ConnectionError("The host is not loading the same files.")
+            if time.monotonic() > (deadline if offered else expected_by):
+                raise TimeoutError("The host is too slow, or is not loading the same files.")
             time.sleep(_POLL_SECONDS)
-        split = replace(decode(offered, Split), directory=wanted.directory)
+        return decode(offered, Split)
+
+    def download(self, split_id: str, offered: Split, own: Split, buckets: Sequence[int]) -> Split:
+        """Copy the `buckets` of a split to `own.directory`, and return the local copy."""
+        split = replace(offered, directory=own.directory)
         for bucket in buckets:
             size = split.buckets[bucket].file_bytes
             with split.file(bucket).open("wb") as file:

@@ -92,6 +92,9 @@ def dask_reader(nanny: Any) -> ReadPeer:
     async def call(address: str, name: str, offset: int) -> memoryview:
         options = {"connection_args": nanny.connection_args, "timeout": _CONNECT_SECONDS}
         async with asyncio.timeout(_REQUEST_SECONDS), rpc(address, **options) as peer:
-            return memoryview(await getattr(peer, HANDLER)(name=name, offset=offset))
+            chunk = await getattr(peer, HANDLER)(name=name, offset=offset)
+        if chunk is None:  # Dask responds like this until the nanny has added the handler.
+            raise ConnectionError("The host is still starting.")
+        return memoryview(chunk)
 
     return lambda *request: asyncio.run_coroutine_threadsafe(call(*request), loop).result()
