@@ -185,7 +185,8 @@ def _divide_if_room(divide: Callable[[Split], Split], split: Split, source_bytes
     # Filling the disk would also fail the host's other loads.
     if shutil.disk_usage(split.directory).free < _SPACE_PER_BYTE * source_bytes:
         raise DiskFull("The spill directory might not have room for the rows of all buckets.")
-    return divide(split)
+    # The loader handles untrusted input, so it does not choose which files the peers can read.
+    return replace(divide(split), directory=split.directory)
 
 
 def _split_id(order: LoadOrder, split: Split) -> str:
