@@ -210,6 +210,10 @@ class LoadOrder:
         """The task of each shard to build."""
         return tuple(map(self.task.of_bucket, self.buckets)) or (self.task,)
 
+    def spill_of(self, pid: int) -> Path:
+        """Return the directory for the temporary files of the loader process `pid`."""
+        return Path(self.spill_dir, f"{self.task.shard_id}.{pid}.spill")
+
     def __str__(self) -> str:
         return f"shard {self.task.shard_id} of {self.tenant}.{self.dataset}@{self.epoch}"
 

@@ -63,7 +63,7 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
     if not missing:
         return shards.manifest(shard_id)
     temporary = shards.temporary_file(shard_id, os.getpid())
-    spill = _spill_of(order)
+    spill = order.spill_of(os.getpid())
     try:
         make_own_directory(spill)
         builder = cache(partial(_source_builder, order, missing, spill, on_progress))
@@ -84,16 +84,12 @@ def load_split(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
     from accel_dask.worker_plugin.loader.buckets import divide
 
     assert order.split is not None
-    spill = _spill_of(order)
+    spill = order.spill_of(os.getpid())
     try:
         make_own_directory(spill)
         return divide(order, order.split, order.task.buckets, spill, on_progress)
     finally:
         shutil.rmtree(spill, ignore_errors=True)
-
-
-def _spill_of(order: LoadOrder) -> Path:
-    return Path(order.spill_dir) / f"{order.task.shard_id}.{os.getpid()}.spill"
 
 
 def _is_stored(shards: ShardDir, task: LoadTask) -> bool:

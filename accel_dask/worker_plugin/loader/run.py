@@ -124,8 +124,7 @@ def _clean_after(order: LoadOrder, pid: int) -> None:
     file = ShardDir(Path(order.shard_dir)).temporary_file(order.task.shard_id, pid)
     for left in (file, file.with_name(file.name + ".wal"), file.with_suffix(".json")):
         left.unlink(missing_ok=True)
-    spill = Path(order.spill_dir) / f"{order.task.shard_id}.{pid}.spill"
-    shutil.rmtree(spill, ignore_errors=True)
+    shutil.rmtree(order.spill_of(pid), ignore_errors=True)
 
 
 def clean_spill(spill_dir: Path) -> None:
