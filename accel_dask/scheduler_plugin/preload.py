@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Any
 
 from distributed.http.health import HealthHandler
 
 from accel_dask.config import load_settings
 from accel_dask.errors import ConfigError
-from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.checks import CheckHandler
+from accel_dask.scheduler_plugin.pages.routes import register_routes
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
@@ -34,7 +35,14 @@ def _set_up_pages() -> None:
         guard_pages(load_settings().web, (HealthHandler, CheckHandler, PublishHandler))
     except ConfigError as error:
         end_scheduler(error)
-    dashboard.register_pages()
+    register_routes()
+
+
+def _build_dashboard(scheduler: Any) -> None:
+    # Importing Bokeh takes a third of a master's start, and many dashboards are never opened.
+    from accel_dask.scheduler_plugin.pages.dashboard import build_dashboard
+
+    build_dashboard(scheduler)
 
 
 # This must run at import time, because Dask builds its logs and web pages right after importing its
@@ -53,7 +61,7 @@ def dask_setup(scheduler: Any) -> None:
     except ConfigError as error:
         end_scheduler(error)
     warn_if_open(scheduler.listen_address, logger)
-    dashboard.add_tab(scheduler)
+    scheduler.http_application.before_first_page = partial(_build_dashboard, scheduler)
     slow_down_timers(scheduler)
     slow_down_idle_heartbeats(scheduler)
     skip_final_gc()

@@ -22,6 +22,7 @@ def scheduler_command(master: MasterSettings, tls: TlsFiles, ip: str) -> tuple[s
         f"--host={bracketed(ip)}",
         f"--port={master.port}",
         f"--dashboard-address={join_address(master.host, master.http_port)}",
+        "--no-dashboard",  # The master builds the dashboard when it is first opened.
         "--preload=accel_dask.scheduler_plugin.preload",
     )
 

@@ -14,6 +14,7 @@ CASES = {
     "accel_dask.executor.zygote": HEAVY | {"grpc", "sqlglot", "pyarrow.flight"},
     "accel_dask.worker_plugin.loader.main": HEAVY | {"grpc", "sqlglot"},
     "flightsql_gateway.app": HEAVY | {"duckdb"},
+    "accel_dask.scheduler_plugin.preload": {"bokeh", "pandas", "pyiceberg", "sqlglot"},
     "accel_dask.client.session": HEAVY | {"duckdb", "grpc"},
     "accel_dask.client.transport": HEAVY | {"duckdb", "grpc", "sqlglot"},
     "accel_dask.client.drivers.sqlalchemy": HEAVY | {"duckdb", "grpc", "sqlglot", "rich", "typer"},

@@ -1,7 +1,6 @@
-"""The /accel page of the Dask dashboard, its plot for notebooks, and its HTTP routes.
+"""The /accel page of the Dask dashboard, and its plot for notebooks.
 
-`register_pages` must run before the scheduler builds its web application. All use of undocumented
-parts of Dask's dashboard is confined to this module.
+All use of undocumented parts of Dask's dashboard is confined to this module.
 """
 
 from __future__ import annotations
@@ -10,17 +9,15 @@ import contextlib
 from collections.abc import Mapping
 from typing import Any, Final
 
-import dask
 from bokeh.layouts import column, row
 from bokeh.models import GlobalInlineStyleSheet, InlineStyleSheet
 from bokeh.models.widgets import Div, TextInput, Toggle
+from bokeh.server.tornado import BokehTornado
 from distributed.dashboard.components import add_periodic_callback
 from distributed.dashboard.components.scheduler import env, individual_doc
-from distributed.dashboard.scheduler import applications, template_variables
-from distributed.http.utils import RequestHandler
+from distributed.dashboard.scheduler import applications, connect, template_variables
 
 from accel_dask.errors import ConfigError
-from accel_dask.scheduler_plugin.pages.checks import CHECKS_PATTERN, CheckHandler
 from accel_dask.scheduler_plugin.pages.plots import (
     RATE,
     TITLES,
@@ -30,15 +27,11 @@ from accel_dask.scheduler_plugin.pages.plots import (
 )
 from accel_dask.scheduler_plugin.pages.selection import matching_tenants
 from accel_dask.scheduler_plugin.pages.tables import STYLE, render_overview, render_sections
-from accel_dask.scheduler_plugin.pages.web_guard import write_json
-from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import plugin_of
 from accel_dask.scheduler_plugin.status.tables import TABLES
-from accel_dask.scheduler_plugin.status_records import (
-    to_json,
-)
 
 PAGE: Final = "accel"
+_PLOT: Final = {"url": "individual-accel-queries", "name": "Accel Queries"}
 _UPDATE_MS: Final = 1000
 _MENU_STYLE: Final = """
 body { padding-top: 0 !important; }
@@ -48,20 +41,22 @@ body .navbar { position: relative; margin: 0 -10px 6px; }
 """CSS that keeps Dask's floating menu from covering the page when the menu needs two lines."""
 
 
-def register_pages() -> None:
-    """Register the page, its plot and its routes with the scheduler that is being built."""
+def build_dashboard(scheduler: Any) -> None:
+    """Serve Dask's dashboard with the page and its plot. Call this on the scheduler's event loop.
+
+    If Dask has built a dashboard itself, that one lacks them and is replaced.
+    """
     applications[f"/{PAGE}"] = accel_doc
-    applications["/individual-accel-queries"] = individual_doc(QueryRates, _UPDATE_MS)
-    routes_config = list(dask.config.get("distributed.scheduler.http.routes"))
-    if __name__ not in routes_config:
-        dask.config.set({"distributed.scheduler.http.routes": [*routes_config, __name__]})
-
-
-def add_tab(scheduler: Any) -> None:
-    """Add the page to the dashboard's navigation bar."""
-    pages = template_variables(scheduler)["pages"]
-    if PAGE not in pages:
-        pages.insert(0, PAGE)
+    applications[f"/{_PLOT['url']}"] = individual_doc(QueryRates, _UPDATE_MS)
+    menu, prefix, web = template_variables(scheduler), "", scheduler.http_application
+    menu["pages"].insert(0, PAGE)
+    if _PLOT not in menu["plots"]:
+        menu["plots"].insert(0, _PLOT)
+    for earlier in [one for one in web.applications if isinstance(one, BokehTornado)]:
+        prefix = earlier.prefix
+        web.applications.remove(earlier)
+        earlier.stop()
+    connect(web, scheduler.http_server, scheduler, prefix)
 
 
 class QueryRates:
@@ -134,20 +129,3 @@ def accel_doc(scheduler: Any, extra: Mapping[str, Any], doc: Any) -> None:
     doc.add_root(page.root)
     doc.template = env.get_template("simple.html")
     doc.template_variables.update(extra)
-
-
-class StateHandler(RequestHandler):
-    """Handles `GET /accel/state.json`, which returns the status summary."""
-
-    def get(self) -> None:
-        try:
-            write_json(self, 200, to_json(plugin_of(self.server).state()))
-        except ConfigError as error:
-            write_json(self, 503, {"code": error.code, "message": str(error)})
-
-
-routes: list[tuple[str, type, dict[str, Any]]] = [
-    (r"accel/state.json", StateHandler, {}),
-    (r"accel/publish", PublishHandler, {}),
-    (CHECKS_PATTERN, CheckHandler, {}),
-]

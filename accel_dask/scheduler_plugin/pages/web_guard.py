@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Final
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import distributed.node
@@ -25,6 +25,9 @@ from accel_dask.system.access import (
 )
 from accel_dask.system.reloading import WatchedToken
 
+_POLLED_PATHS: Final = ("/metrics", "/state.json")
+"""The paths that monitoring requests, and that are not pages."""
+
 
 class GuardedApplication(RoutingApplication):
     """Dask's web application with access control."""
@@ -36,6 +39,8 @@ class GuardedApplication(RoutingApplication):
     """
     open_handlers: frozenset[type] = frozenset()
     """Handlers that are public or do their own authentication."""
+    before_first_page: Callable[[], None] | None = None
+    """Called once, when the first authenticated request for a page arrives."""
 
     def find_handler(self, request: Any, **kwargs: Any) -> Any:
         handler = super().find_handler(request, **kwargs)
@@ -49,7 +54,11 @@ class GuardedApplication(RoutingApplication):
         reason = why_not_read(web_request(request), token)
         if reason:
             return self.get_handler_delegate(request, _ForbiddenHandler, {"reason": reason})
-        return handler
+        if (prepare := self.before_first_page) is None or request.path.endswith(_POLLED_PATHS):
+            return handler
+        self.before_first_page = None
+        prepare()
+        return super().find_handler(request, **kwargs)
 
 
 class _RedactingHandler(RequestHandler):
