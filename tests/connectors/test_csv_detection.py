@@ -37,7 +37,8 @@ class LineByLine(TextFile):
 
     def blocks(self) -> Iterator[Block]:
         for block in TextFile.blocks(self):
-            yield from map(Block._make, enumerate(io.StringIO(block.text, newline=""), block.line))
+            for number, line in enumerate(block.data.splitlines(keepends=True), block.line):
+                yield Block.of(number, line)
 
 
 def parse(
@@ -45,7 +46,7 @@ def parse(
 ) -> tuple[list[str], list[list[str | None]], str]:
     """Return the column names, the untyped rows and the notices of a file."""
     notices: list[str] = []
-    file = kind("a.csv", io.StringIO(text, newline=""), frozenset(), notices.append)
+    file = kind("a.csv", io.BytesIO(text.encode()).read, frozenset(), notices.append)
     batches = list(CsvSource(dataset("a.csv", "csv", **options)).parse(file))
     columns = ([one.strings.to_pylist() for one in batch.columns.values()] for batch in batches)
     table = [list(row) for batch in columns for row in zip(*batch, strict=True)]
@@ -248,7 +249,7 @@ def test_refresh_keeps_the_header_and_the_notations(site: Site) -> None:
 
 
 def test_values_after_the_sample_decide(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 8)
+    monkeypatch.setattr(f"{FILES}.text_files._BATCH_BYTES", 8)
     monkeypatch.setattr(f"{FILES}.csv_files._SAMPLE_CHARACTERS", 40)
     monkeypatch.setattr(f"{FILES}.inference.SAMPLE_ROWS", 1)
     start = "id,day,late\n" + "1,01/02/2025,\n" * 4
@@ -293,3 +294,27 @@ def test_arrow_and_duckdb_convert_alike(
         monkeypatch.setattr(f"{FILES}.values._ARROW_CASTS", frozenset())
         assert by_arrow == converter.convert(values, TextType(kind), is_declared=False)
     assert not by_arrow.null_count
+
+
+@given(
+    lines=st.lists(st.text("aé€😀,", max_size=6), min_size=1, max_size=8),
+    ending=st.sampled_from(["\n", "\r\n", "\r"]),
+    size=st.integers(1, 9),
+    damage=st.sampled_from([b"", b"\0", b"\xe9", b"\xed\xa0\x80"]),
+)
+def test_blocks_are_whole_lines_however_the_file_is_read(
+    lines: list[str], ending: str, size: int, damage: bytes
+) -> None:
+    data = "".join(line + ending for line in lines).encode()
+    stream = io.BytesIO(data + damage + ending.encode() * bool(damage))
+    file = TextFile("a.csv", lambda _: stream.read(size), frozenset(), print)
+    if damage:
+        with pytest.raises(NotAcceleratable, match=f"line {len(lines) + 1}: The line is not valid"):
+            list(file.blocks())
+        return
+    found = [
+        numbered
+        for block in file.blocks()
+        for numbered in enumerate(block.text.splitlines(keepends=True), block.line)
+    ]
+    assert found == [(number, line + ending) for number, line in enumerate(lines, 1)]

@@ -82,20 +82,20 @@ def test_notice_tells_how_to_load_a_missing_value_as_null(site: Site) -> None:
 
 
 def test_rows_keep_the_order_of_the_file(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 4096)
+    monkeypatch.setattr(f"{FILES}.text_files._BATCH_BYTES", 4096)
     numbers = [number * 7919 % 20_011 for number in range(20_000)]
     site.write("a.csv", "n\n" + "".join(f"{number}\n" for number in numbers))
     assert rows(site.publish("csv")) == [(number,) for number in numbers]
 
 
 def test_late_value_decides_the_type(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(f"{FILES}.text_files._BATCH_CHARACTERS", 8)
+    monkeypatch.setattr(f"{FILES}.text_files._BATCH_BYTES", 8)
     monkeypatch.setattr(f"{FILES}.csv_files._SAMPLE_CHARACTERS", 8)
     monkeypatch.setattr(f"{FILES}.inference.SAMPLE_ROWS", 2)
     site.write("a.csv", "n\n" + "100\n" * 4 + "100.5\n")
     preview = open_source(site.dataset("csv")).preview(None)
     assert types(preview) == {"n": "BIGINT"}
-    assert "first 2 rows" in preview.notices[1]
+    assert "first 3 rows" in preview.notices[1]
     planned = site.publish("csv")
     assert rows(planned) == [(100,)] * 4 + [(100.5,)]
     assert "line 6" in planned.notices[1]

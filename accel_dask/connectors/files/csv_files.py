@@ -17,7 +17,7 @@ from pyarrow import csv
 from accel_dask.connectors.files.csv_detection import Given, Layout, detect, offset_of_line
 from accel_dask.connectors.files.csv_dialect import Dialect, Record
 from accel_dask.connectors.files.text_files import (
-    MAX_LINE_CHARACTERS,
+    MAX_LINE_BYTES,
     Block,
     TextFile,
     TextSource,
@@ -28,7 +28,8 @@ from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import folded
 
-_SAMPLE_CHARACTERS: Final = 64 * 1024
+_SAMPLE_CHARACTERS: Final = 16 * 1024
+"""Detection gets at least this many characters. The first block usually has more."""
 _HEAD_CHARACTERS: Final = 2 * 1024 * 1024
 """The header must end within this many characters. This limits the memory that detection uses."""
 _CHARACTER_NAMES: Final = {
@@ -91,7 +92,7 @@ class CsvSource(TextSource):
     def parse(self, file: TextFile) -> Iterator[Rows]:
         blocks = file.blocks()
         head, layout = self._detect(file, blocks)
-        body = Block(1, head).after(offset_of_line(head, layout.skipped))
+        body = Block.of(1, head.encode()).after(offset_of_line(head, layout.skipped))
         file.report(_describe(layout))
         parser = _Parser(file, layout, self._names(layout, file), self._given)
         return parser.parse(itertools.chain([body], blocks))
@@ -201,16 +202,21 @@ class _Parser:
 
     def parse(self, blocks: Iterable[Block]) -> Iterator[Rows]:
         """Yield at least one batch. `blocks` starts with the header, or with the first row."""
-        rest, has_header = Block(1, ""), self._layout.header is not None
+        rest, has_header = Block.of(1, b""), self._layout.header is not None
         for block in blocks:
-            text = rest.text + self._dialect.with_literal_escapes(block.text)
-            rest = Block(rest.line if rest.text else block.line, text)
+            rest = rest.followed_by(self._with_literal_escapes(block))
             if has_header:
-                rest, has_header = rest.after(len(next(self._dialect.records(text)).text)), False
+                header = next(self._dialect.records(rest.text))
+                rest, has_header = rest.after(len(header.text)), False
             rows, rest = self._take_or_escape(rest)
             yield rows
-        if rest.text:
+        if rest.data:
             yield self._take_or_escape(rest, is_last=True)[0]
+
+    def _with_literal_escapes(self, block: Block) -> Block:
+        if not self._dialect.escape:
+            return block
+        return replace(block, data=self._dialect.with_literal_escapes(block.text).encode())
 
     def _take_or_escape(self, block: Block, *, is_last: bool = False) -> tuple[Rows, Block]:
         """Call `_take`, and detect backslash escapes that first occur after the sample."""
@@ -220,13 +226,12 @@ class _Parser:
         except NotAcceleratable:
             if self._may_escape and not dialect.escape and f"\\{dialect.quote}" in block.text:
                 self._layout = replace(self._layout, dialect=replace(dialect, escape="\\"))
-                escaped = Block(block.line, self._dialect.with_literal_escapes(block.text))
                 with suppress(NotAcceleratable):
-                    taken = self._take(escaped, is_last=is_last)
+                    taken = self._take(self._with_literal_escapes(block), is_last=is_last)
                     self._file.report("Quotes are escaped with a backslash (escape=backslash).")
                     return taken
             raise
-        if self._may_escape and "\\" in block.text:
+        if self._may_escape and b"\\" in block.data:
             parsed = block.text.removesuffix(rest.text)
             sequences = (f"\\{one}" for one in ("\\", dialect.quote, dialect.delimiter))
             self._may_escape = not any(sequence in parsed for sequence in sequences)
@@ -234,17 +239,18 @@ class _Parser:
 
     def _take(self, block: Block, *, is_last: bool) -> tuple[Rows, Block]:
         """Parse the complete records at the start of `block`, and return the remaining text too."""
-        dialect, text, data = self._dialect, block.text, block.text.encode()
+        dialect, data = self._dialect, block.data
         end = 0 if is_last else _end_of_paired_quotes(data, dialect.quote.encode())
         if 0 < end < len(data) and dialect.is_plain(start := data[:end]):
-            return self._rows(block, start), block.after(len(text) - len(data[end:].decode()))
+            return self._rows(block, start), block.last(len(data) - end)
         if dialect.is_plain(data):
-            return self._rows(block, data), Block(block.line, "")
+            return self._rows(block, data), block.last(0)
+        text = block.text
         end, plain = len(text), []
         for record in dialect.records(text, partial(self._check_comment, block)):
             if not record.is_valid:
                 end = record.start
-                is_long = len(text) - end > MAX_LINE_CHARACTERS
+                is_long = len(text) - end > MAX_LINE_BYTES
                 if is_last or is_long or not dialect.is_unfinished(text, end):
                     raise _quote_error(self._file, block.line_at(end))
                 break
@@ -317,8 +323,8 @@ def _end_of_paired_quotes(data: bytes, quote: bytes) -> int:
 
     A record usually starts there, so this is a fast guess at where an unfinished record starts.
     """
-    end = len(data)
-    count = np.count_nonzero(np.frombuffer(data, np.uint8) == quote[0]) if quote else 0
+    end, has_quotes = len(data), quote and quote in data
+    count = np.count_nonzero(np.frombuffer(data, np.uint8) == quote[0]) if has_quotes else 0
     for _ in range(_MAX_QUOTED_LINES):
         if count % 2 == 0:
             return end

@@ -7,6 +7,7 @@ values. The conversion fails at the first value that does not fit a declared or 
 
 from __future__ import annotations
 
+import itertools
 import re
 import shlex
 from collections import deque
@@ -40,6 +41,8 @@ _SAMPLE_BATCHES: Final = 20
 """A sample also ends after this many batches, which limits the time for wide or many files."""
 _BATCHES_AHEAD: Final = 4
 """The number of batches by which parsing can lead conversion, and conversion can lead writing."""
+_KEPT_BATCHES: Final = 8
+"""If inference has read at most this many batches, they are kept instead of being parsed again."""
 _DATE_LIKE: Final = re.compile(
     r"\d{1,4}([./-])(\d{1,2}|[A-Za-z]{3})\1\d{2,4}([ T:]\d{1,2}:\d\d.{0,40})?"
     r"|[\w ,]{5,20} \d\d:\d\d:\d\d.{0,20}"
@@ -56,6 +59,8 @@ _NUMBERS: Final = (DECIMAL_POINT, DECIMAL_COMMA)
 _STRING: Final = TextType("VARCHAR")
 _NO_HINTS: Final[Mapping[str, str]] = MappingProxyType({})
 _T = TypeVar("_T")
+_Batch = tuple[int, bool, Rows]
+"""The number of rows before a batch, whether the batch is in the sample, and the batch."""
 
 
 @dataclass(slots=True)
@@ -211,6 +216,8 @@ class _Table:
         """The number of rows after which a preview stopped, or 0 if it read all rows."""
         self._guessed: set[str] = set()
         """The columns whose types were inferred from only some of their values."""
+        self._surveyed: Iterator[_Batch] | None = None
+        """All batches, if the pass that `_survey` has begun can be continued."""
 
     def open(self, hints: Mapping[str, str]) -> OpenTable:
         names, candidates = self._survey()
@@ -270,11 +277,8 @@ class _Table:
             f"`accel-dask dataset set {dataset.dataset_id} option.{setting}` and publish it again."
         )
 
-    def _batches(self) -> Iterator[tuple[int, bool, Rows]]:
-        """Yield each batch with the number of rows before it, and whether it is in the sample.
-
-        A preview gets only the sample.
-        """
+    def _batches(self) -> Iterator[_Batch]:
+        """Yield each batch. A preview gets only the sample."""
         offset = 0
         for number, rows in enumerate(self._all_batches()):
             is_sample = offset < SAMPLE_ROWS and number < _SAMPLE_BATCHES
@@ -288,7 +292,10 @@ class _Table:
         """Return the names of all columns, and the possible types of the new columns."""
         names = dict.fromkeys(self._inferred if self._is_sparse else ())
         candidates: dict[str, _Candidates] = {}
-        for offset, is_sample, rows in self._batches():
+        batches, latest = self._ahead("parse", self._batches()), deque[_Batch](maxlen=_KEPT_BATCHES)
+        count = 0
+        for count, (offset, is_sample, rows) in enumerate(batches, 1):  # noqa: B007 - used below
+            latest.append((offset, is_sample, rows))
             if self._order.trusts_sample and not is_sample:
                 self._guessed |= {n for n, found in candidates.items() if not found.is_undecided}
                 is_missing = not self._declared.keys() <= set(map(folded, names))
@@ -302,6 +309,8 @@ class _Table:
                     )
             if not candidates and not self._is_sparse:
                 break
+        if count == len(latest):
+            self._surveyed = itertools.chain((latest.popleft() for _ in range(count)), batches)
         return list(names), candidates
 
     def _type_of(self, name: str) -> TextType | None:
@@ -317,9 +326,9 @@ class _Table:
         return ReadColumn(name, arrow_type, "", notice=notice, served_type=served)
 
     def _read(self, columns: Sequence[ReadColumn], is_empty: bool) -> Iterator[pa.RecordBatch]:
-        parsed = self._ahead("parse", (rows for _, _, rows in self._batches()))
+        parsed, self._surveyed = self._surveyed or self._ahead("parse", self._batches()), None
         # A preview also converts its sample, to report a wrong declaration early.
-        for batch in self._ahead("convert", (self._batch(rows, columns) for rows in parsed)):
+        for batch in self._ahead("convert", (self._batch(rows, columns) for *_, rows in parsed)):
             if not is_empty:
                 yield batch
 

@@ -102,8 +102,9 @@ def _joined(strings: pa.Array) -> pa.Array:
 
 
 def _replaced(strings: pa.Array, replacements: tuple[tuple[str, str], ...]) -> pa.Array:
-    text = _joined(strings)[0].as_py()
+    """Apply the `replacements` that can occur. Searching for single bytes is much faster."""
+    data = bytes(strings.buffers()[2] or b"")
     for old, new in replacements:
-        if old != new and old[-1] in text and old in text:
+        if old != new and all(one in data for one in old.encode()) and old.encode() in data:
             strings = pc.replace_substring(strings, old, new)
     return strings

@@ -10,10 +10,11 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path, PurePath
-from typing import IO, Any, ClassVar, Final, NamedTuple
+from typing import IO, Any, ClassVar, Final
 
+import numpy as np
 import pyarrow as pa
 
 from accel_dask.connectors.database.extract import ExtractOrder
@@ -28,9 +29,9 @@ from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import folded
 
-MAX_LINE_CHARACTERS: Final = 64 * 1024 * 1024
-_BATCH_CHARACTERS: Final = 4 * 1024 * 1024
-_FIRST_BATCH_CHARACTERS: Final = 64 * 1024
+MAX_LINE_BYTES: Final = 64 * 1024 * 1024
+_BATCH_BYTES: Final = 4 * 1024 * 1024
+_FIRST_BATCH_BYTES: Final = 64 * 1024
 """The first batch is small, because inference tries every type on it."""
 _MAX_REPORTS: Final = 4
 """The number of different notices about the files of one source."""
@@ -67,27 +68,52 @@ class _ReadAhead(io.RawIOBase):
         return self._block.readinto(buffer)
 
 
-class Block(NamedTuple):
+@dataclass(frozen=True)
+class Block:
     """Consecutive lines of a file, with their line endings."""
 
     line: int
     """The number of the first line, counted from 1."""
-    text: str
+    data: bytes
+    """The lines in UTF-8. Most blocks are parsed without being decoded."""
+    count: int
+    """The number of lines."""
+
+    @classmethod
+    def of(cls, line: int, data: bytes) -> Block:
+        ending = ord("\n" if b"\n" in data else "\r")
+        return cls(line, data, int(np.count_nonzero(np.frombuffer(data, np.uint8) == ending)))
+
+    @cached_property
+    def text(self) -> str:
+        return self.data.decode()
 
     def line_at(self, offset: int) -> int:
-        """Return the number of the line that contains the character at `offset`."""
+        """Return the number of the line that contains the character at `offset` of `text`."""
         return self.line + self.text.count("\n" if "\n" in self.text else "\r", 0, offset)
 
     def after(self, offset: int) -> Block:
-        return Block(self.line_at(offset), self.text[offset:])
+        """Return the lines from the character at `offset` of `text` on."""
+        return Block.of(self.line_at(offset), self.text[offset:].encode())
+
+    def last(self, size: int) -> Block:
+        """Return the lines in the last `size` bytes."""
+        lines = Block.of(0, self.data[len(self.data) - size :])
+        return replace(lines, line=self.line + self.count - lines.count)
+
+    def followed_by(self, other: Block) -> Block:
+        if not self.data:
+            return other
+        return Block(self.line, self.data + other.data, self.count + other.count)
 
 
 @dataclass(frozen=True, slots=True)
 class TextFile:
-    """An open, decoded file."""
+    """An open file."""
 
     path: str
-    text: io.TextIOBase
+    read: Callable[[int], bytes]
+    """Returns about this many more bytes, which should be UTF-8, or none at the end of the file."""
     expected_columns: frozenset[str]
     """The columns of the source's first file, or of the previous publish."""
     report: Callable[[str], None]
@@ -95,32 +121,51 @@ class TextFile:
 
     def blocks(self) -> Iterator[Block]:
         """Yield the text in blocks. Each block ends with a line ending."""
-        line, size = 1, min(_FIRST_BATCH_CHARACTERS, _BATCH_CHARACTERS)
-        while start := self.text.read(size):
-            end = self.text.readline(MAX_LINE_CHARACTERS)
-            block = Block(line, start + end)
-            if (invalid := block.text.find("\0")) >= 0:
+        line, size, rest = 1, min(_FIRST_BATCH_BYTES, _BATCH_BYTES), b""
+        while more := self.read(size):
+            # A carriage return at the end can be the first half of a line ending.
+            after_line_feed = more.rfind(b"\n") + 1
+            end = max(after_line_feed, more.rfind(b"\r", after_line_feed, -1) + 1)
+            if end:
+                block, rest = self._checked(line, rest + memoryview(more)[:end]), b""
+                yield block
+                line += block.count
+            rest, size = rest + more[end:], _BATCH_BYTES
+            if len(rest) > MAX_LINE_BYTES:
                 raise self.error(
-                    "The line is not valid text in the file's encoding, which is UTF-8 by "
-                    "default. Set the 'encoding' option, as in encoding=cp1252 or "
-                    "encoding=utf-16. If the file is compressed in a format other than gzip, "
-                    "unpack it first.",
-                    block.line_at(invalid),
+                    f"The line exceeds the limit of {MAX_LINE_BYTES:,} bytes. Write one row per "
+                    "line.",
+                    line,
                 )
-            if len(end) == MAX_LINE_CHARACTERS:
-                raise self.error(
-                    f"The line exceeds the limit of {MAX_LINE_CHARACTERS:,} characters. Write "
-                    "one row per line.",
-                    block.line_at(len(start)),
-                )
-            yield block if block.text[-1] in "\r\n" else Block(line, block.text + "\n")
-            line, size = block.line_at(len(block.text)), _BATCH_CHARACTERS
+        if rest:
+            yield self._checked(line, rest if rest.endswith(b"\r") else rest + b"\n")
+
+    def _checked(self, line: int, data: bytes) -> Block:
+        if b"\0" not in data and _is_utf_8(data):
+            return Block.of(line, data)
+        marked = Block.of(line, data.decode(errors=_MARK_ERRORS).encode())
+        raise self.error(
+            "The line is not valid text in the file's encoding, which is UTF-8 by default. Set "
+            "the 'encoding' option, as in encoding=cp1252 or encoding=utf-16. If the file is "
+            "compressed in a format other than gzip, unpack it first.",
+            marked.line_at(marked.text.find("\0")),
+        )
 
     def rows(self, count: int, line_of: Callable[[int], int], columns: dict[str, Values]) -> Rows:
         return Rows(f"{self.path}, line", count, line_of, columns)
 
     def error(self, problem: str, line: int) -> NotAcceleratable:
         return NotAcceleratable(f"{self.path}, line {line}: {problem}")
+
+
+def _is_utf_8(data: bytes) -> bool:
+    """Validate `data` with Arrow, which is ten times as fast as decoding it."""
+    offsets = pa.py_buffer(np.array([0, len(data)], np.int32))
+    try:
+        pa.StringArray.from_buffers(1, offsets, pa.py_buffer(data)).validate(full=True)
+    except pa.ArrowInvalid:
+        return False
+    return True
 
 
 class TextSource(FileSource):
@@ -139,8 +184,7 @@ class TextSource(FileSource):
                 f"{dataset.dataset_id}: The encoding {encoding!r} is unknown. Use a name such as "
                 "utf-8, cp1252, latin-1 or utf-16."
             ) from error
-        # Excel starts UTF-8 files with a byte order mark.
-        self._encoding = "utf-8-sig" if codecs.lookup(encoding).name == "utf-8" else encoding
+        self._encoding = codecs.lookup(encoding).name
 
     def parse(self, file: TextFile) -> Iterator[Rows]:
         """Yield the rows of one file, or raise `NotAcceleratable` at the first malformed line."""
@@ -215,8 +259,8 @@ class TextSource(FileSource):
         offset = 0
         for listed in listing.files:
             keys = key_values(listed.path, self._place.root)
-            with self._decoded(listed) as text:
-                file = TextFile(listed.path, text, first or published, partial(report, listed.path))
+            with self._reader(listed) as read:
+                file = TextFile(listed.path, read, first or published, partial(report, listed.path))
                 for parsed in self.parse(file):
                     rows = self._extended(parsed, keys, offset)
                     offset += rows.count
@@ -252,7 +296,8 @@ class TextSource(FileSource):
         return replace(rows, columns=columns)
 
     @contextmanager
-    def _decoded(self, file: ListedFile) -> Iterator[io.TextIOBase]:
+    def _reader(self, file: ListedFile) -> Iterator[Callable[[int], bytes]]:
+        """Open a file, and yield its `TextFile.read`."""
         with ExitStack() as stack:
             raw = stack.enter_context(closing(self._place.open(file)))
             stream: Any = io.BufferedReader(_ReadAhead(raw))
@@ -264,7 +309,13 @@ class TextSource(FileSource):
             try:
                 is_utf_16 = not self._option("encoding") and stream.peek(2)[:2] in _UTF_16_MARKS
                 encoding = "utf-16" if is_utf_16 else self._encoding
-                yield io.TextIOWrapper(stream, encoding, _MARK_ERRORS, newline="")
+                if encoding != "utf-8":
+                    text = io.TextIOWrapper(stream, encoding, _MARK_ERRORS, newline="")
+                    yield lambda size: text.read(size).encode()
+                    return
+                if stream.peek(3).startswith(codecs.BOM_UTF8):  # Excel writes this mark.
+                    stream.read(3)
+                yield stream.read
             except (EOFError, gzip.BadGzipFile, zlib.error, UnicodeError) as error:
                 raise NotAcceleratable(
                     f"{file.path} is incomplete or damaged. Write it again. Cause: {error}"

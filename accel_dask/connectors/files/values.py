@@ -10,7 +10,6 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 import duckdb
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -115,7 +114,7 @@ class Values:
     @classmethod
     def fields(cls, strings: pa.Array) -> Values:
         """Wrap an array of strings as fields of a CSV file."""
-        return cls(strings, pa.array(np.full(len(strings), Form.FIELD, np.int8)))
+        return cls(strings, pa.repeat(pa.scalar(Form.FIELD, pa.int8()), len(strings)))
 
     @classmethod
     def of(cls, cells: Sequence[tuple[str | None, Form]]) -> Values:
