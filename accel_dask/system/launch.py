@@ -6,8 +6,8 @@ There are three kinds of child process:
 - A helper (`start_helper`) serves its parent until the parent closes their connection.
 - A service is restarted whenever it exits; see `accel_dask.system.supervisor`.
 
-The kernel kills a job or service when the *thread* that started it exits (see PR_SET_PDEATHSIG in
-prctl(2)). Start them only from a long-lived thread.
+The kernel kills a service, or a job that executes a command, when the *thread* that started it
+exits (see PR_SET_PDEATHSIG in prctl(2)). Start them only from a long-lived thread.
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import selectors
 import signal
 import subprocess
 import sys
-import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import IO, Final, NamedTuple, Self
+from io import FileIO
+from typing import Final, NamedTuple, Protocol, Self
 
 _POLL_SECONDS: Final = 0.5
+_READ_BYTES: Final = 64 * 1024
 
 # A separate launcher is needed because running code between fork and exec is unsafe in a
 # multithreaded process.
@@ -75,29 +78,60 @@ class JobOutput(NamedTuple):
     stderr: bytes
 
 
-class Job:
-    """A child process that reads one request from standard input and writes lines in response.
+class JobProcess(Protocol):
+    """The part of `subprocess.Popen` that a job needs."""
 
-    Each line supersedes the previous one: progress reports come first and the result last. The
-    child runs in its own session. Its last argument is the parent's process ID, which it should
-    pass to `die_with`. Leaving the `with` block kills and reaps the child.
+    pid: int
+
+    def kill(self) -> None: ...
+
+    def wait(self) -> int: ...
+
+
+Launcher = Callable[[Sequence[int]], JobProcess]
+"""Starts a process in its own session, given the descriptors of its three standard streams."""
+
+
+def job_environment() -> dict[str, str]:
+    """Return the environment of a job."""
+    # Otherwise, importing NumPy starts a spinning thread for each core.
+    return {"OPENBLAS_NUM_THREADS": "1", **os.environ}
+
+
+def executing(command: Sequence[str]) -> Launcher:
+    """Return a launcher that runs `command`. See also `accel_dask.system.fork_server`.
+
+    The command gets the parent's process ID as a last argument, which it should pass to `die_with`.
+    """
+    return lambda streams: subprocess.Popen(
+        (*command, str(os.getpid())),
+        stdin=streams[0],
+        stdout=streams[1],
+        stderr=streams[2],
+        start_new_session=True,
+        env=job_environment(),
+    )
+
+
+class Job:
+    """A process that reads one request from standard input and writes lines in response.
+
+    Each line supersedes the previous one: progress reports come first and the result last. Leaving
+    the `with` block kills and reaps the process.
     """
 
-    def __init__(self, command: Sequence[str]) -> None:
+    def __init__(self, launch: Launcher) -> None:
         """Start the process, which then waits for its request.
 
         Raises:
             OSError: If the process cannot be started.
         """
-        self._process = subprocess.Popen(
-            (*command, str(os.getpid())),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            start_new_session=True,
-            # Otherwise, importing NumPy starts a spinning thread for each core.
-            env={"OPENBLAS_NUM_THREADS": "1", **os.environ},
-        )
+        with contextlib.ExitStack() as ours, contextlib.ExitStack() as theirs:
+            stdin, self._stdin = _pipe(theirs, ours)
+            self._stdout, stdout = _pipe(ours, theirs)
+            self._stderr, stderr = _pipe(ours, theirs)
+            self._process = launch([one.fileno() for one in (stdin, stdout, stderr)])
+            self._pipes = ours.pop_all()
         self.pid = self._process.pid
 
     def run(self, request: bytes, on_poll: Callable[[bytes], None]) -> JobOutput:
@@ -107,33 +141,50 @@ class Job:
         of output, or empty bytes if there is none yet. `on_poll` can abort the job by raising an
         exception.
         """
-        # A thread writes the request because `communicate` stops sending input after a timeout.
-        stdin, self._process.stdin = self._process.stdin, None
-        threading.Thread(target=_send, args=(stdin, request), name="job-input", daemon=True).start()
-        stdout = b""
-        while True:
-            on_poll(_last_line(stdout))
-            try:
-                stdout, stderr = self._process.communicate(timeout=_POLL_SECONDS)
-            except subprocess.TimeoutExpired as timeout:
-                stdout = timeout.output or b""
-            else:
-                return JobOutput(self._process.returncode, _last_line(stdout), stderr)
+        stdout, stderr, unsent, poll_at = bytearray(), bytearray(), memoryview(request), 0.0
+        os.set_blocking(self._stdin.fileno(), False)
+        with selectors.PollSelector() as pipes:
+            pipes.register(self._stdin, selectors.EVENT_WRITE)
+            pipes.register(self._stdout, selectors.EVENT_READ, stdout)
+            pipes.register(self._stderr, selectors.EVENT_READ, stderr)
+            while pipes.get_map():
+                if time.monotonic() >= poll_at:
+                    on_poll(_last_line(stdout))
+                    poll_at = time.monotonic() + _POLL_SECONDS
+                for key, _ in pipes.select(poll_at - time.monotonic()):
+                    if key.fileobj is self._stdin:
+                        if not (unsent := _send(key.fd, unsent)):
+                            pipes.unregister(self._stdin)
+                            self._stdin.close()
+                    elif data := os.read(key.fd, _READ_BYTES):
+                        key.data.extend(data)
+                    else:
+                        pipes.unregister(key.fd)
+        return JobOutput(self._process.wait(), _last_line(stdout), bytes(stderr))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._process:  # Closes the pipes.
+        with self._pipes:
             self._process.kill()
             self._process.wait()
 
 
-def _send(stdin: IO[bytes], request: bytes) -> None:
-    with contextlib.suppress(OSError), stdin:  # If the child exited early, its output says why.
-        stdin.write(request)
+def _pipe(reader: contextlib.ExitStack, writer: contextlib.ExitStack) -> tuple[FileIO, FileIO]:
+    """Return the two ends of a new pipe, which `reader` and `writer` will close."""
+    output, input_ = os.pipe()
+    return reader.enter_context(FileIO(output)), writer.enter_context(FileIO(input_, "w"))
 
 
-def _last_line(output: bytes) -> bytes:
+def _send(descriptor: int, data: memoryview) -> memoryview:
+    """Write the start of `data` to a pipe that has room, and return the rest."""
+    try:
+        return data[os.write(descriptor, data) :]
+    except BrokenPipeError:  # If the process has exited early, its output says why.
+        return data[:0]
+
+
+def _last_line(output: bytearray) -> bytes:
     *lines, _incomplete = output.rsplit(b"\n", 2)
-    return lines[-1] if lines else b""
+    return bytes(lines[-1]) if lines else b""

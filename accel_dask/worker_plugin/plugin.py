@@ -96,6 +96,7 @@ class _Host:
 
     def start(self) -> None:
         self.agent.start()
+        self.agent.loads.fork_server.start()  # The first load need not wait for its imports.
         self._certificates.start()
         thread = self._executors.starting_thread
         if self._lowers_priority and thread is not None:

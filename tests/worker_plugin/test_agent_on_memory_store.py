@@ -651,6 +651,7 @@ class PlayedLoader:
         join_files: tuple[str, ...],
         abort_reason: Callable[[int], str],
         tell: Callable[[LoaderProgress], None],
+        _server: object,
     ) -> ShardManifest:
         assert join_files == ()
         self.tell = tell

@@ -50,7 +50,7 @@ from accel_dask.model.datasets.descriptions import (
 )
 from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import storage_options
-from accel_dask.system.launch import Job, die_with
+from accel_dask.system.launch import Job, die_with, executing
 from accel_dask.system.priority import run_at_low_priority
 
 logger = logging.getLogger(__name__)
@@ -214,7 +214,7 @@ def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
                     f"Reading {where} was canceled, because its rows are no longer needed."
                 )
 
-    job = Job(_COMMAND)
+    job = Job(executing(_COMMAND))
     try:
         with job:
             output = job.run(encode(order), poll)

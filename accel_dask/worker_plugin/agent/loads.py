@@ -49,6 +49,7 @@ from accel_dask.model.ids import DatasetId, ShardId, WorkerId
 from accel_dask.model.memory_limits import loader_limit_bytes
 from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement, placement_path
+from accel_dask.system.fork_server import ForkServer
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.agent.releases import Releases
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
@@ -63,6 +64,7 @@ from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds, is_ru
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.result import LoaderProgress
 from accel_dask.worker_plugin.loader.run import clean_spill, loader_result, run_loader
+from accel_dask.worker_plugin.loader.shard_dir import LOADER_MODULE
 
 logger = logging.getLogger(__name__)
 
@@ -82,7 +84,8 @@ rollups, so such a build must gain CPU priority quickly.
 
 _T = TypeVar("_T")
 _Runner = Callable[
-    [LoadOrder, Sequence[str], Callable[[int], str], Callable[[LoaderProgress], None]], _T
+    [LoadOrder, Sequence[str], Callable[[int], str], Callable[[LoaderProgress], None], ForkServer],
+    _T,
 ]
 
 
@@ -114,6 +117,7 @@ class HostLoads:
         self._enforcer = enforcer
         self.spill_dir = _spill_dir(settings, worker)
         self.exchange = Exchange(worker, self.spill_dir, view, read_peer)
+        self.fork_server = ForkServer(LOADER_MODULE)
         self._downloads = downloads
         self._releases = releases
         self._numbers = itertools.count(1)
@@ -139,6 +143,7 @@ class HostLoads:
         self._is_closing = True
         if not self._files.wait_for_loads(_END_SECONDS):
             logger.error("Some loads on worker %s did not stop in time", self._worker)
+        self.fork_server.close()
 
     def load(self, order: LoadOrder) -> ShardManifest:
         """Copy or build the shard file for `order`. Return the file's manifest.
@@ -358,7 +363,7 @@ class HostLoads:
             return progress.abort_reason(pid, self._files.shard_dir.temporary_file(shard_id, pid))
 
         try:
-            return run(order, confinement.join_files, abort_reason, reporter)
+            return run(order, confinement.join_files, abort_reason, reporter, self.fork_server)
         except AccelError as error:
             raise as_disk_full(error, self._files.shard_dir.path, self.spill_dir) from None
         finally:

@@ -1,7 +1,8 @@
 """Entry point of the loader, a short-lived process that builds one shard or its rollups.
 
 `run.py` starts it and writes a `LoadOrder` to its standard input. The loader writes progress and
-its result as JSON lines. Loaders are started often, so this module keeps its imports small.
+its result as JSON lines. With an argument, the module is the fork server that starts loaders. It
+stays in memory, so this module keeps its imports small.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from accel_dask.model.datasets.load_plan import (
     Split,
 )
 from accel_dask.object_stores.objects import ProgressCallback
-from accel_dask.system.launch import die_with
+from accel_dask.system.fork_server import serve
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.loader.build_shard import (
     build,
@@ -164,8 +165,6 @@ class _ProgressWriter:
 
 
 def main() -> int:
-    if len(sys.argv) > 1:
-        die_with(int(sys.argv[1]))
     os.umask(0o077)  # Files that DuckDB creates must also be private to this user.
     result_fd = os.dup(1)
     os.dup2(2, 1)  # Keep output from libraries out of the result stream.
@@ -187,5 +186,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    if len(sys.argv) > 1:
+        serve(int(sys.argv[1]), main)
     # Skip interpreter shutdown, which takes longer than a small load. All files are closed.
     os._exit(main())

@@ -6,21 +6,21 @@ import logging
 import re
 import shutil
 import signal
-import sys
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from accel_dask.errors import LoaderCrashed, MalformedData, error_class
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
+from accel_dask.system.fork_server import ForkServer
 from accel_dask.system.launch import Job, JobOutput
 from accel_dask.worker_plugin.loader.result import LoaderProgress, LoaderResult
-from accel_dask.worker_plugin.loader.shard_dir import ShardDir, is_live_loader
+from accel_dask.worker_plugin.loader.shard_dir import LOADER_MODULE, ShardDir, is_live_loader
 
 logger = logging.getLogger(__name__)
 
-_COMMAND: Final = (sys.executable, "-m", "accel_dask.worker_plugin.loader.main")
 _STDERR_TAIL: Final = 2_000
 _LOGGED_LINES: Final = 50
 _SPILL: Final = re.compile(r"[0-9a-f]{32}\.(\d+)\.spill")
@@ -31,6 +31,7 @@ def run_loader(
     join_files: Sequence[str] = (),
     abort_reason: Callable[[int], str] = lambda _: "",
     on_progress: Callable[[LoaderProgress], None] = lambda _: None,
+    server: ForkServer | None = None,
 ) -> ShardManifest:
     """Build the shard file of `order` in a new process, and return its manifest.
 
@@ -40,13 +41,15 @@ def run_loader(
         join_files: The files through which the process joins its control group.
         abort_reason: Polled with the process ID. It returns a reason to abort, or an empty string.
         on_progress: Receives progress updates while the loader downloads from an object store.
+        server: The fork server for `LOADER_MODULE`. By default, one is started for this load.
 
     Raises:
         LoadError: If the loader reported a failure.
         QuotaExceeded: If the loader reported that it exceeded a budget.
         LoaderCrashed: If the loader could not start, exited without a result, or was aborted.
     """
-    manifest = loader_result(order, join_files, abort_reason, on_progress).ok
+    with closing(ForkServer(LOADER_MODULE)) as own:
+        manifest = loader_result(order, join_files, abort_reason, on_progress, server or own).ok
     if manifest is None:
         raise LoaderCrashed(f"{order}: the loader reported neither a shard nor an error.")
     return manifest
@@ -57,10 +60,11 @@ def loader_result(
     join_files: Sequence[str],
     abort_reason: Callable[[int], str],
     on_progress: Callable[[LoaderProgress], None],
+    server: ForkServer,
 ) -> LoaderResult:
     """Run a loader process and return its result. See `run_loader` for arguments and errors."""
     try:
-        job = Job(_COMMAND)
+        job = Job(server.launch)
     except OSError as error:
         raise LoaderCrashed(f"{order}: the loader could not be started: {error}") from error
 

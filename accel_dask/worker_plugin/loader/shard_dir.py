@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 _SHARD_ID = re.compile(r"[0-9a-f]{32}")
 _TEMPORARY = re.compile(r"[0-9a-f]{32}\.(\d+)\.tmp\.(duckdb|duckdb\.wal|json|spill)")
-_LOADER_MODULE = b"accel_dask.worker_plugin.loader.main"
+LOADER_MODULE = "accel_dask.worker_plugin.loader.main"
 _MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
 
 _Chunk = TypeVar("_Chunk", bound=Chunk)
@@ -206,7 +206,7 @@ def _is_leftover(file: Path, complete: set[ShardId]) -> bool:
 def is_live_loader(pid: int) -> bool:
     """Return whether the process `pid` exists and is a loader."""
     try:
-        return _LOADER_MODULE in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        return LOADER_MODULE.encode() in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
         return False
 
