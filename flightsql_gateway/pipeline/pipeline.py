@@ -252,7 +252,8 @@ class Pipeline:
             AccelError: See `AuthorizationStage.authorize`.
         """
         authorized = self.access.authorize(query, self.routing.current(), is_cancelled)
-        return with_clock(authorized, self.planner, self.translation.now, is_cancelled)
+        clock = self.translation.clocks[query.principal.tenant]
+        return with_clock(authorized, self.planner, clock, is_cancelled)
 
     @contextmanager
     def prepared(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -92,6 +93,8 @@ class Query(Struct, frozen=True, kw_only=True):
 
     It is set in a batch, and if the translator might have replaced such a call.
     """
+    arrived_at: float = math.inf
+    """A Unix time by which the request had arrived, if the protocol knows one; see `Clock`."""
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"

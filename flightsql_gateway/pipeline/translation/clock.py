@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import datetime as dt
+import math
+import threading
+import time
 from collections.abc import Callable
 
 from accel_dask.errors import QueryCancelled, QueryError
@@ -26,8 +29,30 @@ def utc_now() -> dt.datetime:
     return dt.datetime.now(dt.UTC).replace(tzinfo=None)
 
 
+class Clock:
+    """The clock of one tenant's statements. Thread-safe.
+
+    A statement can take any time between its arrival and its execution. Statements that have
+    arrived together therefore get the same time, so that they can share a scan or a result.
+    """
+
+    def __init__(self, now: Callable[[], dt.datetime]) -> None:
+        self._now = now
+        self._lock = threading.Lock()
+        self._latest = -math.inf, dt.datetime.min  # noqa: DTZ901 - never returned
+        """The latest result of `now`, after a Unix time just before it was called."""
+
+    def read(self, arrived_at: float) -> dt.datetime:
+        """Return the latest reading, or a new one if it precedes the Unix time `arrived_at`."""
+        with self._lock:
+            present = time.time()
+            if not arrived_at <= self._latest[0] <= present:
+                self._latest = present, self._now()
+            return self._latest[1]
+
+
 def with_clock(
-    query: Query, planner: Planner, now: Callable[[], dt.datetime], is_cancelled: Callable[[], bool]
+    query: Query, planner: Planner, clock: Clock, is_cancelled: Callable[[], bool]
 ) -> Query:
     """Return `query` with calls such as `now()` replaced by constants.
 
@@ -57,14 +82,14 @@ def with_clock(
         template.words and _may_read_column(template, tenant, planner.routing.current())
     ):
         return query
-    time = query.now or now()
-    sql = template.fill(fingerprint.literals, time)
+    now = query.now or clock.read(query.arrived_at)
+    sql = template.fill(fingerprint.literals, now)
     if sql is None:
         return query
 
     def composed() -> str:
         quota = planner.routing.current().quota_of(tenant)
-        return template.composed(statement.parsed(tenant, quota), fingerprint.literals, time)
+        return template.composed(statement.parsed(tenant, quota), fingerprint.literals, now)
 
     return query.with_statement(statement, Statement(sql, composed), reads_clock=True)
 

@@ -266,8 +266,7 @@ class Runner:
         )
         if settings["statement_timeout"] != "0" and (timeout := timeout_ms(settings)):
             options = replace(options, limits=(("deadline_ms", timeout),))
-        if options is not query.options:
-            query = structs.replace(query, options=options)
+        query = structs.replace(query, options=options, arrived_at=self._backend.link.requested_at)
         if query.constants is None:
             self.transaction.before_reading()
         with self.session.run(query, self._backend.is_cancelled) as result:

@@ -7,9 +7,11 @@ connection.
 
 from __future__ import annotations
 
+import math
 import select
 import socket
 import ssl
+import struct
 import threading
 import time
 from collections.abc import Callable
@@ -52,6 +54,10 @@ If the client resumes reading within that time, it learns why its query failed.
 """
 _MAX_POLL_SECONDS: Final = 86_400.0
 NO_DEADLINE: Final = float("inf")
+_SO_TIMESTAMPNS: Final = 35
+"""The socket option with which Linux reports when data arrived. Python does not define it."""
+_TIMESPEC: Final = struct.Struct("ll")
+_STAMP_BYTES: Final = socket.CMSG_SPACE(_TIMESPEC.size)
 
 
 class Link:
@@ -69,6 +75,8 @@ class Link:
         peer: str = "",
     ) -> None:
         connected.setblocking(False)
+        with suppress(OSError):
+            connected.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
         self.protocol: Final = protocol
         self.peer: Final = peer
         """The client's IP address."""
@@ -86,7 +94,9 @@ class Link:
         self._unread = bytearray()
         self._backlog: list[memoryview] = []
         """The output that has not been sent yet. It must be sent before any new output."""
-        self._idle_since = 0.0
+        self._stamps: list[tuple[int, int, bytes]] = []
+        """The ancillary data of the last read."""
+        self._idle_since = self._responded_at = 0.0
         self._is_idle = self._is_stalled = self._is_draining = False
 
     def fileno(self) -> int:
@@ -101,6 +111,17 @@ class Link:
     def is_confidential(self) -> bool:
         """Whether the connection uses TLS, or comes from this machine."""
         return self._tls is not None or is_loopback(self._socket.getpeername()[0])
+
+    @property
+    def requested_at(self) -> float:
+        """A Unix time by which the data read so far had arrived, and the previous command had
+        ended. It is infinite if the kernel does not report when data arrives.
+        """
+        for _, kind, stamp in self._stamps:
+            if kind == _SO_TIMESTAMPNS:
+                seconds, nanoseconds = _TIMESPEC.unpack(stamp)
+                return max(float(seconds + nanoseconds / 1e9), self._responded_at)
+        return math.inf
 
     @property
     def unread(self) -> int:
@@ -148,6 +169,7 @@ class Link:
 
     def write(self, data: Buffer) -> None:
         """Send all of `data`. If the client stalls, keep waiting for up to an hour."""
+        self._responded_at = time.time()
         if not self._write_now(data):
             self.finish_backlog()
 
@@ -247,7 +269,7 @@ class Link:
         Return True if data arrived and all of it is now in the read buffer.
         """
         try:
-            data = self._socket.recv(_TLS_RECORD_BYTES)
+            data, self._stamps = self._socket.recv(_TLS_RECORD_BYTES), []
         except BlockingIOError:
             return False
         if (tls := self._tls) is None:
@@ -301,7 +323,7 @@ class Link:
             if remaining <= 0:
                 raise TimeoutError("Timed out waiting for data from the client.")
             try:
-                data = self._socket.recv(limit)
+                data, self._stamps, _, _ = self._socket.recvmsg(limit, _STAMP_BYTES)
             except BlockingIOError:
                 self._readable.poll(min(remaining, _MAX_POLL_SECONDS) * 1000)
                 continue

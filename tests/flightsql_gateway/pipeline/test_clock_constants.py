@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import datetime as dt
+import itertools
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Any
 
 import psycopg
@@ -94,6 +96,31 @@ def test_clock_that_the_executor_reads_is_not_cached(
 ) -> None:
     with connect(gateway[0]) as connection:
         assert len({value(connection, "SELECT now() AS x FROM days") for _ in range(4)}) == 4
+
+
+def test_statements_that_arrive_together_read_the_same_time(gateway: Gateway) -> None:
+    world, executor = gateway
+    sql = "SELECT min(day) AS first FROM days WHERE day < now()"
+    ticks, have_arrived = itertools.count(), threading.Event()
+
+    def now() -> dt.datetime:
+        assert have_arrived.wait(60)
+        return dt.datetime.fromisoformat("2031-05-04") + dt.timedelta(seconds=next(ticks))
+
+    world.app.pipeline.translation.now = now
+    executed = len(executor.tickets)
+    with ExitStack() as stack:
+        connections = [stack.enter_context(postgres(world)) for _ in range(4)]
+        for connection in connections:
+            connection.pgconn.send_query(sql.encode())
+        have_arrived.set()
+        for connection in connections:
+            (result,) = connection.wait(psycopg.generators.execute(connection.pgconn))
+            assert result.get_value(0, 0) == b"2031-05-01"
+        assert len(executor.tickets) == executed + 1
+        for connection in connections:
+            value(connection, sql)
+        assert len(executor.tickets) == executed + 5
 
 
 def test_explain_shows_the_constant(gateway: Gateway) -> None:
