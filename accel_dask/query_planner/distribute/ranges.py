@@ -5,7 +5,7 @@ The rewrites apply to statements that a single executor runs. They do not change
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Final
 
@@ -17,13 +17,17 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import DAY_MICROSECONDS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, ParsedQuery
+from accel_dask.sql.rewrites.session_zone import CALENDAR_UNITS, CLOCK_UNITS, FIELDS, hides_a_zone
+from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.tree import Edit, ParsedQuery, called
+from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
 
 _MIN_ROWS: Final = 20_000
 """A time zone conversion is optimized only if it applies to at least this many rows.
@@ -31,12 +35,21 @@ _MIN_ROWS: Final = 20_000
 With fewer rows, the longer SQL text costs more time than the faster conversion saves.
 """
 _LAST_DAY: Final = 99_999
+_UNITS: Final = CLOCK_UNITS | CALENDAR_UNITS
+_TRUNCATIONS: Final = frozenset(["date_trunc", "datetrunc", "time_bucket"])
+_EXTRACTIONS: Final = frozenset(["extract", "date_part", "datepart"])
+_CALENDAR_FUNCTIONS: Final = frozenset([*_TRUNCATIONS, *_EXTRACTIONS, *FIELDS, "date", "strftime"])
 _BITMAP_TYPES: Final = frozenset(["INTEGER", "BIGINT", "UINTEGER", "UBIGINT"])
 _BITMAP_BITS: Final = range(2**15, 2**24)
 """`count(DISTINCT x)` uses a bitmap only if the number of possible values is in this range.
 
 Below this range, a hash table is small enough to fit in the CPU's cache.
 """
+_BEFORE_ALIASES: Final = frozenset(["expressions", "where", "group"])
+"""The clauses in which a table's column takes precedence over an alias with the same name."""
+
+_Replacement = tuple[tuple[int, int], Scan, Callable[[Scan], str]]
+"""The span of an expression, the scan that it reads, and the function that returns its new SQL."""
 
 
 def range_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
@@ -50,40 +63,129 @@ def range_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> 
 
 
 def zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> list[Edit]:
-    """Return edits that speed up expressions such as `ts AT TIME ZONE 'Europe/Paris'`.
+    """Return edits that speed up the expressions which look up a time zone for every row.
 
-    Each edit adds a hint to the conversion. If any conversion of a column cannot be edited, the
-    function returns no edits at all. Editing only some conversions could make an expression in the
-    select list differ from its copy in GROUP BY.
+    If one such expression cannot be edited, no expression of its kind is. Editing only some could
+    make an expression in the select list differ from its copy in GROUP BY.
     """
-    found = []
+    return [
+        Edit(start=start, end=end, replacement=f"({placeholders.from_statistics(scan, write)})")
+        for (start, end), scan, write in [*_hints(text, names), *_utc_calls(text, names)]
+    ]
+
+
+def _hints(text: SplicedText, names: Names) -> list[_Replacement]:
+    """Add a hint to each conversion such as `ts AT TIME ZONE 'Europe/Paris'`."""
+    found: list[_Replacement] = []
     for call, operand, zone in _conversions(text.parsed):
         column = operand.unnest()
         if not isinstance(column, exp.Column):
             continue
-        source = None if _may_be_alias(column) else names.table_column(column)
-        span = _editable_span(call, text)
+        source, span = _table_column(column, names), _editable_span(call, text)
         is_known = zone.is_string and ZONE.fullmatch(zone.name) and len(column.parts) <= 2
-        if not (is_known and source and span and source[1].type == "TIMESTAMP WITH TIME ZONE"):
+        if not (is_known and source and span and source[1].type == TIMESTAMPTZ.name):
             return []
         found.append((span, source[0], partial(_local_time, zone.name, _sql(column), source[1])))
-    return [
-        Edit(start=start, end=end, replacement=f"({placeholders.from_statistics(scan, write)})")
-        for (start, end), scan, write in found
-    ]
+    return found
 
 
-def _may_be_alias(column: exp.Column) -> bool:
-    """Return whether `column` has the same name as an alias in the select list.
+def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
+    """Compute calls such as `date_trunc('day', ts)` on a TIMESTAMP instead of a TIMESTAMPTZ.
 
-    In HAVING, such a name may refer to the alias instead of the column.
+    Executors run in UTC, where both give the same result, but DuckDB uses ICU for a TIMESTAMPTZ.
     """
+    found: list[_Replacement] = []
+    for call in text.parsed.find_all(exp.Func):
+        if isinstance(call.parent, exp.Dot):  # The operand of `ts.year()` is not an argument.
+            return []
+        column = _calendar_operand(call)
+        while column is not None and called(column) in _TRUNCATIONS:
+            column = _calendar_operand(column)
+        if not isinstance(column, exp.Column):
+            continue
+        if (source := _table_column(column, names)) is None:
+            return []
+        if source[1].type != TIMESTAMPTZ.name:
+            continue
+        # DuckDB turns a condition on `date_trunc(unit, ts)` into a range, which skips row groups.
+        if called(call) in _TRUNCATIONS and _clause(call, source[0]) == "where":
+            continue
+        span, fast = _editable_span(call, text), _in_utc(call, text)
+        if span and fast and not SqlTemplate.parse(fast).slots:
+            found.append((span, source[0], partial(_if_finite, fast, text.cut(*span), source[1])))
+        elif _clause(call, source[0]) != "where":
+            return []
+    return found
+
+
+def _calendar_operand(call: exp.Expr) -> exp.Expr | None:
+    """Return the only argument with a column, if `call` might read its date or its time of day."""
+    if isinstance(call, exp.Cast):
+        if declared_type(call.to) not in {DATE, TIMESTAMP, UNKNOWN}:
+            return None
+    elif called(call) not in _CALENDAR_FUNCTIONS or _unit(call) == "epoch":
+        return None  # The fractions of `epoch` are rounded differently for the two types.
+    operands = [one for one in call.iter_expressions() if one.find(exp.Column)]
+    return unparenthesized(operands[0]) if len(operands) == 1 else None
+
+
+def _in_utc(call: exp.Expr, text: SplicedText) -> str | None:
+    """Return `call` with its operand as a TIMESTAMP, or None if the result could differ."""
+    name, operand = called(call), _calendar_operand(call)
+    outer, inner = text.span(call), text.span(operand) if operand else None
+    if not (operand and outer and inner and _is_exact(call, name)):
+        return None
+    value = text.cut(*inner) if isinstance(operand, exp.Column) else _in_utc(operand, text)
+    before, after = text.text[outer[0] : inner[0]], text.text[inner[1] : outer[1]]
+    sql = f"{before} make_timestamp(epoch_us({value})){after}"
+    return value and (f"make_timestamptz(epoch_us({sql}))" if name in _TRUNCATIONS else sql)
+
+
+def _is_exact(call: exp.Expr, name: str) -> bool:
+    """Return whether the constant arguments of `call` mean the same for both types."""
+    if isinstance(call, exp.Cast):
+        return declared_type(call.to) != UNKNOWN
+    if hides_a_zone(call, name):
+        return False
+    if name == "time_bucket":
+        width = call.this
+        is_simple = isinstance(width, exp.Interval) and width.name.isdecimal()
+        return is_simple and len(width.name) <= 3 and _unit(width).removesuffix("s") in _UNITS
+    if name in _EXTRACTIONS and not isinstance(call, exp.DayOfWeek):
+        return _unit(call) in FIELDS
+    return name not in _TRUNCATIONS or _unit(call) in _UNITS
+
+
+def _unit(node: exp.Expr) -> str:
+    unit = node.args.get("unit") or next(node.iter_expressions(), None)
+    return folded(unit.name) if isinstance(unit, exp.Var | exp.Literal) else ""
+
+
+def _if_finite(fast: str, written: str, column: Column, scan: Scan) -> str:
+    # `epoch_us` returns NULL for an infinite value.
+    times = _measured_range(scan, column) if _known_rows(scan) >= _MIN_ROWS else None
+    is_finite = times is not None and max(map(abs, times)) <= _LAST_DAY * DAY_MICROSECONDS
+    return fast if is_finite else written
+
+
+def _table_column(column: exp.Column, names: Names) -> tuple[Scan, Column] | None:
+    """Return the scan and column of a name, unless an alias in a select list might hide it."""
+    source = names.table_column(column)
+    if source is None or column.table or _clause(column, source[0]) in _BEFORE_ALIASES:
+        return source
     node, name = column.parent, folded(column.name)
-    while node is not None and not column.table:
+    while node is not None:
         if isinstance(node, exp.Select) and any(folded(e.alias) == name for e in node.expressions):
-            return True
+            return None
         node = node.parent
-    return False
+    return source
+
+
+def _clause(node: exp.Expr, scan: Scan) -> str | None:
+    """Return the key of the clause around `node`, if it belongs to the SELECT that reads `scan`."""
+    while node.parent is not None and not isinstance(node.parent, exp.Select):
+        node = node.parent
+    return node.arg_key if node.parent is scan.reference.node.parent_select else None
 
 
 def _conversions(parsed: ParsedQuery) -> Iterator[tuple[exp.Expr, exp.Expr, exp.Expr]]:
@@ -135,9 +237,7 @@ def _distinct_edits(
 
 def _distinct_count(sql: str, column: Column, scan: Scan) -> str:
     # DuckDB raises an error for a value outside the bitmap, so the bounds must have been measured.
-    # The bounds of a cold shard come from the source.
-    is_measured = scan.route.cold is ColdPolicy.REFUSE
-    values = column_range(scan, column, scan.shards) if is_measured else None
+    values = _measured_range(scan, column)
     bits = values[1] - values[0] if values else 0
     if values is None or bits not in _BITMAP_BITS or bits > _known_rows(scan):
         return f"count(DISTINCT {sql})"
@@ -153,11 +253,16 @@ def column_range(scan: Scan, column: Column, shards: Collection[int]) -> tuple[i
     return value_range(scan.route, names.index(column.name), shards)
 
 
+def _measured_range(scan: Scan, column: Column) -> tuple[int, int] | None:
+    # The bounds of a cold shard come from the source.
+    return column_range(scan, column, scan.shards) if scan.route.cold is ColdPolicy.REFUSE else None
+
+
 def _known_rows(scan: Scan) -> int:
     return sum(scan.route.shards[index].rows or 0 for index in scan.shards)
 
 
-def _editable_span(call: exp.Expr, text: SplicedText) -> Sequence[int] | None:
+def _editable_span(call: exp.Expr, text: SplicedText) -> tuple[int, int] | None:
     """Return the start and end of `call`, or None if the call cannot safely be replaced.
 
     For example, a replacement could rename a result column or overlap another edit.

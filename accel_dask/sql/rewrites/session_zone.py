@@ -48,13 +48,13 @@ ZONE_FUNCTIONS: Final = frozenset([
     "try_strptime",
 ])  # fmt: skip
 """The functions that can create an instant or read the time zone."""
-_FIELDS: Final = frozenset([
+FIELDS: Final = frozenset([
     "century", "day", "dayname", "dayofmonth", "dayofweek", "dayofyear", "decade", "dow", "doy",
     "hour", "isodow", "isoyear", "microsecond", "millisecond", "minute", "month", "monthname",
     "quarter", "second", "week", "weekday", "weekofyear", "year", "yearweek",
 ])  # fmt: skip
-_CLOCK_UNITS: Final = frozenset(["hour", "minute", "second"])
-_CALENDAR_UNITS: Final = frozenset(["day", "week", "month", "quarter", "year"])
+CLOCK_UNITS: Final = frozenset(["hour", "minute", "second"])
+CALENDAR_UNITS: Final = frozenset(["day", "week", "month", "quarter", "year"])
 _PASSING: Final = (
     exp.Paren, exp.Alias, exp.Window, exp.Filter, exp.IgnoreNulls, exp.Min, exp.Max, exp.AnyValue,
     exp.First, exp.Last, exp.FirstValue, exp.LastValue, exp.Lag, exp.Lead,
@@ -295,10 +295,10 @@ class _Rewrite(Inference):
         unit = folded(amount.text("unit")).removesuffix("s")
         if not amount.name.lstrip("-").isdecimal():
             return False
-        if unit in _CALENDAR_UNITS:
+        if unit in CALENDAR_UNITS:
             self._wrap(node.this)
             self._wrap(node)
-        return unit in _CLOCK_UNITS | _CALENDAR_UNITS
+        return unit in CLOCK_UNITS | CALENDAR_UNITS
 
     def _is_converted(self, node: exp.Expr, value: exp.Expr) -> bool:
         """Check an explicit conversion of `value` to or from a time zone."""
@@ -313,7 +313,7 @@ class _Rewrite(Inference):
             return bool(self._clock(node, name))
         if name == "timezone" and len(node.expressions) == 2:
             return self._is_converted(node, node.expressions[1])
-        if _hides_a_zone(node, name):
+        if hides_a_zone(node, name):
             raise self._refusal(node)
         if not instants:
             return False
@@ -325,7 +325,7 @@ class _Rewrite(Inference):
         elif name in {"extract", "date_part", "datepart"}:
             part = next(node.iter_expressions())
             name = folded(part.name) if part.is_string or isinstance(part, exp.Var) else ""
-        if name in _FIELDS or name in {"date", "strftime"}:
+        if name in FIELDS or name in {"date", "strftime"}:
             self._wrap(instants[0])
             return True
         return name in {"epoch", "epoch_ms", "epoch_us"}
@@ -343,9 +343,9 @@ class _Rewrite(Inference):
         written = node.args["unit"]
         unit = folded(written.name) if isinstance(written, exp.Var | exp.Literal) else ""
         self._wrap(node.this)
-        if unit in _CALENDAR_UNITS or unit == "hour":
+        if unit in CALENDAR_UNITS or unit == "hour":
             self._wrap(node)
-        elif unit in _CLOCK_UNITS and isinstance(node.this, exp.Column):
+        elif unit in CLOCK_UNITS and isinstance(node.this, exp.Column):
             # A local minute can occur twice. For these units, DuckDB keeps the value's offset.
             column = self._text.cut(*self._span(node.this))
             self._wrap(node, "({1} - (timezone({zone}, {1}) - {0}))", column)
@@ -416,7 +416,7 @@ def _is_relation(query: exp.Expr) -> bool:
     return query.parent is None or (query.arg_key == "this" and isinstance(query.parent, owners))
 
 
-def _hides_a_zone(call: exp.Expr, name: str) -> bool:
+def hides_a_zone(call: exp.Expr, name: str) -> bool:
     """Return whether a function call may depend on the time zone without a TIMESTAMPTZ argument.
 
     An example is `strptime` with a format that contains `%z`.

@@ -14,6 +14,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.rewrites.session_zone import CALENDAR_UNITS, CLOCK_UNITS, FIELDS
 
 ROWS = 48_000
 # Two rows share each time, and there are no rows for 200 days in the middle of the last shard.
@@ -84,6 +85,77 @@ def test_other_time_zone_conversions_are_unchanged(site: Site, sql: str) -> None
     assert ADDITION not in _checked(site, sql)
 
 
+UNITS = sorted(CLOCK_UNITS | CALENDAR_UNITS)
+CALENDAR_CALLS = [
+    *(f"date_trunc('{unit}', ts)" for unit in UNITS),
+    *(f"time_bucket(INTERVAL {n} {unit}, ts)" for unit in UNITS for n in (1, 7, 999)),
+    *(f"date_part('{field}', ts)" for field in sorted(FIELDS - {"dayname", "monthname"})),
+    *(f"{field}(ts)" for field in sorted(FIELDS - {"dow", "doy"})),
+    *("ts::DATE", "date(ts)", 'TRY_CAST("ts"AS DATETIME)', 'extract(dow FROM"ts")'),
+    *("strftime(ts, '%a %c %f %j %U %V')", "datetrunc('WEEK', (ts))::DATE"),
+    "time_bucket(INTERVAL '15 minutes', date_trunc('minute', ts))",
+]
+
+
+@pytest.fixture(scope="module")
+def centuries() -> Iterator[Site]:
+    """Yield a site whose times have microseconds, and lie between the years 1700 and 2240."""
+    times = f"(hash(i) % {17 * 10**15})::BIGINT - {85 * 10**14}"
+    rows = f"SELECT i AS k, i % 5 AS g, make_timestamptz({times}) AS ts FROM range(24000) r(i)"
+    with cut_site(rows, rows=24_000) as site:
+        yield site
+
+
+@pytest.mark.parametrize("call", CALENDAR_CALLS)
+def test_calendar_function_in_utc_reads_a_timestamp(centuries: Site, call: str) -> None:
+    assert ADDITION in _checked(centuries, f"SELECT {call} AS v FROM events ORDER BY k")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT date_trunc('day', ts) AS ts FROM events GROUP BY date_trunc('day', ts) ORDER BY 1",
+        "SELECT extract(year FROM ts) + 1 AS y FROM events e GROUP BY extract(YEAR FROM e.ts)",
+        "SELECT year(date_trunc('day', ts)) AS y FROM events GROUP BY date_trunc('day', ts)",
+        "SELECT ts::DATE AS d, count(*) FROM events GROUP BY ROLLUP (date(ts), ts)",
+        "SELECT DISTINCT month(ts) AS m FROM events ORDER BY month(ts)",
+        "SELECT k FROM events WHERE hour(ts) = 3 AND strftime(ts, '%z') = '+00'",
+        (
+            "SELECT date_trunc('month', ts) AS m FROM events GROUP BY 1 HAVING EXISTS "
+            "(SELECT 1 FROM range(9) r(i) WHERE i = month(date_trunc('month', events.ts)))"
+        ),
+    ],
+)
+def test_copies_of_a_calendar_function_stay_equal(site: Site, sql: str) -> None:
+    assert ADDITION in _checked(site, sql if "ORDER" in sql else f"{sql} ORDER BY ALL")
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT year(ts) FROM events GROUP BY year(ts)",
+        "SELECT year(naive) AS y, ts::VARCHAR AS s, strftime(ts, '%Z') AS z FROM events",
+        "SELECT date_part('timezone', ts) AS z, date_trunc('century', ts) AS c FROM events",
+        "SELECT extract(epoch FROM ts) AS e FROM events",
+        "SELECT time_bucket(INTERVAL 1 DAY, ts, 'Asia/Tokyo') AS d FROM events",
+        "SELECT ts.year() AS y FROM events GROUP BY year(ts)",
+        "SELECT extract(years FROM ts) AS y FROM events GROUP BY extract(year FROM ts)",
+        "SELECT ts AS t, year(t) AS y FROM events GROUP BY ROLLUP (year(ts), ts)",
+        "SELECT g, max(naive)::DATE AS ts FROM events GROUP BY g HAVING year(ts) > 0",
+        "SELECT k FROM events WHERE date_trunc('day', ts) > '2022-03-01'",
+    ],
+)
+def test_other_calendar_functions_are_unchanged(site: Site, sql: str) -> None:
+    assert ADDITION not in _checked(site, f"{sql} ORDER BY ALL")
+
+
+@pytest.mark.parametrize("limit", ["infinity", "-infinity"])
+def test_infinite_times_are_not_read_as_numbers(limit: str) -> None:
+    rows = f"SELECT k, g, if(k = 9, '{limit}', ts) AS ts FROM ({EVENTS})"
+    with cut_site(rows, rows=ROWS) as site:
+        _checked(site, "SELECT ts::DATE::VARCHAR AS d FROM events ORDER BY k")
+
+
 @pytest.mark.parametrize(
     "sql",
     [
@@ -113,10 +185,12 @@ def test_other_distinct_counts_are_unchanged(site: Site, sql: str) -> None:
     assert BITMAP not in _checked(site, sql)
 
 
-def test_bounds_of_cold_datasets_do_not_size_a_bitmap(site: Site) -> None:
+def test_bounds_of_cold_datasets_are_not_trusted(site: Site) -> None:
     context = _with_route(site, cold=ColdPolicy.ALLOW)
-    plan = plan_query("SELECT count(DISTINCT customer) AS n FROM events", context)
-    assert BITMAP not in plan.fragments[0].sql
+    sql = "SELECT count(DISTINCT customer) AS n, max(hour(ts)) AS h FROM events"
+    physical = plan_query(sql, context).fragments[0].sql
+    assert BITMAP not in physical
+    assert ADDITION not in physical
 
 
 @pytest.mark.parametrize("order", ["ts DESC", "ts DESC NULLS FIRST", "naive DESC"])
