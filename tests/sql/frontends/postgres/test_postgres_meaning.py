@@ -92,6 +92,24 @@ def test_results_match_postgresql_in_each_session_time_zone(pair: Pair, case: st
             assert_same(pair, query(case))
 
 
+@pytest.mark.parametrize("unit", ["day", "week", "month"])
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Sao_Paulo", "Pacific/Apia"])
+def test_local_time_buckets_form_the_groups_of_postgresql(pair: Pair, zone: str, unit: str) -> None:
+    # In 2011, São Paulo skipped a midnight, and Samoa a whole day.
+    times = "(SELECT to_timestamp(1317000000 + n * 1800) AS t FROM generate_series(0, 7500) g(n)) v"
+    bucket = f"date_trunc('{unit}', t)"
+    with pair[0].transaction(), pair[1].transaction():
+        for connection in pair:
+            connection.execute(f"SET LOCAL TIME ZONE '{zone}'")
+        for item, key in [
+            (f"{bucket}, {bucket}::date, date_trunc('year', {bucket})", bucket),
+            (f"{bucket}::date", "1"),
+            (f"{bucket}::timestamp, grouping({bucket})", f"ROLLUP ({bucket})"),
+            (f"date_trunc('{unit}', t, 'Asia/Kathmandu')::date", "1"),
+        ]:
+            assert_same(pair, f"SELECT {item}, count(*) FROM {times} GROUP BY {key} ORDER BY 1")
+
+
 @pytest.mark.parametrize("case", cases("errors"))
 def test_an_error_has_the_sqlstate_of_postgresql(pair: Pair, case: str) -> None:
     states = []

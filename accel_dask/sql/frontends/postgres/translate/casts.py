@@ -532,7 +532,7 @@ def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
         return None
     if to == types.TIMESTAMPTZ:
         instant = in_zone(convert(context, value, types.TIMESTAMP), context.zone)
-        if source == types.DATE and not _skips_a_day(context.zone):
+        if source == types.DATE and not skips_a_day(context.zone):
             return replace(instant, day=value, group_key=value.group_key or value.sql)
         return instant
     if value.day and (to == types.DATE or (to == types.TIMESTAMP and context.zone == "UTC")):
@@ -554,7 +554,7 @@ def _parsed_datetime(text: Value, to: PgType) -> Value:
 
 
 @lru_cache(maxsize=1024)
-def _skips_a_day(zone: str) -> bool:
+def skips_a_day(zone: str) -> bool:
     """Return whether the time zone has ever skipped a day by moving across the date line."""
     place = zoneinfo.ZoneInfo(zone)
     years = (1800, 1900, 1980, 2000, 2030)

@@ -20,7 +20,7 @@ from accel_dask.sql.compose import Sql, has_syntax, joined, listed, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import unit_name, zone_name
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
-from accel_dask.sql.frontends.postgres.translate.casts import convert, in_zone
+from accel_dask.sql.frontends.postgres.translate.casts import convert, in_zone, skips_a_day
 from accel_dask.sql.frontends.postgres.translate.context import Context
 from accel_dask.sql.frontends.postgres.translate.signatures import declare
 from accel_dask.sql.frontends.postgres.translate.values import (
@@ -140,17 +140,17 @@ def _truncated(context: Context, unit: Value, value: Value, zone: Value | None =
     if name is None or time_zone is None:
         return null(value.type)
     template = f"date_trunc('{name}', {{0}})"
-    if value.day and time_zone == context.zone and name not in _WITHIN_DAY:
-        start = composed(template, types.TIMESTAMP, value.day)
-        return replace(in_zone(start, time_zone), day=start, group_key=start.sql)
-    if value.type == types.TIMESTAMP or time_zone == "UTC":
+    is_local = time_zone == context.zone
+    day = value.day if is_local and name not in _WITHIN_DAY else None
+    if not day and (value.type == types.TIMESTAMP or time_zone == "UTC"):
         return composed(template, value.type, value)
-    local = in_zone(value, time_zone)
-    start = composed(template, local.type, local)
+    local = day or in_zone(value, time_zone)
+    start = composed(template, types.TIMESTAMP, local)
     if name in _WITHIN_DAY:  # an hour that repeats when clocks go back remains two hours
         template = "CASE WHEN isinf({0}) THEN {0} ELSE {0} - ({1} - {2}) END"
         return composed(template, value.type, value, local, start)
-    return in_zone(start, time_zone)
+    day = start if is_local and not skips_a_day(time_zone) else None
+    return replace(in_zone(start, time_zone), day=day, group_key=start.sql)
 
 
 def _truncated_span(_: Context, unit: Value, value: Value) -> Value:
