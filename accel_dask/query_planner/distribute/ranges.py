@@ -35,7 +35,9 @@ _MIN_ROWS: Final = 20_000
 With fewer rows, the longer SQL text costs more time than the faster conversion saves.
 """
 _LAST_DAY: Final = 99_999
-_UNITS: Final = CLOCK_UNITS | CALENDAR_UNITS
+_UNITS: Final = frozenset([*CLOCK_UNITS, *CALENDAR_UNITS, "decade", "century"])
+_MAX_DEPTH: Final = 5
+"""The limit on nested calendar functions, each of which repeats the work for those inside it."""
 _TRUNCATIONS: Final = frozenset(["date_trunc", "datetrunc", "time_bucket"])
 _EXTRACTIONS: Final = frozenset(["extract", "date_part", "datepart"])
 _CALENDAR_FUNCTIONS: Final = frozenset([*_TRUNCATIONS, *_EXTRACTIONS, *FIELDS, "date", "strftime"])
@@ -95,12 +97,14 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
     Executors run in UTC, where both give the same result, but DuckDB uses ICU for a TIMESTAMPTZ.
     """
     found: list[_Replacement] = []
-    for call in text.parsed.find_all(exp.Func):
+    for call in text.parsed.find_all(exp.Func, exp.Add, exp.Sub):
         if isinstance(call.parent, exp.Dot):  # The operand of `ts.year()` is not an argument.
             return []
-        column = _calendar_operand(call)
-        while column is not None and called(column) in _TRUNCATIONS:
-            column = _calendar_operand(column)
+        column, depth = _calendar_operand(call), 0
+        while column is not None and _returns_instant(column):
+            column, depth = _calendar_operand(column), depth + 1
+            if depth > _MAX_DEPTH:
+                return []
         if not isinstance(column, exp.Column):
             continue
         if (source := _table_column(column, names)) is None:
@@ -123,6 +127,9 @@ def _calendar_operand(call: exp.Expr) -> exp.Expr | None:
     if isinstance(call, exp.Cast):
         if declared_type(call.to) not in {DATE, TIMESTAMP, UNKNOWN}:
             return None
+    elif isinstance(call, exp.Add | exp.Sub):
+        if not isinstance(unparenthesized(call.expression), exp.Interval | exp.Cast):
+            return None
     elif called(call) not in _CALENDAR_FUNCTIONS or _unit(call) == "epoch":
         return None  # The fractions of `epoch` are rounded differently for the two types.
     operands = [one for one in call.iter_expressions() if one.find(exp.Column)]
@@ -138,7 +145,11 @@ def _in_utc(call: exp.Expr, text: SplicedText) -> str | None:
     value = text.cut(*inner) if isinstance(operand, exp.Column) else _in_utc(operand, text)
     before, after = text.text[outer[0] : inner[0]], text.text[inner[1] : outer[1]]
     sql = f"{before} make_timestamp(epoch_us({value})){after}"
-    return value and (f"make_timestamptz(epoch_us({sql}))" if name in _TRUNCATIONS else sql)
+    return value and (f"make_timestamptz(epoch_us({sql}))" if _returns_instant(call) else sql)
+
+
+def _returns_instant(call: exp.Expr) -> bool:
+    return isinstance(call, exp.Add | exp.Sub) or called(call) in _TRUNCATIONS
 
 
 def _is_exact(call: exp.Expr, name: str) -> bool:
@@ -147,10 +158,11 @@ def _is_exact(call: exp.Expr, name: str) -> bool:
         return declared_type(call.to) != UNKNOWN
     if hides_a_zone(call, name):
         return False
-    if name == "time_bucket":
-        width = call.this
-        is_simple = isinstance(width, exp.Interval) and width.name.isdecimal()
-        return is_simple and len(width.name) <= 3 and _unit(width).removesuffix("s") in _UNITS
+    if name == "time_bucket" or isinstance(call, exp.Add | exp.Sub):
+        step = unparenthesized(call.this if name else call.expression)
+        digits = step.name.removeprefix("-") if isinstance(step, exp.Interval) else ""
+        is_small = digits.isdecimal() and len(digits) <= 5
+        return is_small and _unit(step).removesuffix("s") in CLOCK_UNITS | CALENDAR_UNITS
     if name in _EXTRACTIONS and not isinstance(call, exp.DayOfWeek):
         return _unit(call) in FIELDS
     return name not in _TRUNCATIONS or _unit(call) in _UNITS

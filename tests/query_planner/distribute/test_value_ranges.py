@@ -87,8 +87,10 @@ def test_other_time_zone_conversions_are_unchanged(site: Site, sql: str) -> None
 
 UNITS = sorted(CLOCK_UNITS | CALENDAR_UNITS)
 CALENDAR_CALLS = [
-    *(f"date_trunc('{unit}', ts)" for unit in UNITS),
-    *(f"time_bucket(INTERVAL {n} {unit}, ts)" for unit in UNITS for n in (1, 7, 999)),
+    *(f"date_trunc('{unit}', ts)" for unit in [*UNITS, "decade", "century"]),
+    *(f"time_bucket(INTERVAL {n} {unit}, ts)" for unit in UNITS for n in (1, 7, 99999)),
+    *(f"ts - INTERVAL '{n} {unit}s'" for unit in UNITS for n in (-1, 99999)),
+    "date_trunc('week', ts + INTERVAL 1 DAY) + (INTERVAL '-1 day')",
     *(f"date_part('{field}', ts)" for field in sorted(FIELDS - {"dayname", "monthname"})),
     *(f"{field}(ts)" for field in sorted(FIELDS - {"dow", "doy"})),
     *("ts::DATE", "date(ts)", 'TRY_CAST("ts"AS DATETIME)', 'extract(dow FROM"ts")'),
@@ -135,9 +137,13 @@ def test_copies_of_a_calendar_function_stay_equal(site: Site, sql: str) -> None:
     [
         "SELECT year(ts) FROM events GROUP BY year(ts)",
         "SELECT year(naive) AS y, ts::VARCHAR AS s, strftime(ts, '%Z') AS z FROM events",
-        "SELECT date_part('timezone', ts) AS z, date_trunc('century', ts) AS c FROM events",
+        "SELECT date_part('timezone', ts) AS z, date_trunc('isoyear', ts) AS c FROM events",
         "SELECT extract(epoch FROM ts) AS e FROM events",
         "SELECT time_bucket(INTERVAL 1 DAY, ts, 'Asia/Tokyo') AS d FROM events",
+        "SELECT ts + INTERVAL '1 month -1 day' AS t FROM events",
+        "SELECT ts + INTERVAL (g) DAY AS t, naive + INTERVAL 1 DAY AS n FROM events",
+        "SELECT ts + '1 day'::INTERVAL AS t FROM events GROUP BY ts + INTERVAL '1 day'",
+        f"SELECT ts{' + INTERVAL 1 DAY' * 9} AS t FROM events",
         "SELECT ts.year() AS y FROM events GROUP BY year(ts)",
         "SELECT extract(years FROM ts) AS y FROM events GROUP BY extract(year FROM ts)",
         "SELECT ts AS t, year(t) AS y FROM events GROUP BY ROLLUP (year(ts), ts)",
