@@ -122,8 +122,9 @@ def test_an_executor_starts_when_all_its_shard_files_are_verified() -> None:
     view = view_of(placement(1, *((s, (US,)) for s in SHARDS[:2])), plan(TENANTS[0], 1, SHARDS[:2]))
     half = facts({SHARDS[0]: VERIFIED, SHARDS[1]: UNCHECKED})
     assert not [i for i in decide(view, US, half) if isinstance(i, StartExecutor)]
-    whole = facts(dict.fromkeys(SHARDS[:2], VERIFIED))
-    assert decide(view, US, whole)[0] == StartExecutor(plan(TENANTS[0], 1, SHARDS[:2]))
+    for state in VERIFIED, ShardFileState.RELEASED:  # A released file is restored on demand.
+        whole = facts({SHARDS[0]: VERIFIED, SHARDS[1]: state})
+        assert decide(view, US, whole)[0] == StartExecutor(plan(TENANTS[0], 1, SHARDS[:2]))
 
 
 def test_an_executor_starts_from_a_stale_view_too() -> None:
@@ -336,7 +337,7 @@ def test_at_most_one_instruction_per_shard_and_executor(
         if isinstance(instruction, StartExecutor):
             states = dict(host.files)
             for attachment in instruction.plan.attachments:
-                assert states.get(attachment.shard_id) is VERIFIED
+                assert states.get(attachment.shard_id) in {VERIFIED, ShardFileState.RELEASED}
 
 
 def obey(
