@@ -24,7 +24,14 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import DAY_MICROSECONDS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.rewrites.session_zone import CALENDAR_UNITS, CLOCK_UNITS, FIELDS, hides_a_zone
+from accel_dask.sql.rewrites.session_zone import (
+    CALENDAR_UNITS,
+    CLOCK_UNITS,
+    EXTRACTIONS,
+    FIELDS,
+    hides_a_zone,
+    unit_of,
+)
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery, called
 from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
@@ -39,8 +46,7 @@ _UNITS: Final = frozenset([*CLOCK_UNITS, *CALENDAR_UNITS, "decade", "century"])
 _MAX_DEPTH: Final = 5
 """The limit on nested calendar functions, each of which repeats the work for those inside it."""
 _TRUNCATIONS: Final = frozenset(["date_trunc", "datetrunc", "time_bucket"])
-_EXTRACTIONS: Final = frozenset(["extract", "date_part", "datepart"])
-_CALENDAR_FUNCTIONS: Final = frozenset([*_TRUNCATIONS, *_EXTRACTIONS, *FIELDS, "date", "strftime"])
+_CALENDAR_FUNCTIONS: Final = frozenset([*_TRUNCATIONS, *EXTRACTIONS, *FIELDS, "date", "strftime"])
 _BITMAP_TYPES: Final = frozenset(["INTEGER", "BIGINT", "UINTEGER", "UBIGINT"])
 _BITMAP_BITS: Final = range(2**15, 2**24)
 """`count(DISTINCT x)` uses a bitmap only if the number of possible values is in this range.
@@ -130,7 +136,7 @@ def _calendar_operand(call: exp.Expr) -> exp.Expr | None:
     elif isinstance(call, exp.Add | exp.Sub):
         if not isinstance(unparenthesized(call.expression), exp.Interval | exp.Cast):
             return None
-    elif called(call) not in _CALENDAR_FUNCTIONS or _unit(call) == "epoch":
+    elif called(call) not in _CALENDAR_FUNCTIONS or unit_of(call) == "epoch":
         return None  # The fractions of `epoch` are rounded differently for the two types.
     operands = [one for one in call.iter_expressions() if one.find(exp.Column)]
     return unparenthesized(operands[0]) if len(operands) == 1 else None
@@ -162,15 +168,10 @@ def _is_exact(call: exp.Expr, name: str) -> bool:
         step = unparenthesized(call.this if name else call.expression)
         digits = step.name.removeprefix("-") if isinstance(step, exp.Interval) else ""
         is_small = digits.isdecimal() and len(digits) <= 5
-        return is_small and _unit(step).removesuffix("s") in CLOCK_UNITS | CALENDAR_UNITS
-    if name in _EXTRACTIONS and not isinstance(call, exp.DayOfWeek):
-        return _unit(call) in FIELDS
-    return name not in _TRUNCATIONS or _unit(call) in _UNITS
-
-
-def _unit(node: exp.Expr) -> str:
-    unit = node.args.get("unit") or next(node.iter_expressions(), None)
-    return folded(unit.name) if isinstance(unit, exp.Var | exp.Literal) else ""
+        return is_small and unit_of(step).removesuffix("s") in CLOCK_UNITS | CALENDAR_UNITS
+    if name in EXTRACTIONS and not isinstance(call, exp.DayOfWeek):
+        return unit_of(call) in FIELDS
+    return name not in _TRUNCATIONS or unit_of(call) in _UNITS
 
 
 def _if_finite(fast: str, written: str, column: Column, scan: Scan) -> str:

@@ -53,6 +53,7 @@ FIELDS: Final = frozenset([
     "hour", "isodow", "isoyear", "microsecond", "millisecond", "minute", "month", "monthname",
     "quarter", "second", "week", "weekday", "weekofyear", "year", "yearweek",
 ])  # fmt: skip
+EXTRACTIONS: Final = frozenset(["extract", "date_part", "datepart"])
 CLOCK_UNITS: Final = frozenset(["hour", "minute", "second"])
 CALENDAR_UNITS: Final = frozenset(["day", "week", "month", "quarter", "year"])
 _PASSING: Final = (
@@ -322,9 +323,8 @@ class _Rewrite(Inference):
             return True
         if isinstance(node, exp.DayOfWeek):  # sqlglot also uses this node for `extract(dow FROM x)`
             name = "dayofweek"
-        elif name in {"extract", "date_part", "datepart"}:
-            part = next(node.iter_expressions())
-            name = folded(part.name) if part.is_string or isinstance(part, exp.Var) else ""
+        elif name in EXTRACTIONS:
+            name = unit_of(node)
         if name in FIELDS or name in {"date", "strftime"}:
             self._wrap(instants[0])
             return True
@@ -340,8 +340,7 @@ class _Rewrite(Inference):
         return _LOCAL_NOW[name]
 
     def _truncate(self, node: exp.Expr) -> None:
-        written = node.args["unit"]
-        unit = folded(written.name) if isinstance(written, exp.Var | exp.Literal) else ""
+        unit = unit_of(node)
         self._wrap(node.this)
         if unit in CALENDAR_UNITS or unit == "hour":
             self._wrap(node)
@@ -414,6 +413,12 @@ def _is_relation(query: exp.Expr) -> bool:
         query = query.parent
     owners = exp.From | exp.Join | exp.CTE | exp.Lateral | exp.Exists
     return query.parent is None or (query.arg_key == "this" and isinstance(query.parent, owners))
+
+
+def unit_of(node: exp.Expr) -> str:
+    """Return the constant unit of an interval, a truncation or an extraction, or else ''."""
+    unit = node.args.get("unit") or next(node.iter_expressions(), None)
+    return folded(unit.name) if isinstance(unit, exp.Var | exp.Literal) else ""
 
 
 def hides_a_zone(call: exp.Expr, name: str) -> bool:
