@@ -59,6 +59,11 @@ def test_job_returns_its_last_complete_line(launch: Launcher) -> None:
     assert run(launch, script + "x" * 1_000_000) == (3, b"1000000", b"no")
 
 
+def test_command_gets_the_process_id_of_its_parent() -> None:
+    command = (sys.executable, "-S", "-c", "import sys; print(sys.argv[1])")
+    assert run(executing(command), "").last_line == b"%d" % os.getpid()
+
+
 def test_job_that_fails_before_reading_its_request_says_why(launch: Launcher) -> None:
     output = run(launch, "1 / 0\n" + "x" * 1_000_000)
     assert output.returncode == 1
