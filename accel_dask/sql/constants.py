@@ -16,13 +16,14 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import compress
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, span_of
+from accel_dask.sql.zone_rules import ZoneRules, Zones
 
 DATE, TIMESTAMP, TIMESTAMPTZ = "date", "timestamp", "timestamptz"
 TIMES: Final = frozenset([DATE, TIMESTAMP, TIMESTAMPTZ])
@@ -39,6 +40,7 @@ CLOCK_KINDS: Final = {
 """The functions that return the current date or time, with the kind of their result."""
 DATE_TYPES: Final = frozenset([exp.DType.DATE])
 TIMESTAMP_TYPES: Final = frozenset([exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ])
+TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
 
 SECOND: Final = 1_000_000
 """The length of a second in microseconds, the unit of all times in this module."""
@@ -141,6 +143,11 @@ def _zoned_instant(text: str) -> int | None:
     return at - offset if match[2] == "+" else at + offset
 
 
+def is_in_calendar(at: int) -> bool:
+    """Return whether a time in microseconds since 1970 is within the years 1 to 9999."""
+    return _FIRST_INSTANT <= at < _END_OF_TIME
+
+
 def calendar_day(microseconds: int) -> date:
     """Return the date of a timestamp that is given in microseconds since 1970.
 
@@ -178,6 +185,12 @@ def truncated(at: int, unit: str) -> int:
     return microseconds_of(date(day.year, day.month - (day.month - 1) % months, 1))
 
 
+def rounded_up(at: int, unit: str) -> int:
+    """Return the first start of a `unit` that is not before `at`; see `truncated`."""
+    start, (months, length) = truncated(at, unit), UNITS[unit]
+    return at if start == at else _months_later(start, months) + length
+
+
 # Compiling
 
 Evaluator = Callable[[Values], Constant | None]
@@ -188,10 +201,17 @@ _Operation = tuple[Callable[..., Constant], Sequence[exp.Expr]]
 _UNKNOWN: Final = (ValueError, ArithmeticError, RecursionError)
 
 
+class _Options(NamedTuple):
+    with_clock: bool
+    zones: Zones | None
+    number_of: Callable[[exp.Expr], int | None]
+
+
 def evaluator(
     node: exp.Expr,
     *,
     with_clock: bool = False,
+    zones: Zones | None = None,
     number_of: Callable[[exp.Expr], int | None] = parameter_of,
 ) -> Evaluator:
     """Compile `node` into a function that returns its value, or None if that is not certain.
@@ -201,11 +221,14 @@ def evaluator(
     Args:
         node: Any expression.
         with_clock: Whether to evaluate calls such as `now()`. The last of the values must then be
-            the current time, in microseconds since 1970.
+            the current time, in microseconds since 1970. A subquery that only selects a time, such
+            as `(SELECT now())`, is evaluated too.
+        zones: The rules with which to convert times to and from zones other than UTC. The caller
+            must replace `node` with its value, so that no executor can come to another result.
         number_of: Returns the index of a literal's value, or None if the literal is fixed.
     """
     try:
-        compute = _compiled(node, with_clock, number_of)
+        compute = _compiled(node, _Options(with_clock, zones, number_of))
     except _UNKNOWN:
         return lambda _: None
     if isinstance(compute, Constant):
@@ -220,23 +243,45 @@ def evaluator(
     return evaluate
 
 
-def _compiled(
-    node: exp.Expr, with_clock: bool, number_of: Callable[[exp.Expr], int | None]
-) -> _Compiled | Constant:
+def _compiled(node: exp.Expr, options: _Options) -> _Compiled | Constant:
+    with_clock, zones, number_of = options
     while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
         node = node.this
     if isinstance(node, exp.Literal):
         return _compiled_literal(node, number_of(node))
     if with_clock and (kind := CLOCK_KINDS.get(called(node))) and not any(node.iter_expressions()):
         return lambda values: _as_time(kind, Constant(TIMESTAMPTZ, int(values[-1])))
-    function, operands = _operation(node) or _unknown()
-    parts = [_compiled(operand, with_clock, number_of) for operand in operands]
+    function, operands = _operation(node) or (_selection(node) if with_clock else _unknown())
+    parts = [_compiled(operand, options) for operand in operands]
+    if zones and (conversion := conversion_of(node)) and conversion[0].upper() != "UTC":
+        function = partial(_converted, zones(conversion[0]) or _unknown())
     if all(isinstance(part, Constant) for part in parts):
         return function(*parts)
     first, *others = calls = [_callable(part) for part in parts]
     if not others:
         return lambda values: function(first(values))
     return lambda values: function(*[call(values) for call in calls])
+
+
+def _selection(node: exp.Expr) -> _Operation:
+    """Return how to compute a scalar subquery that selects a time, and has no other clause."""
+    children: list[exp.Expr] = [*node.iter_expressions()]
+    (inner,) = children if isinstance(node, exp.Subquery) else _unknown()
+    if isinstance(inner, exp.Select):
+        (item,) = inner.iter_expressions()
+        inner = item.unalias() if item.arg_key == "expressions" else _unknown()
+    return lambda time: time if time.kind in TIMES else _unknown(), [inner]
+
+
+def conversion_of(node: exp.Expr) -> tuple[str, exp.Expr] | None:
+    """Return the constant zone and the operand of `AT TIME ZONE` or `timezone`, or else None."""
+    if isinstance(node, exp.AtTimeZone):
+        zone, operand = node.args["zone"], node.this
+    elif called(node) == "timezone" and len(node.expressions) == 2:
+        zone, operand = node.expressions
+    else:
+        return None
+    return (zone.name, operand) if zone.is_string and parameter_of(zone) is None else None
 
 
 def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:
@@ -395,8 +440,7 @@ def _scale(value: Value) -> int:
 
 
 def _time(kind: str, at: int | None) -> Constant:
-    is_valid = at is not None and _FIRST_INSTANT <= at < _END_OF_TIME
-    return Constant(kind, at) if at is not None and is_valid else _unknown()
+    return Constant(kind, at) if at is not None and is_in_calendar(at) else _unknown()
 
 
 def _interval(months: int, length: int, days: int) -> Constant:
@@ -640,9 +684,15 @@ def _date_part(part: str, time: Constant) -> Constant:
 
 
 def _in_zone(zone: str, time: Constant) -> Constant:
-    """Convert to or from UTC. Python and DuckDB have different rules for some other zones."""
+    """Convert to or from UTC. Any other zone needs its rules; see `_converted`."""
     at = _of(TIMES, time) if zone.upper() == "UTC" else _unknown()
     return Constant(TIMESTAMP if time.kind == TIMESTAMPTZ else TIMESTAMPTZ, at)
+
+
+def _converted(rules: ZoneRules, time: Constant) -> Constant:
+    if time.kind == TIMESTAMPTZ:
+        return Constant(TIMESTAMP, rules.local_time(int(time.value)))
+    return Constant(TIMESTAMPTZ, rules.instant(_of({TIMESTAMP}, time)))
 
 
 def _strptime(pattern: str, text: Constant) -> Constant:
@@ -782,8 +832,8 @@ def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Ran
     """Convert `constants` to ranges that can be compared with a column's minimum and maximum.
 
     `kind` and `scale` describe the column's type; see `kind_of`. Each range is normally a single
-    value. It is wider if DuckDB may round the constant or shift it by a time zone. Return None if
-    DuckDB's rules for this comparison are not known.
+    value. It is wider if DuckDB may round the constant. Return None if DuckDB's rules for this
+    comparison are not known.
     """
     if not constants:
         return []
@@ -858,7 +908,7 @@ _INSTANT_SLACK: Final = {
     "truncated": 0,
     "timestamp": 0,
     "timestamp_ns": 2,
-    "timestamptz": DAY_MICROSECONDS,  # the value depends on the session's time zone
+    "timestamptz": 0,
 }
 
 

@@ -253,7 +253,7 @@ class Pipeline:
         """
         authorized = self.access.authorize(query, self.routing.current(), is_cancelled)
         clock = self.translation.clocks[query.principal.tenant]
-        return with_clock(authorized, self.planner, clock, is_cancelled)
+        return with_clock(authorized, self.planner, clock, self.translation.zones, is_cancelled)
 
     @contextmanager
     def prepared(

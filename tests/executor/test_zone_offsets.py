@@ -25,7 +25,9 @@ UNION ALL VALUES (NULL), ('infinity'::TIMESTAMPTZ), ('-infinity'), ('1500-01-01 
 @pytest.fixture(scope="module")
 def database() -> Iterator[duckdb.DuckDBPyConnection]:
     with duckdb.connect() as connection:
-        connection.execute(f"CREATE TABLE times AS {TIMES}")
+        connection.execute(
+            f"CREATE TABLE times AS SELECT t, timezone('UTC', t) AS naive FROM ({TIMES})"
+        )
         yield connection
 
 
@@ -33,11 +35,14 @@ def database() -> Iterator[duckdb.DuckDBPyConnection]:
     "zone",
     ["UTC", "America/St_Johns", "Australia/Lord_Howe", "Africa/Cairo", "Pacific/Apia", "Etc/GMT+5"],
 )
-def test_expansion_equals_conversion(database: duckdb.DuckDBPyConnection, zone: str) -> None:
-    hint = hinted_conversion(zone, '"times"."t"', FIRST, LAST)
+@pytest.mark.parametrize("column", ["t", "naive"])
+def test_expansion_equals_conversion(
+    database: duckdb.DuckDBPyConnection, zone: str, column: str
+) -> None:
+    hint = hinted_conversion(zone, f'"times"."{column}"', FIRST, LAST, is_local=column == "naive")
     expanded = ZoneOffsets(database.cursor).expand(hint)
     assert expanded != hint
-    differences = f"FROM times WHERE {expanded} IS DISTINCT FROM timezone('{zone}', t)"
+    differences = f"FROM times WHERE {expanded} IS DISTINCT FROM timezone('{zone}', {column})"
     assert database.sql(f"SELECT count(*) {differences}").fetchall() == [(0,)]
 
 

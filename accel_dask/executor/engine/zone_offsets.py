@@ -47,13 +47,15 @@ class ZoneOffsets:
     def _expanded(self, hint: re.Match[str]) -> str:
         if hint["zone"] is None:
             return hint[0]
-        column = hint["column"]
+        spans = self._cached_spans(hint["zone"], int(hint["first"]), int(hint["last"]))
+        column, source, result = hint["column"], "make_timestamptz", "make_timestamp"
+        if hint["local"]:  # The local times within a day of a clock change can be ambiguous.
+            source, result = result, source
+            spans = [(start + by + _DAY, end + by - _DAY, -by) for start, end, by in spans]
         arms = [
-            f"WHEN {column} >= make_timestamptz({start}) AND {column} < make_timestamptz({end}) "
-            f"THEN make_timestamp(epoch_us({column}) + {offset}) "
-            for start, end, offset in self._cached_spans(
-                hint["zone"], int(hint["first"]), int(hint["last"])
-            )
+            f"WHEN {column} >= {source}({start}) AND {column} < {source}({end}) "
+            f"THEN {result}(epoch_us({column}) + {offset}) "
+            for start, end, offset in spans
         ]
         return "".join((*arms, hint["otherwise"])) if arms else hint[0]
 

@@ -21,7 +21,7 @@ MAX_DAYS: Final = 8 * 366
 The executor adds one SQL condition for each clock change in those days.
 """
 HINT: Final = re.compile(
-    rf"{PREFIX}(?P<first>[0-9]{{1,5}}) (?P<last>[0-9]{{1,5}})' = '' THEN NULL "
+    rf"{PREFIX}(?P<first>[0-9]{{1,5}}) (?P<last>[0-9]{{1,5}})(?P<local> local)?' = '' THEN NULL "
     rf"(?P<otherwise>ELSE timezone\('(?P<zone>{ZONE.pattern})', "
     rf"(?P<column>(?:{QUOTED_NAME}\.)?{QUOTED_NAME})\) END)",
     re.ASCII,
@@ -29,12 +29,14 @@ HINT: Final = re.compile(
 """Matches a hint from `hinted_conversion`, except for the opening word CASE."""
 
 
-def hinted_conversion(zone: str, column: str, first_day: int, last_day: int) -> str:
+def hinted_conversion(
+    zone: str, column: str, first_day: int, last_day: int, *, is_local: bool = False
+) -> str:
     """Return SQL that converts a TIMESTAMPTZ column to the local time of `zone`.
 
-    `column` must already be quoted. `first_day` and `last_day` give the range in which most values
-    are expected. Both are counted in days since 1970-01-01.
+    If the column `is_local`, it is a TIMESTAMP, and the SQL converts it to an instant. `column`
+    must already be quoted. `first_day` and `last_day` give the range in which most values are
+    expected. Both are counted in days since 1970-01-01.
     """
-    return (
-        f"CASE {PREFIX}{first_day} {last_day}' = '' THEN NULL ELSE timezone('{zone}', {column}) END"
-    )
+    days = f"{first_day} {last_day}{' local' * is_local}"
+    return f"CASE {PREFIX}{days}' = '' THEN NULL ELSE timezone('{zone}', {column}) END"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
@@ -17,11 +17,12 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.constants import DAY_MICROSECONDS
+from accel_dask.sql.constants import DAY_MICROSECONDS, conversion_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.session_zone import (
@@ -33,7 +34,7 @@ from accel_dask.sql.rewrites.session_zone import (
     unit_of,
 )
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Edit, ParsedQuery, called
+from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
 
 _MIN_ROWS: Final = 20_000
@@ -42,6 +43,10 @@ _MIN_ROWS: Final = 20_000
 With fewer rows, the longer SQL text costs more time than the faster conversion saves.
 """
 _LAST_DAY: Final = 99_999
+_MARGIN_DAYS: Final = 8
+"""How far a converted expression, such as the start of a week, is assumed to be from its column."""
+_PARAMETER: Final = '"accel:time"'
+_TIME_NAMES: Final = frozenset([DATE.name, TIMESTAMP.name, TIMESTAMPTZ.name])
 _UNITS: Final = frozenset([*CLOCK_UNITS, *CALENDAR_UNITS, "decade", "century"])
 _MAX_DEPTH: Final = 5
 """The limit on nested calendar functions, each of which repeats the work for those inside it."""
@@ -76,25 +81,92 @@ def zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> l
     If one such expression cannot be edited, no expression of its kind is. Editing only some could
     make an expression in the select list differ from its copy in GROUP BY.
     """
-    return [
+    has_instants = may_read(names, TIMESTAMPTZ.name.__eq__)
+    edits = [
         Edit(start=start, end=end, replacement=f"({placeholders.from_statistics(scan, write)})")
-        for (start, end), scan, write in [*_hints(text, names), *_utc_calls(text, names)]
+        for (start, end), scan, write in (_utc_calls(text, names) if has_instants else ())
     ]
+    # An operand can contain other conversions, so the inner ones come first.
+    for conversion in sorted(_conversions(text, names), key=lambda one: one.span[1] - one.span[0]):
+        start, end = conversion.span
+        if conversion.column:
+            sql = placeholders.from_statistics(conversion.scan, conversion.of_column)
+        else:
+            call = placeholders.from_statistics(conversion.scan, conversion.start_of_call)
+            sql = f"{call}{text.cut(*conversion.operand, edits)})"
+        edits.append(Edit(start=start, end=end, replacement=f"({sql})"))
+    return edits
 
 
-def _hints(text: SplicedText, names: Names) -> list[_Replacement]:
-    """Add a hint to each conversion such as `ts AT TIME ZONE 'Europe/Paris'`."""
-    found: list[_Replacement] = []
-    for call, operand, zone in _conversions(text.parsed):
-        column = operand.unnest()
-        if not isinstance(column, exp.Column):
+class _Conversion(NamedTuple):
+    """An expression such as `ts AT TIME ZONE 'Europe/Paris'`, which gets a hint."""
+
+    span: tuple[int, int]
+    operand: tuple[int, int]
+    column: str
+    """The SQL of the operand if it is a column, and otherwise ''."""
+    zone: str
+    is_local: bool
+    scan: Scan
+    source: Column
+    """The time column whose values the operand is probably close to."""
+
+    def of_column(self, scan: Scan) -> str:
+        return self._hinted(self.column, scan) or f"timezone('{self.zone}', {self.column})"
+
+    def start_of_call(self, scan: Scan) -> str:
+        """Return the SQL before the operand. A lambda lets the hint repeat only a name."""
+        body = self._hinted(_PARAMETER, scan)
+        return f"invoke(lambda {_PARAMETER}: {body}, " if body else f"timezone('{self.zone}', "
+
+    def _hinted(self, name: str, scan: Scan) -> str:
+        times = column_range(scan, self.source, scan.shards)
+        if times is None or _known_rows(scan) < _MIN_ROWS:
+            return ""
+        margin = 0 if self.column and not self.is_local else _MARGIN_DAYS
+        first, last = times[0] // DAY_MICROSECONDS - margin, times[1] // DAY_MICROSECONDS + margin
+        if not 0 <= last <= _LAST_DAY:
+            return ""
+        first = max(first, last - MAX_DAYS, 0)
+        return hinted_conversion(self.zone, name, first, last, is_local=self.is_local)
+
+
+def _conversions(text: SplicedText, names: Names) -> list[_Conversion]:
+    """Return the conversions that run for every row, or nothing if one of them cannot be edited."""
+    found = []
+    for call in text.parsed.find_all(exp.AtTimeZone, exp.Anonymous, exp.Cast):
+        zone, operand = conversion_of(call) or _cast_in_utc(call, names) or ("", call)
+        columns = [*operand.find_all(exp.Column)] if zone else []
+        if not columns or _is_after_grouping(operand):
             continue
-        source, span = _table_column(column, names), _editable_span(call, text)
-        is_known = zone.is_string and ZONE.fullmatch(zone.name) and len(column.parts) <= 2
-        if not (is_known and source and span and source[1].type == TIMESTAMPTZ.name):
+        plain = [column for column in columns if len(column.parts) <= 2]
+        sources = [source for column in plain if (source := _table_column(column, names))]
+        span, inner = _editable_span(call, text), text.span(operand)
+        if not (len(sources) == len(columns) and span and inner and ZONE.fullmatch(zone)):
             return []
-        found.append((span, source[0], partial(_local_time, zone.name, _sql(column), source[1])))
+        times = [source for source in sources if source[1].type in _TIME_NAMES]
+        if times and (kind := names.type_of(operand)) in {TIMESTAMP, TIMESTAMPTZ}:
+            column = _sql(columns[0]) if unparenthesized(operand) is columns[0] else ""
+            found.append(_Conversion(span, inner, column, zone, kind == TIMESTAMP, *times[0]))
     return found
+
+
+def _cast_in_utc(node: exp.Expr, names: Names) -> tuple[str, exp.Expr] | None:
+    """Return the zone and the operand of a cast from TIMESTAMP to TIMESTAMPTZ, which uses ICU."""
+    if not (isinstance(node, exp.Cast) and declared_type(node.to) == TIMESTAMPTZ):
+        return None
+    is_converted = node.find(exp.Column) and names.type_of(node.this) == TIMESTAMP
+    return ("UTC", node.this) if is_converted else None
+
+
+def _is_after_grouping(operand: exp.Expr) -> bool:
+    """Return whether `operand` is computed once for each group, and not for each row."""
+    select = operand.parent_select
+    group = select.args.get("group") if select else None
+    is_plain = group and not group.find(exp.Rollup, exp.Cube, exp.GroupingSets)
+    keys = [key.unnest() for key in group.expressions] if group and is_plain else []
+    is_key = any(operand.unnest() == key for key in keys if not isinstance(key, exp.Column))
+    return is_key or bool(operand.find(exp.AggFunc, exp.Query))
 
 
 def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
@@ -199,24 +271,6 @@ def _clause(node: exp.Expr, scan: Scan) -> str | None:
     while node.parent is not None and not isinstance(node.parent, exp.Select):
         node = node.parent
     return node.arg_key if node.parent is scan.reference.node.parent_select else None
-
-
-def _conversions(parsed: ParsedQuery) -> Iterator[tuple[exp.Expr, exp.Expr, exp.Expr]]:
-    """Yield (call, operand, zone) for each `AT TIME ZONE` and each call of `timezone`."""
-    for node in parsed.find_all(exp.AtTimeZone, exp.Anonymous):
-        if isinstance(node, exp.AtTimeZone):
-            yield node, node.this, node.args["zone"]
-        elif node.name.lower() == "timezone" and len(node.expressions) == 2:
-            yield node, node.expressions[1], node.expressions[0]
-
-
-def _local_time(zone: str, sql: str, column: Column, scan: Scan) -> str:
-    times = column_range(scan, column, scan.shards)
-    if times is not None and _known_rows(scan) >= _MIN_ROWS:
-        first, last = (at // DAY_MICROSECONDS for at in times)
-        if 0 <= last <= _LAST_DAY:
-            return hinted_conversion(zone, sql, max(first, last - MAX_DAYS, 0), last)
-    return f"timezone('{zone}', {sql})"
 
 
 def _distinct_edits(

@@ -15,7 +15,14 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.buckets import key_buckets
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bounds
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
-from accel_dask.sql.constants import Value, calendar_day, instant, truncated
+from accel_dask.sql.constants import (
+    DAY_MICROSECONDS,
+    Value,
+    calendar_day,
+    instant,
+    is_in_calendar,
+    truncated,
+)
 from accel_dask.sql.types import Type
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
@@ -174,6 +181,10 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
     match step:
         case ("same",):
             return lower, upper
+        case ("zone",):  # No offset from UTC reaches a day.
+            return _moved(lower, -DAY_MICROSECONDS, LOWEST), _moved(
+                upper, DAY_MICROSECONDS, HIGHEST
+            )
         case ("trunc", unit):
             return _mapped(lower, lambda at: truncated(at, unit)), _mapped(
                 upper, lambda at: truncated(at, unit)
@@ -188,6 +199,10 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
 
 def _mapped(bound: Bound, function: Callable[[int], int]) -> Bound:
     return function(bound) if isinstance(bound, int) else bound
+
+
+def _moved(bound: Bound, by: int, unknown: Bound) -> Bound:
+    return bound + by if isinstance(bound, int) and is_in_calendar(bound + by) else unknown
 
 
 def _year(at: int) -> int:

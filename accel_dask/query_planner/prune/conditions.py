@@ -34,8 +34,9 @@ from accel_dask.sql.bind.nodes import flat, has_only, names_in
 from accel_dask.sql.bind.sources import Operand, Step
 from accel_dask.sql.constants import (
     DATE_TYPES,
-    TIMESTAMP_TYPES,
+    TIME_TYPES,
     Constant,
+    conversion_of,
     evaluator,
     is_plain_type,
     list_evaluator,
@@ -335,7 +336,7 @@ _PART_NODES: Final[dict[type[exp.Expr], str]] = {
     exp.Day: "day",
     exp.DayOfMonth: "day",
 }
-_WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp"])
+_WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamptz"])
 
 
 def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
@@ -363,8 +364,14 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
         case exp.Cast() if has_only(node, "this", "to", "safe"):
             if is_plain_type(node.to, DATE_TYPES):
                 return ("trunc", "day"), "date", node.this
-            if is_plain_type(node.to, TIMESTAMP_TYPES):
+            if is_plain_type(node.to, TIME_TYPES):
                 return ("same",), "timestamp", node.this
+        case _ if conversion := conversion_of(node):
+            return (
+                ("same" if conversion[0].upper() == "UTC" else "zone",),
+                "timestamp",
+                conversion[1],
+            )
         case exp.TimestampTrunc() | exp.DateTrunc() if has_only(node, "this", "unit"):
             unit = _word(node.args.get("unit"))
             if unit in _UNITS:

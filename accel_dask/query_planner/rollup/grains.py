@@ -32,16 +32,15 @@ from accel_dask.sql.constants import (
     DATE_TYPES,
     DAY_MICROSECONDS,
     SECOND,
+    TIME_TYPES,
     TIMES,
-    TIMESTAMP_TYPES,
     UNITS,
     constant_of,
+    conversion_of,
     is_plain_type,
 )
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import BIGINT, DOUBLE, TIMESTAMP, TIMESTAMPTZ
-
-TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in GRAINS},
@@ -64,7 +63,8 @@ For example, the day of the week can be computed from daily buckets, but not fro
 _FORMATS: Final = {
     **dict.fromkeys("Yy", "year"),
     **dict.fromkeys("mbB", "month"),
-    **dict.fromkeys("djaAwu", "day"),
+    **dict.fromkeys("GV", "week"),
+    **dict.fromkeys("djaAwuUW", "day"),
     **dict.fromkeys("HIp", "hour"),
     "M": "minute",
 }
@@ -191,8 +191,8 @@ class BucketProof:
                 return self._range_test(node)
             case exp.Coalesce():
                 return self._coalesce(node)
-            case exp.AtTimeZone():
-                return self._in_zone(node.args["zone"], self._of(node.this))
+            case _ if conversion := conversion_of(node):
+                return self._in_zone(conversion[0], self._of(conversion[1]))
             case exp.DateBin():
                 return self._time_bucket(node)
             case _:
@@ -227,7 +227,7 @@ class BucketProof:
         if name == "strftime" and arguments[1].is_string:
             codes = re.findall(r"%(.?)", arguments[1].name.replace("%%", ""))
             return _CONSTANT if all(self._rounded(_FORMATS.get(c)) for c in codes) else None
-        return self._in_zone(arguments[0], value) if name == "timezone" else None
+        return None
 
     def _of_number(self, name: str, number: _Advancing) -> _Value:
         if name == "floor" and number.form == "double" and number.range is not None:
@@ -256,11 +256,11 @@ class BucketProof:
             return replace(value, form="double")
         return value if to.this is exp.DType.BIGINT and value.form == "integer" else None
 
-    def _in_zone(self, zone: exp.Expr, time: _Value) -> _Value:
+    def _in_zone(self, zone: str, time: _Value) -> _Value:
         """Evaluate a conversion to or from the local time of `zone`."""
-        if not zone.is_string or not isinstance(time, _Advancing) or time.form != "time":
+        if not isinstance(time, _Advancing) or time.form != "time":
             return None
-        if zone.name.upper() == "UTC":
+        if zone.upper() == "UTC":
             return time
         times = _widened(time.range, DAY_MICROSECONDS)
         # Python's and DuckDB's time zone rules can differ by an hour. That difference matters only
@@ -268,7 +268,7 @@ class BucketProof:
         if times is None or not serves(self._grain, "hour"):
             return None
         seconds, first, last = (one // SECOND for one in (self._length, *times))
-        is_aligned = is_zone_aligned(zone.name, seconds, first, last)
+        is_aligned = is_zone_aligned(zone, seconds, first, last)
         return _Advancing("time", times) if is_aligned else None
 
     def _time_bucket(self, node: exp.DateBin) -> _Value:
@@ -330,7 +330,8 @@ class BucketProof:
         if left.form == "integer":
             shift = self._number(operand)
             if shift.is_integer and shift.number is not None and self._is_multiple(shift.number):
-                return replace(left, range=_widened(left.range, abs(shift.number)))
+                by = shift.number if isinstance(node, exp.Add) else -shift.number
+                return replace(left, range=left.range and (left.range[0] + by, left.range[1] + by))
         elif left.form == "time":
             if isinstance(node, exp.Sub) and self._names.type_of(operand) in {
                 TIMESTAMP,

@@ -28,19 +28,23 @@ from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
     SECOND,
+    TIME_TYPES,
     Evaluator,
+    conversion_of,
     evaluator,
     is_constant,
+    is_plain_type,
     ranges_for,
     truncated,
 )
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ, Type
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
+_TIMES: Final = frozenset([DATE, TIMESTAMP, TIMESTAMPTZ])
 _ERA: Final = 1461 * DAY_MICROSECONDS
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
@@ -122,7 +126,7 @@ class TimeUses:
 
     def _limits_of(self, column: exp.Column) -> tuple[Limit, ...] | None:
         if id(column) not in self._limits:
-            self._limits[id(column)] = _limits_of(column, self._text)
+            self._limits[id(column)] = _limits_of(column, self._text, self._names)
         return self._limits[id(column)]
 
     def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
@@ -243,20 +247,18 @@ def _first_beyond(kind: str, limit: Limit, values: Values) -> int | None:
     ranges = ranges_for(kind, 0, known) if len(known) == len(limit.operands) else None
     if not ranges:
         return None
-    # For a time with a zone, `ranges_for` adds an equal margin on both sides. The midpoint is
-    # therefore the time in UTC.
-    at = (int(ranges[0][0]) + int(ranges[0][1])) // 2
+    at = int(ranges[0][0])
     step = DAY_MICROSECONDS if kind == "date" else 1
     return at - at % step + (step if limit.is_after or at % step else 0)
 
 
-def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | None:
+def _limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Limit, ...] | None:
     """Return the constants that `column` is compared with.
 
     Return None if `column` is not the operand of a range comparison with constants.
     """
     node: exp.Expr = column
-    while isinstance(node.parent, exp.Paren):
+    while node.parent is not None and _keeps_time(node.parent):
         node = node.parent
     comparison = node.parent
     ends: list[tuple[bool, bool, tuple[exp.Expr, ...]]]
@@ -274,6 +276,9 @@ def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | Non
         return None
     if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):
         return None
+    # A string or a parameter would be read as the type of the cast, instead of the column's.
+    if node.unnest() is not column and any(names.type_of(x[0]) not in _TIMES for _, _, x in ends):
+        return None
     select = column.find_ancestor(exp.Select)
     where = select.args.get("where") if select is not None else None
     filters = where is not None and any(part is comparison for part in conjuncts_of(where.this))
@@ -282,6 +287,14 @@ def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | Non
         Limit(is_after, is_lower if filters else None, tuple(_operand(n, printer) for n in nodes))
         for is_after, is_lower, nodes in ends
     )
+
+
+def _keeps_time(node: exp.Expr) -> bool:
+    """Return whether `node` changes at most the type of a time, given that executors run in UTC."""
+    if isinstance(node, exp.Cast):
+        return is_plain_type(node.to, TIME_TYPES)
+    zone, _ = conversion_of(node) or ("", None)
+    return zone.upper() == "UTC" or isinstance(node, exp.Paren)
 
 
 def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:

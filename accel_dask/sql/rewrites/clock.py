@@ -1,19 +1,18 @@
-"""Replaces `now()`, `current_date` and similar calls with constants, before planning.
+"""Replaces `now()`, `current_date` and time zone conversions with constants, before planning.
 
 With constants, the planner can prune shards and the gateway can cache the result. Each call is
 replaced together with the arithmetic around it, so `date_trunc('day', now()) - INTERVAL 7 DAY`
-becomes one constant that changes once a day. This module reads no clock; the caller passes the
-time.
+becomes one constant that changes once a day. A conversion of a column is moved to the constant that
+it is compared with; see `local_periods`. This module reads no clock; the caller passes the time.
 
 All calls in a statement must return the same time. Therefore, if one call cannot be replaced, the
-whole statement is left unchanged. Time zone conversions are always left to DuckDB, because Python
-has different rules for some zones.
+whole statement is left unchanged.
 """
 
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Iterable, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -21,17 +20,20 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.sql.bind.nodes import has_only, unparenthesized
+from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.compose import Sql, string
+from accel_dask.sql.compose import Sql, joined, plain, string
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
     DATE,
     SECOND,
     TIMES,
     TIMESTAMPTZ,
-    UNITS,
     Constant,
     Evaluator,
+    conversion_of,
     datetime_of,
     evaluator,
     instant_of,
@@ -42,19 +44,33 @@ from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, 
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.local_periods import COMPARISONS, Term, converted_column
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
+from accel_dask.sql.zone_rules import Zones
 
-CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
-"""Every name in `CLOCK_KINDS` contains one of these."""
+CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp", "zone")
+"""Every name in `CLOCK_KINDS` contains one of these, and so does every time zone conversion."""
 _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
-_QUARTER_HOUR: Final = 900 * SECOND
-_REGULAR_ZONES: Final = instant_of(dt.datetime(2012, 1, 1))  # noqa: DTZ001 - UTC
-"""Since then, all zones have had offsets of whole quarter hours, and have changed their offsets
-only at the start of a quarter hour."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
 """A time at which an expression is evaluated to find out whether it can be evaluated."""
+_SUBQUERY_PARTS: Final = (exp.Alias, exp.Select, exp.Subquery)
+
+
+class _Slot(NamedTuple):
+    """An expression that each run replaces with a time, or with conditions on a column."""
+
+    call: int
+    """The index of a call in the expression; see `_calls`."""
+    levels: int
+    """How far above that call the expression is."""
+    terms: Callable[[Values], Sequence[Term] | None]
+    column: str = ""
+
+
+_Period = tuple[exp.Expr, _Slot]
+"""A comparison, and the conditions on its column that replace it."""
 
 
 class ClockTemplate(NamedTuple):
@@ -62,46 +78,51 @@ class ClockTemplate(NamedTuple):
 
     sql: SqlTemplate | None = None
     """The statement, or None if it must stay unchanged. The literals come before the `times`."""
-    times: tuple[Evaluator, ...] = ()
-    nodes: tuple[tuple[int, int], ...] = ()
-    """The node that each time replaces: the index of a call, and how far above the call it is."""
+    times: tuple[_Slot, ...] = ()
     is_reusable: bool = False
     """Whether the filled statement needs no new compilation every time that the clock advances."""
+    reads_clock: bool = False
     words: frozenset[str] = frozenset()
     """The keywords that were replaced, such as `current_date`; see `may_be_column`."""
-    tables: frozenset[str] = frozenset()
-    """The names of the statement's datasets, in lowercase."""
+    simpler: ClockTemplate | None = None
+    """A template that replaces less, for the times at which this one cannot be filled."""
+
+    @property
+    def uses_types(self) -> bool:
+        """Whether the filled statement is right only for the types of the compiled columns."""
+        return any(slot.column for slot in self.times)
+
+    def alternatives(self) -> list[ClockTemplate]:
+        """Return this template and the `simpler` ones, in the order in which to try them."""
+        return [self, *self.simpler.alternatives()] if self.simpler else [self]
 
     def fill(self, values: Values, now: dt.datetime) -> str | None:
         """Return the statement for the time `now`, a naive datetime in UTC.
 
         Return None if it must stay unchanged, for example because a date is after the year 9999.
         """
-        times = self._times(values, now)
-        if times is None or self.sql is None:
+        terms = self._terms(values, now)
+        if terms is None or self.sql is None:
             return None
-        return self.sql.fill([*values, *[f"CAST('{text}' AS {kind})" for text, kind in times]])
+        times = [_written(slot.column, own) for slot, own in zip(self.times, terms, strict=True)]
+        return self.sql.fill([*values, *times])
 
     def composed(self, parsed: ParsedQuery, values: Values, now: dt.datetime) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
-        calls, edits = list(filter(reads_clock, parsed.nodes)), []
-        for (number, levels), time in zip(self.nodes, self._times(values, now) or (), strict=True):
-            node = calls[number]
-            for _ in range(levels):
+        calls, text, edits = _calls(parsed), SplicedText(parsed, ()), []
+        for slot, terms in zip(self.times, self._terms(values, now) or (), strict=True):
+            node = calls[slot.call]
+            column = slot.column and text.cut(*_span(node.find(exp.Column)))
+            for _ in range(slot.levels):
                 node = node.parent or node
-            start, end = span_of(node) or (0, 0)
-            constant = Sql("CAST({} AS {})", string(time[0]), time[1])
-            edits.append(Edit(start=start, end=end, replacement=constant))
+            start, end = _span(node)
+            edits.append(Edit(start=start, end=end, replacement=_written(column, terms)))
         return SplicedText(parsed, edits).all()
 
-    def _times(self, values: Values, now: dt.datetime) -> list[tuple[str, str]] | None:
-        given, found = [*values, str(instant_of(now))], []
-        for evaluate in self.times:
-            time = evaluate(given)
-            if time is None or time.kind not in TIMES:
-                return None
-            found.append(_literal_of(time))
-        return found
+    def _terms(self, values: Values, now: dt.datetime) -> list[Sequence[Term]] | None:
+        given = [*values, str(instant_of(now))]
+        found = [terms for slot in self.times if (terms := slot.terms(given))]
+        return found if len(found) == len(self.times) else None
 
 
 def reads_clock(node: exp.Expr) -> bool:
@@ -133,94 +154,183 @@ def may_be_column(words: Set[str], columns: Iterable[Column]) -> bool:
     return any(word in names for word in words)
 
 
-def clock_template(parsed: ParsedQuery, values: Values) -> ClockTemplate:
-    """Compile the uses of the clock in `parsed`, a result of `parse_fingerprint`.
+def clock_template(
+    parsed: ParsedQuery,
+    values: Values,
+    zones: Zones | None = None,
+    routes: Sequence[DatasetRoute] = (),
+) -> ClockTemplate:
+    """Compile the uses of the clock and of `zones` in `parsed`, a result of `parse_fingerprint`.
 
-    `values` has the statement's literals. The statement stays unchanged if a replacement would
-    rename a result column.
+    `values` has the statement's literals, and `routes` has the route of each table if all are
+    known. The statement stays unchanged if a replacement would rename a result column.
+
+    Raises:
+        QueryError: If the statement cannot be bound to `routes`.
     """
-    length, parsed = len(parsed.text), parameterized(unshared(parsed))
-    calls = [node for node in parsed.nodes if reads_clock(node)]
-    names = set(map(called, calls))
-    if not calls or names - CLOCK_KINDS.keys() or _has_clock_name(parsed):
+    called_names = set(map(called, filter(reads_clock, parsed.nodes)))
+    if called_names - CLOCK_KINDS.keys() or (called_names and _has_clock_name(parsed)):
         return ClockTemplate()
-    text = SplicedText(parsed, ())
-    now, later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
-    is_short = length + _CONSTANT_LENGTH * len(calls) <= MAX_LENGTH
-    found: dict[tuple[int, int], Evaluator] = {}
-    nodes, evaluators = {}, dict[int, Evaluator | None]()
-    is_reusable = bool(parsed.tables)  # Otherwise there is nothing to prune or cache.
-    for index, call in enumerate(calls):
-        node, evaluate = _largest_time(call, now, evaluators)
-        is_key = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"
-        span = text.span(node)
-        if span is None or is_key or isinstance(node.parent, exp.Dot) or is_part_of_name(node):
-            return ClockTemplate()
-        found[span], nodes[span] = evaluate, (index, call.depth - node.depth)
-        is_reusable &= evaluate(now) == evaluate(later) or (is_short and is_value(node))
-    for number, (start, end) in enumerate(found, len(values)):
-        text.edits.append(Edit(start=start, end=end, replacement=marker(number)))
-    return ClockTemplate(
-        SqlTemplate.parse(text.all()),
-        tuple(found.values()),
-        tuple(nodes.values()),
-        is_reusable,
-        CLOCK_WORDS.intersection(names),
-        frozenset(folded(table.table) for table in parsed.tables),
-    )
+    # Most statements convert only their grouping keys.
+    in_conditions = [one for one in _calls(parsed) if one.find_ancestor(*COMPARISONS)]
+    if not (called_names or in_conditions):
+        return ClockTemplate()
+    compiler = _Compiler(parsed, values)
+    best = compiler.template(None, [])
+    if zones is None or all(map(reads_clock, compiler.calls)):
+        return best
+    periods = [*compiler.periods(zones, routes)] if routes else []
+    for comparisons in ([], periods) if periods else ([],):
+        if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):
+            best = template._replace(simpler=best)
+    return best
+
+
+class _Compiler:
+    """Compiles the templates of one statement."""
+
+    def __init__(self, parsed: ParsedQuery, values: Values) -> None:
+        self._length = len(parsed.text)
+        self._parsed = parameterized(unshared(parsed))
+        self._now, self._later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
+        self.calls: Final = _calls(self._parsed)
+
+    def template(self, zones: Zones | None, periods: Sequence[_Period]) -> ClockTemplate:
+        """Return the template that replaces `periods`, and converts times only with `zones`."""
+        parsed, clock_calls = self._parsed, [*filter(reads_clock, self.calls)]
+        slots = {_span(comparison): slot for comparison, slot in periods}
+        replaced = {id(node) for comparison, _ in periods for node in comparison.walk()}
+        evaluators: dict[int, Evaluator | None] = {}
+        is_short = self._length + _CONSTANT_LENGTH * len(clock_calls) <= MAX_LENGTH
+        is_reusable = bool(parsed.tables)  # Otherwise there is nothing to prune or cache.
+        for index, call in enumerate(self.calls):
+            if id(call) in replaced or not (zones or reads_clock(call)):
+                continue
+            node, evaluate = _largest_time(call, self._now, zones, evaluators)
+            if not reads_clock(call) and not (evaluate and is_value(node)):
+                continue
+            if evaluate is None or not _is_replaceable(node):
+                return ClockTemplate()
+            slots[_span(node)] = _Slot(index, call.depth - node.depth, partial(_time, evaluate))
+            is_steady = evaluate(self._now) == evaluate(self._later)
+            is_reusable &= is_steady or (is_short and is_value(node))
+        edits = [
+            Edit(start=start, end=end, replacement=marker(number))
+            for number, (start, end) in enumerate(slots, len(self._now) - 1)
+        ]
+        return ClockTemplate(
+            sql=SqlTemplate.parse(SplicedText(parsed, edits).all()) if slots else None,
+            times=tuple(slots.values()),
+            is_reusable=is_reusable,
+            reads_clock=bool(clock_calls),
+            words=CLOCK_WORDS.intersection(map(called, clock_calls)),
+        )
+
+    def periods(self, zones: Zones, routes: Sequence[DatasetRoute]) -> Iterator[_Period]:
+        """Yield the comparisons of a converted column with constants, in WHERE and ON clauses."""
+        names: Names | None = None
+        indexes = {id(call): index for index, call in enumerate(self.calls)}
+        for comparison in self._parsed.find_all(*COMPARISONS):
+            operand, others = _sides(comparison)
+            if not any(conversion_of(node) for node in operand.walk()) or not is_value(others[0]):
+                continue
+            constants = [evaluator(one, with_clock=True, zones=zones) for one in others]
+            if not (_filters_rows(comparison) and all(one(self._now) for one in constants)):
+                continue
+            names = names or bound(self._parsed, routes, has_definitions=True)
+            if (found := converted_column(operand, names, zones)) is None:
+                continue
+            slot = _Slot(
+                indexes[id(found.conversion)],
+                found.conversion.depth - comparison.depth,
+                found.terms(comparison, operand, constants),
+                plain(self._parsed.text[slice(*_span(found.column))]),
+            )
+            yield comparison, slot
+
+
+def _calls(parsed: ParsedQuery) -> list[exp.Expr]:
+    """Return the calls that read the clock or convert a time."""
+    return [node for node in parsed.nodes if reads_clock(node) or conversion_of(node)]
+
+
+def _span(node: exp.Expr | None) -> tuple[int, int]:
+    span = span_of(node) if node else None
+    assert span is not None
+    return span
+
+
+def _sides(comparison: exp.Expr) -> tuple[exp.Expr, list[exp.Expr]]:
+    """Return the operand of `comparison` that can have a column, and the other operands."""
+    if isinstance(comparison, exp.Between):
+        return comparison.this, [comparison.args["low"], comparison.args["high"]]
+    left, right = comparison.this, comparison.expression
+    return (left, [right]) if left.find(exp.Column) else (right, [left])
+
+
+def _filters_rows(comparison: exp.Expr) -> bool:
+    """Return whether `comparison` has a text of its own, and is evaluated before grouping."""
+    clause = comparison.find_ancestor(exp.Where, exp.Join, exp.Select)
+    # The text of `x NOT BETWEEN a AND b` belongs to its NOT.
+    has_text = span_of(comparison) not in (None, span_of(comparison.parent or comparison))
+    is_plain = has_only(comparison, "this", "expression", "low", "high")
+    return isinstance(clause, exp.Where | exp.Join) and has_text and is_plain
+
+
+def _is_replaceable(node: exp.Expr) -> bool:
+    is_key = isinstance(node.parent, exp.PropertyEQ | exp.Kwarg) and node.arg_key == "this"
+    is_name = is_key or isinstance(node.parent, exp.Dot) or is_part_of_name(node)
+    return span_of(node) is not None and not is_name
 
 
 def _largest_time(
-    call: exp.Expr, values: Values, evaluators: dict[int, Evaluator | None]
-) -> tuple[exp.Expr, Evaluator]:
+    call: exp.Expr, values: Values, zones: Zones | None, evaluators: dict[int, Evaluator | None]
+) -> tuple[exp.Expr, Evaluator | None]:
     """Return the largest expression around `call` that evaluates to a time, and its evaluator.
 
     `evaluators` remembers the expressions that several calls share, with None for all but times.
     """
     node: exp.Expr | None = call
-    largest, evaluate = call, evaluator(call, with_clock=True)
-    while (node := node and node.parent) and (node.arg_key == "ifs" or operands_of(node)):
+    largest, evaluate = call, None
+    while node and (
+        node is call
+        or node.arg_key == "ifs"
+        or isinstance(node, _SUBQUERY_PARTS)
+        or operands_of(node)
+    ):
         if id(node) not in evaluators:
-            value = (new := evaluator(node, with_clock=True))(values)
+            value = (new := evaluator(node, with_clock=True, zones=zones))(values)
             evaluators[id(node)] = new if value and value.kind in TIMES else None
-        # The surrounding syntax may need the parentheses.
-        if not isinstance(node, exp.Paren) and (wider := evaluators[id(node)]):
+        if (wider := evaluators[id(node)]) and _is_whole_operand(node):
             largest, evaluate = node, wider
-    return largest, partial(_rounded, evaluate) if _gives_local_hour(largest) else evaluate
+        node = node.parent
+    return largest, evaluate
 
 
-def _gives_local_hour(node: exp.Expr) -> bool:
-    """Return whether the query uses only the local hour or date of `node`.
-
-    This is the case if the query converts `node` to a time zone, and then either casts the result
-    to DATE or truncates it to an hour or a larger unit.
-    """
-    zoned = _user(node)
-    if not (isinstance(zoned, exp.AtTimeZone) or called(zoned) == "timezone"):
-        return False
-    user = _user(zoned)
-    if isinstance(user, exp.DateTrunc | exp.TimestampTrunc):
-        months, length = UNITS.get(user.text("unit").lower(), (0, 0))
-        return bool(months) or length > _QUARTER_HOUR
-    return called(user) == "date" or (isinstance(user, exp.Cast) and user.to.this is exp.DType.DATE)
+def _is_whole_operand(node: exp.Expr) -> bool:
+    """Return False if the surrounding syntax may need the parentheses of `node`."""
+    if not isinstance(node, exp.Subquery):
+        return not isinstance(node, exp.Paren)
+    comparison = node.find_ancestor(*COMPARISONS)
+    operands = comparison.iter_expressions() if comparison else ()
+    return any(unparenthesized(operand) is node for operand in operands)
 
 
-def _user(node: exp.Expr | None) -> exp.Expr | None:
-    while node is not None and isinstance(node := node.parent, exp.Paren):
-        pass
-    return node
-
-
-def _rounded(evaluate: Evaluator, values: Values) -> Constant | None:
-    """Round an instant down to a quarter hour, which changes the local hour in no time zone."""
+def _time(evaluate: Evaluator, values: Values) -> Sequence[Term] | None:
     time = evaluate(values)
-    if time is None or time.kind != TIMESTAMPTZ or (at := int(time.value)) < _REGULAR_ZONES:
-        return time
-    return Constant(TIMESTAMPTZ, at - at % _QUARTER_HOUR)
+    return [("", time)] if time is not None and time.kind in TIMES else None
 
 
-def _literal_of(time: Constant) -> tuple[str, str]:
-    """Return the text of a time and the name of its type."""
+def _written(column: str, terms: Sequence[Term]) -> str:
+    """Return the conditions `terms` on `column`, or only their time if there is no column."""
+    if not column:
+        return _literal(terms[0][1])
+    conditions = [Sql("{} {} {}", column, operator, _literal(time)) for operator, time in terms]
+    return Sql("({})", joined(" AND ", conditions))
+
+
+def _literal(time: Constant) -> str:
     at = datetime_of(int(time.value))
     text = at.date().isoformat() if time.kind == DATE else at.isoformat(" ")
-    return text + "+00" * (time.kind == TIMESTAMPTZ), time.kind.upper()
+    zone = "+00" if time.kind == TIMESTAMPTZ else ""
+    return Sql("CAST({} AS {})", string(text + zone), time.kind.upper())

@@ -47,6 +47,11 @@ A catalog process has a limited address space.
 """
 
 
+def lean_environment() -> dict[str, str]:
+    """Return the environment for a process in which a gateway runs DuckDB."""
+    return _LEAN | {name: os.environ[name] for name in _INHERITED if name in os.environ}
+
+
 class CatalogResult(NamedTuple):
     rows: pa.Table
     parameter_count: int
@@ -74,7 +79,7 @@ class _Process:
                 stdout=subprocess.DEVNULL,
                 pass_fds=passed,
                 process_group=0,
-                env=_LEAN | {name: os.environ[name] for name in _INHERITED if name in os.environ},
+                env=lean_environment(),
             )
 
     def execute(

@@ -6,12 +6,15 @@ import datetime as dt
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
-from accel_dask.errors import QueryCancelled, QueryError
+from accel_dask.errors import QueryCancelled, QueryError, StaleEpoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
-from accel_dask.model.routing import RoutingTable
+from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.clock import (
     CLOCK_STEMS,
@@ -22,6 +25,12 @@ from accel_dask.sql.rewrites.clock import (
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, RulesUnavailable
+from flightsql_gateway.routing.pins import seen_by
+
+_NEVER: Final = dt.datetime.min  # noqa: DTZ901 - no statement reads it
+_TimeTypes = list[tuple[str, str]]
+"""The name and type of each date or time column of a dataset."""
 
 
 def utc_now() -> dt.datetime:
@@ -39,7 +48,7 @@ class Clock:
     def __init__(self, now: Callable[[], dt.datetime]) -> None:
         self._now = now
         self._lock = threading.Lock()
-        self._latest = -math.inf, dt.datetime.min  # noqa: DTZ901 - never returned
+        self._latest = -math.inf, _NEVER
         """The latest result of `now`, after a Unix time just before it was called."""
 
     def read(self, arrived_at: float) -> dt.datetime:
@@ -51,10 +60,22 @@ class Clock:
             return self._latest[1]
 
 
+class _Compiled(NamedTuple):
+    template: ClockTemplate
+    tables: tuple[str, ...]
+    """The lowercase name of each table that the statement reads."""
+    types: Mapping[DatasetId, _TimeTypes]
+    """The time columns that the template was compiled for. Empty if a dataset was not loaded."""
+
+
 def with_clock(
-    query: Query, planner: Planner, clock: Clock, is_cancelled: Callable[[], bool]
+    query: Query,
+    planner: Planner,
+    clock: Clock,
+    zones: DuckDbZones,
+    is_cancelled: Callable[[], bool],
 ) -> Query:
-    """Return `query` with calls such as `now()` replaced by constants.
+    """Return `query` with calls such as `now()` and time zone conversions replaced by constants.
 
     If the calls cannot be replaced, return `query` unchanged. The executor then reads the clock,
     and the result is not cached.
@@ -62,45 +83,97 @@ def with_clock(
     if query.constants is not None or query.catalog:
         return query
     statement = query.statement(explained(query.sql))
-    fingerprint = statement.fingerprint
-    if not fingerprint.mentions(CLOCK_STEMS):
+    if not statement.fingerprint.mentions(CLOCK_STEMS):
         return query
-    tenant = query.principal.tenant
-    cache = planner.caches[tenant]
+    tenant, values = query.principal.tenant, statement.fingerprint.literals
     try:
-        if (template := cache.get(ClockTemplate, (), fingerprint)) is None:
-            parsed = planner.statement(query, is_cancelled, statement)
-            template = clock_template(parsed, fingerprint.literals)
-            size = 4 * len(statement.text) + 4096 * len(template.times)
-            cache.put(template, (), fingerprint, parsed.fixed, size)
+        table, _ = seen_by(planner.routing.current(), tenant, query.options.pins, query.transaction)
+        compiled = _compiled(query, statement, table, planner, zones, is_cancelled)
     except QueryCancelled:
         raise
     except QueryError:
         return query  # A later stage reports the error.
-    # If the translator or a batch has read the clock, the calls must agree with it at any cost.
-    if not (template.is_reusable or query.now) or (
-        template.words and _may_read_column(template, tenant, planner.routing.current())
-    ):
+    if compiled.template.words and _may_read_column(compiled, tenant, table):
         return query
-    now = query.now or clock.read(query.arrived_at)
-    sql = template.fill(fingerprint.literals, now)
+    now = query.now or (clock.read(query.arrived_at) if compiled.template.reads_clock else _NEVER)
+    # If the translator or a batch has read the clock, the calls must agree with it at any cost.
+    filled = (
+        (one, one.fill(values, now))
+        for one in compiled.template.alternatives()
+        if one.is_reusable or query.now
+    )
+    template, sql = next((pair for pair in filled if pair[1]), (compiled.template, None))
     if sql is None:
         return query
 
     def composed() -> str:
-        quota = planner.routing.current().quota_of(tenant)
-        return template.composed(statement.parsed(tenant, quota), fingerprint.literals, now)
+        return template.composed(statement.parsed(tenant, table.quota_of(tenant)), values, now)
 
-    return query.with_statement(statement, Statement(sql, composed), reads_clock=True)
+    verify = partial(_check, compiled.types, query.verify) if template.uses_types else query.verify
+    return query.with_statement(
+        statement,
+        Statement(sql, composed),
+        reads_clock=query.reads_clock or template.reads_clock,
+        verify=verify,
+    )
 
 
-def _may_read_column(template: ClockTemplate, tenant: TenantId, table: RoutingTable) -> bool:
+def _compiled(
+    query: Query,
+    statement: Statement,
+    table: RoutingTable,
+    planner: Planner,
+    zones: DuckDbZones,
+    is_cancelled: Callable[[], bool],
+) -> _Compiled:
+    tenant, fingerprint = query.principal.tenant, statement.fingerprint
+    cache = planner.caches[tenant]
+    known = cache.get(_Compiled, (), fingerprint)
+    if known is not None and known.types == _types(_routes(known.tables, tenant, table)):
+        return known
+    parsed = planner.statement(query, is_cancelled, statement)
+    tables = tuple(folded(one.table) for one in parsed.tables)
+    routes, size = _routes(tables, tenant, table), 4 * len(statement.text)
+    try:
+        template = clock_template(parsed, fingerprint.literals, zones.for_statement(), routes)
+    except RulesUnavailable:  # This template is not cached, so that a later statement tries again.
+        return _Compiled(clock_template(parsed, fingerprint.literals), tables, {})
+    compiled = _Compiled(template, tables, _types(routes))
+    cache.put(compiled, (), fingerprint, parsed.fixed, size + 8192 * len(template.times))
+    return compiled
+
+
+def _routes(tables: Sequence[str], tenant: TenantId, table: RoutingTable) -> list[DatasetRoute]:
+    routes = [*filter(None, map(table.routes_of(tenant).by_name.get, tables))]
+    return routes if len(routes) == len(tables) else []
+
+
+def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _TimeTypes]:
+    return {route.dataset_id: route.derive(_time_types) for route in routes}
+
+
+def _time_types(route: DatasetRoute) -> _TimeTypes:
+    return [(one.name, one.type) for one in route.columns if one.type.startswith(("DATE", "TIME"))]
+
+
+def _check(
+    assumed: Mapping[DatasetId, _TimeTypes],
+    verify: Callable[[QueryPlan], None] | None,
+    plan: QueryPlan,
+) -> None:
+    if any(assumed.get(dataset, types) != types for dataset, types in _types(plan.routes).items()):
+        raise StaleEpoch("The columns of a table have just changed. Run the query again.")
+    if verify is not None:
+        verify(plan)
+
+
+def _may_read_column(compiled: _Compiled, tenant: TenantId, table: RoutingTable) -> bool:
     """Return whether a word such as `current_date` might refer to a column, not the clock."""
-    for name in template.tables:
+    for name in compiled.tables:
         key: DatasetId | None = DatasetId(tenant, name)
         if key not in table.declared:
             key = next((k for k in table.declared.of(tenant) if folded(k.name) == name), None)
         route = key and (table.datasets.get(key) or table.fallbacks.get(key))
-        if not route or may_be_column(template.words, route.columns):
+        if not route or may_be_column(compiled.template.words, route.columns):
             return True
     return False

@@ -18,6 +18,7 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
 from flightsql_gateway.pipeline.translation.clock import Clock, utc_now
+from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones
 from flightsql_gateway.pipeline.translation.zones import with_zone
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
@@ -43,6 +44,7 @@ class TranslationStage:
         self.now = utc_now
         """The clock that statements read."""
         self.clocks = TenantLocal(tenants, lambda _: Clock(lambda: self.now()))  # noqa: PLW0108 - `now` can be replaced
+        self.zones = DuckDbZones()
         self._routing = routing
         self._planner = planner
         self._access = access

@@ -51,6 +51,9 @@ CONDITIONS: Final = {
     "clock": "sold >= current_date - INTERVAL '30' DAY AND store IN (1, {day})",
     "barrier": "sold >= DATE '2024-01-{day}' AND product * product > {day}",
 }
+IN_ZONE: Final = {
+    "zone": "(sold::TIMESTAMP AT TIME ZONE 'Asia/Tokyo') >= now() - INTERVAL '{day} days'"
+}
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one host", "two hosts"])
@@ -85,7 +88,7 @@ def test_statement_is_parsed_at_most_once(
     gateway: PlanningGateway, parsed: list[str], dialect: str, role: str
 ) -> None:
     table = "eastern" if role == "view" else "sales"
-    for name, conditions in CONDITIONS.items():
+    for name, conditions in (CONDITIONS | ({} if dialect == "mysql" else IN_ZONE)).items():
 
         def plan(number: int, day: int, conditions: str = conditions, name: str = name) -> str:
             alias = f"{role}_{dialect}_{name}_{number}"

@@ -11,6 +11,7 @@ from cut_site import Site, cut_site
 from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.routing import RoutingTable
+from accel_dask.model.serving.zone_hints import PREFIX
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.cache import StatementCache
@@ -69,7 +70,6 @@ def test_time_zone_conversion_becomes_an_addition(site: Site, sql: str) -> None:
     "sql",
     [
         f"SELECT {BERLIN} FROM events ORDER BY k",
-        "SELECT naive AT TIME ZONE 'Europe/Berlin' AS t FROM events ORDER BY k",
         f"SELECT {BERLIN} AS t FROM (SELECT k, naive AS ts FROM events) ORDER BY k",
         (
             "SELECT g, max(naive) AS ts FROM events GROUP BY g "
@@ -83,6 +83,41 @@ def test_time_zone_conversion_becomes_an_addition(site: Site, sql: str) -> None:
 )
 def test_other_time_zone_conversions_are_unchanged(site: Site, sql: str) -> None:
     assert ADDITION not in _checked(site, sql)
+
+
+LOCAL_DAY = f"date_trunc('day', {BERLIN})"
+
+
+@pytest.mark.parametrize(
+    ("key", "conversions"),
+    [
+        ("naive AT TIME ZONE 'Europe/Berlin'", 1),
+        ("naive::TIMESTAMPTZ", 1),
+        ("(naive::TIMESTAMPTZ AT TIME ZONE 'America/Havana')::DATE", 2),
+        ("(naive AT TIME ZONE 'UTC') AT TIME ZONE 'Australia/Lord_Howe'", 2),
+        (f"{LOCAL_DAY} AT TIME ZONE 'Europe/Berlin'", 2),
+        (f"timezone('Europe/Berlin', timezone('Europe/Berlin', {BERLIN} + INTERVAL 1 DAY))", 3),
+        ("timezone('Europe/Berlin', ts + INTERVAL 400 DAY)", 1),
+        ("timezone('Europe/Berlin', if(g = 1, 'infinity', naive))", 1),
+    ],
+)
+def test_conversion_of_an_expression_gets_a_hint(site: Site, key: str, conversions: int) -> None:
+    qualified = key.replace("naive", "e.naive").replace("ts ", "e.ts ")
+    for sql in (
+        f"SELECT {key} AS t FROM events ORDER BY k",
+        f"SELECT {key} AS t, count(*) AS n FROM events e GROUP BY {qualified} ORDER BY ALL",
+        f"SELECT {key} AS t, count(*) FROM events e GROUP BY ROLLUP ({qualified}) ORDER BY ALL",
+    ):
+        _checked(site, sql)
+        assert site.physical(sql).count(PREFIX) == conversions * (1 + ("GROUP" in sql))
+
+
+def test_conversion_of_a_group_gets_no_hint(site: Site) -> None:
+    instant = f"timezone('Europe/Berlin', {LOCAL_DAY})"
+    latest = "timezone('Europe/Berlin', max(naive))"
+    sql = f"SELECT {instant} AS t, {latest} AS u FROM events GROUP BY {LOCAL_DAY} ORDER BY 1"
+    _checked(site, sql)
+    assert site.physical(sql).count(PREFIX) == 2
 
 
 UNITS = sorted(CLOCK_UNITS | CALENDAR_UNITS)

@@ -404,7 +404,14 @@ UTC | day | floor(extract(epoch FROM $) / 86400) * 86400
 UTC | 5 minutes | floor(date_part('epoch', $) / 300) * 300
 UTC | 15 minutes | date_bin('30 minutes', $, '2030-01-01')
 UTC | day | CAST((date_trunc('week', ($ + INTERVAL '1 day')) + INTERVAL '-1 day') AS date)
+UTC | hour | date_bin('1 hour', $, '2001-01-01')
+UTC | day | date_bin('7 days', $, '2001-01-01')
+UTC | | date_bin('1 hour', $, '2001-01-01 00:00:01')
 UTC | month | to_char($, 'YYYY-MM')
+UTC | week | to_char($, 'IYYY-IW')
+duckdb | day | strftime($, '%Y %U %W')
+Europe/Berlin | hour | date_trunc('week', tz + INTERVAL '1 day') + INTERVAL '-1 day'
+Europe/Berlin | hour | extract(year FROM tz + INTERVAL '3 months')
 UTC | hour | CAST(date_trunc('day', tz AT TIME ZONE 'America/New_York') AS DATE)
 Europe/Berlin | hour | date_trunc('hour', tz)
 Europe/Berlin | hour | date_trunc('month', tz)

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import duckdb
 import pytest
 from cut_site import Site, cut_site
+from duckdb_zones import duckdb_zones
 
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.sql.cache import StatementCache
@@ -48,7 +49,8 @@ WRAPPERS = [
     "TRY_CAST({x} AS TIMESTAMP)", "CAST({x} AS TIMESTAMPTZ)", "date_trunc('{unit}', {x})",
     "DATETRUNC('{unit}', {x})", "timezone('Asia/Kathmandu', {x})", "coalesce({x})",
     "({x}) AT TIME ZONE 'America/Vancouver'", "CAST(timezone('Asia/Kathmandu', {x}) AS DATE)",
-    "date_trunc('{unit}', {x} AT TIME ZONE 'Australia/Eucla')",
+    "date_trunc('{unit}', {x} AT TIME ZONE 'Australia/Eucla')", "(SELECT {x})",
+    "(SELECT {x} AS t)", "timezone('America/Havana', {x})",
 ]  # fmt: skip
 
 
@@ -62,13 +64,15 @@ def as_of(site: Site, sql: str, now: dt.datetime = NOW) -> str | None:
 
     template = compiled(site, sql)
     assert template.sql is None or DUCKDB.fingerprint(sql).mentions(CLOCK_STEMS)
-    return template.fill(DUCKDB.fingerprint(sql).literals, now) if template.is_reusable else None
+    values = DUCKDB.fingerprint(sql).literals
+    filled = (one.fill(values, now) for one in template.alternatives() if one.is_reusable)
+    return next(filter(None, filled), None)
 
 
 def compiled(site: Site, sql: str) -> ClockTemplate:
     fingerprint = DUCKDB.fingerprint(sql)
     parsed = parse_fingerprint(sql, fingerprint, site.context.tenant, site.context.quota)
-    return clock_template(parsed, fingerprint.literals)
+    return clock_template(parsed, fingerprint.literals, duckdb_zones)
 
 
 def value_of(site: Site, expression: str) -> object:
@@ -156,12 +160,30 @@ def test_left_unchanged(site: Site, sql: str) -> None:
 
 
 @pytest.mark.parametrize(
+    "condition",
+    [
+        "d IN (SELECT current_date AS x)",
+        "d = ANY (SELECT current_date AS x)",
+        "EXISTS (SELECT current_date AS x)",
+        "d = (SELECT current_date AS x WHERE false)",
+        "d = (SELECT current_date AS x LIMIT 0)",
+        "d = (SELECT current_date AS x FROM events LIMIT 1)",
+        "d = (SELECT x FROM (SELECT current_date AS x))",
+        "d = ((SELECT current_date AS x) INTERSECT (SELECT DATE '2026-01-02'))",
+    ],
+)
+def test_other_subqueries_are_kept(site: Site, condition: str) -> None:
+    sql = f"SELECT k FROM events WHERE {condition}"
+    assert as_of(site, sql) == sql.replace("current_date", "CAST('2026-07-15' AS DATE)")
+
+
+@pytest.mark.parametrize(
     "item",
     [
         "current_date - d",
         "CAST(now() - INTERVAL '7 days' AS DATE)",
         "date_trunc('hour', now())",
-        "CAST(timezone('Europe/Berlin', now()) AS DATE)",
+        "CAST(timezone('Atlantic/Azores', now()) AS DATE)",
         "age(CAST(now() AS DATE), d)",
     ],
 )
@@ -182,6 +204,9 @@ def test_coarse_values_repeat(site: Site, item: str) -> None:
         "ts >= localtimestamp - INTERVAL 7 DAY",
         "ts > now() - INTERVAL 7 DAY",
         "tz BETWEEN now() - INTERVAL '7 days' AND now()",
+        "tz >= (SELECT date_trunc('day', now()) - INTERVAL '6 days')",
+        "d >= (now() AT TIME ZONE 'Asia/Tokyo')::DATE - 7",
+        "tz >= timezone('Europe/Berlin', timezone('Europe/Berlin', now()) - INTERVAL '7 days')",
     ],
 )
 def test_constants_prune_without_parsing(site: Site, condition: str) -> None:

@@ -284,6 +284,9 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
     # Months and days follow the local calendar, while hours are elapsed time.
     if _has_one_unit(span) and (span.text or "").endswith(" seconds"):
         return composed(template, value.type, value, span)
+    if _has_one_unit(span) and span.text and not span.text.startswith("0"):
+        moved = composed(template, types.TIMESTAMP, _local(context, value), span)
+        return in_zone(moved, context.zone)
     days = composed("date_trunc('day', {0})", span.type, span)
     moved = in_zone(composed(template, types.TIMESTAMP, _local(context, value), days), context.zone)
     return composed(
