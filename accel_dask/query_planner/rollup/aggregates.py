@@ -9,12 +9,16 @@ and the columns of joined tables, so it has one value for the whole group. For e
 is fixed if `p` is a joined table. `sum(CASE WHEN p.kind = 1 THEN price END)` then needs only the
 measure `sum(price)`.
 
+A condition on a truncated time column is also fixed, if the query reads the buckets that it divides
+from the dataset's rows. That is how a tile compares two periods.
+
 An argument that chooses between two constants needs only the number of rows that satisfy its
 condition. For example, `sum(CASE WHEN x IS NOT NULL THEN 1 ELSE 0 END)` needs only `count(x)`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
@@ -30,6 +34,7 @@ from accel_dask.model.datasets.measures.syntax import (
     Expression,
     UnsupportedExpression,
     is_filtered,
+    is_strict,
     number,
     pieces_of,
 )
@@ -90,6 +95,10 @@ def _choice_of(measure: Measure) -> _Choice | None:
 class Contents(Protocol):
     """The measures and dimensions that a rewrite can use."""
 
+    @property
+    def is_optional(self) -> bool:
+        """Whether an outer join can put a row of NULLs in place of a row of the rollup."""
+
     def stored(self, measure: Measure) -> Column | None:
         """Return the rollup column that stores `measure`, or None if there is none."""
 
@@ -110,6 +119,8 @@ class AggregateRewrite:
     table: str
     """The name or alias of the rollup's dataset in the SELECT."""
     contents: Contents
+    conditions: Mapping[str, str] = field(default_factory=dict)
+    """The SQL of the conditions that the argument has as columns, by the key of the column."""
     measures: set[Measure] = field(default_factory=set)
     dimensions: set[str] = field(default_factory=set)
     """The names of the dimensions that are read."""
@@ -132,8 +143,7 @@ class AggregateRewrite:
         if is_filtered(node) and self._is_fixed(node.operands[0]):
             wanted, template = node.operands[1], "CASE WHEN {0} THEN {1} END"
             condition = self._fixed(node.operands[0])
-        is_own = not any(column.table for column in wanted.columns)
-        if not is_own or (bitmap := self.contents.bitmap(wanted)) is None:
+        if not self._can_be_stored(wanted) or (bitmap := self.contents.bitmap(wanted)) is None:
             raise UnsupportedExpression("the rollup has no bitmap of its values")
         assert bitmap.argument is not None
         measures = bitmap_measures(bitmap.argument, bitmap.values)
@@ -194,11 +204,24 @@ class AggregateRewrite:
     def _stored(self, measure: Measure) -> str:
         """Return SQL that reads `measure`, or an empty string if the rollup does not store it."""
         node = measure.argument
-        is_own = node is None or all(not column.table for column in node.columns)
-        if not is_own or (column := self.contents.stored(measure)) is None:
+        if not self._can_be_stored(node) or (column := self.contents.stored(measure)) is None:
             return ""
         self.measures.add(measure)
-        return _converted(qualified(self.table, column.name), Type.of(column.type), measure.type)
+        sql = _converted(qualified(self.table, column.name), Type.of(column.type), measure.type)
+        if self.contents.is_optional and measure.function == "count":
+            return Sql("coalesce({}, 1)" if node is None else "coalesce({}, 0)", sql)
+        return sql
+
+    def row_count(self) -> str:
+        """Return SQL for the number of rows that one row of the rollup stands for."""
+        return self._partial(COUNT)
+
+    def _can_be_stored(self, node: Expression | None) -> bool:
+        """Return whether a measure of the argument `node` has the right value in every row."""
+        if node is None:
+            return True
+        is_own = not any(column.table for column in node.columns)
+        return is_own and (not self.contents.is_optional or is_strict(node))
 
     def _of_choice(self, function: str, choice: _Choice, kind: Type) -> str:
         """Return SQL for the count or sum of `choice` over the rows of one group."""
@@ -256,7 +279,8 @@ class AggregateRewrite:
         if isinstance(piece, str):
             return piece
         if piece.operator == "COLUMN":
-            return qualified(piece.table or self.table, piece.value)
+            condition = self.conditions.get(piece.key)
+            return condition or qualified(piece.table or self.table, piece.value)
         return String(piece.value) if piece.operator == "STRING" else compose.number(piece.value)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 
 from sqlglot import exp
@@ -28,13 +28,16 @@ _CONNECTORS: Final[dict[type, str]] = {exp.And: "AND", exp.Or: "OR", exp.Not: "N
 _OPERATORS: Final = _ARITHMETIC | _PREDICATES | _CONNECTORS
 _ARROWS: Final[dict[type, str]] = {exp.JSONExtract: "->", exp.JSONExtractScalar: "->>"}
 
-Resolve = Callable[[exp.Column], Expression]
+Resolve = Callable[[exp.Expr], Expression]
+"""Returns the typed expression for a column reference, or for a node that is treated as one."""
 
 
-def measure_argument(call: exp.Expr, resolve: Resolve) -> Expression | None:
+def measure_argument(
+    call: exp.Expr, resolve: Resolve, leaves: Container[int] = ()
+) -> Expression | None:
     """Return the typed argument of the aggregate `call`, including the condition of its FILTER.
 
-    Return None for `count(*)`. `resolve` returns the typed expression for a column reference.
+    Return None for `count(*)`. `leaves` has the IDs of the nodes to treat as columns.
 
     Raises:
         UnsupportedExpression: If the call uses SQL that is not allowed in a measure.
@@ -42,13 +45,13 @@ def measure_argument(call: exp.Expr, resolve: Resolve) -> Expression | None:
     arguments = plain_arguments(call)
     if arguments is None or len(arguments) > 1:
         raise UnsupportedExpression("it has additional arguments or modifiers")
-    argument = _converted(arguments[0], resolve) if arguments else None
+    argument = _converted(arguments[0], resolve, leaves) if arguments else None
     if isinstance(call, exp.Filter):
         argument = syntax.filtered(argument, _converted(call.expression.this, resolve))
     return argument and typed(syntax.within_limits(argument), lambda column: column)
 
 
-def distinct_values(call: exp.Expr, resolve: Resolve) -> Expression:
+def distinct_values(call: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) -> Expression:
     """Return the typed `x` of `f(DISTINCT x)`, including the condition of its FILTER.
 
     Raises:
@@ -56,7 +59,7 @@ def distinct_values(call: exp.Expr, resolve: Resolve) -> Expression:
     """
     node = distinct_argument(without_filter(call))
     assert node is not None
-    argument = _converted(node, resolve)
+    argument = _converted(node, resolve, leaves)
     if isinstance(call, exp.Filter):
         argument = syntax.filtered(argument, _converted(call.expression.this, resolve))
     return typed(syntax.within_limits(argument), lambda column: column)
@@ -67,21 +70,21 @@ def row_expression(node: exp.Expr, resolve: Resolve) -> Expression:
     return typed(syntax.within_limits(_converted(node, resolve)), lambda column: column)
 
 
-def _converted(node: exp.Expr, resolve: Resolve) -> Expression:  # noqa: C901, PLR0911 - one per node
+def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) -> Expression:  # noqa: C901, PLR0911 - one per node
     def each(*nodes: exp.Expr) -> tuple[Expression, ...]:
-        return tuple(_converted(one, resolve) for one in nodes)
+        return tuple(_converted(one, resolve, leaves) for one in nodes)
 
     match node:
-        case exp.Column():
+        case _ if isinstance(node, exp.Column) or id(node) in leaves:
             return resolve(node)
         case exp.Literal() | exp.Boolean() | exp.Null() if parameter_of(node) is None:
             return _literal(node)
         case exp.Paren() if not node.meta_get(IS_PLUS):
-            return _converted(node.this, resolve)
+            return _converted(node.this, resolve, leaves)
         case exp.Neg():
             return syntax.negated(*each(node.this))
         case exp.Cast() if type(node) is exp.Cast and has_only(node, "this", "to"):
-            return syntax.cast_to(_converted(node.this, resolve), declared_type(node.to))
+            return syntax.cast_to(_converted(node.this, resolve, leaves), declared_type(node.to))
         case exp.TryCast() if has_only(node, "this", "to", "safe", "requires_string"):
             return syntax.cast_to(each(node.this)[0], declared_type(node.to), "TRY_CAST")
         case exp.Bracket(expressions=[index]) if span_of(index):
@@ -90,7 +93,7 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Expression:  # noqa: C901, P
             return syntax.call_of(_arrow_function(node), each(node.this, node.expression))
         case exp.Case():
             arms = each(*(arm.args[key] for arm in node.args["ifs"] for key in ("this", "true")))
-            subject = None if node.this is None else _converted(node.this, resolve)
+            subject = None if node.this is None else _converted(node.this, resolve, leaves)
             return syntax.case_of(subject, arms, *each(node.args.get("default") or exp.Null()))
         case exp.DateDiff(args={"unit": exp.Var(name=unit)}):  # sqlglot reorders the arguments
             part = Expression("STRING", value=quoted_text(unit.lower()))

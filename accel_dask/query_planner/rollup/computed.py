@@ -17,7 +17,12 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.datasets.measures import expressions
-from accel_dask.model.datasets.measures.syntax import CASTS, Expression, UnsupportedExpression
+from accel_dask.model.datasets.measures.syntax import (
+    CASTS,
+    Expression,
+    UnsupportedExpression,
+    is_strict,
+)
 from accel_dask.model.datasets.rollup import RollupTable, can_group
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
@@ -47,6 +52,7 @@ class ComputedDimensions:
     def __init__(self, scope: SelectScope, scan: Scan, names: Names, resolve: Resolve) -> None:
         self._scope, self._resolve = scope, resolve
         self._table = folded(scan.reference.node.alias_or_name)
+        self._is_optional = not names.bindings.keeps_rows(scan.reference.node, scope.select)
         self._item_names = names.bindings.item_names
         self._converted: dict[int, Expression | None] = {}
         self._stored: dict[str, Column] = {}
@@ -108,13 +114,21 @@ class ComputedDimensions:
         That is the largest one, apart from outer functions that would not make the rollup smaller.
         More queries can share the dimension without those, and a cast might fail on some rows.
         """
-        found = [one for _, _, one in self._around(column) if can_group(one.type)]
+        found = [
+            one
+            for _, _, one in self._around(column)
+            if can_group(one.type) and self._is_storable(one)
+        ]
         return next(filter(_reduces, reversed(found)), None)
 
     def _column_for(self, node: Expression) -> Column | None:
         stored = self._stored.get(node.key)
         is_usable = stored is not None and (stored.type == node.type.name or node.type.is_exact)
-        return stored if is_usable else None
+        return stored if is_usable and self._is_storable(node) else None
+
+    def _is_storable(self, node: Expression) -> bool:
+        """Return whether `node` equals its dimension in the NULLs that an outer join adds."""
+        return not self._is_optional or is_strict(node)
 
     def _around(self, column: exp.Column) -> Iterator[tuple[exp.Expr, tuple[int, int], Expression]]:
         """Yield the expressions around `column` that a rollup can compute, smallest first."""
@@ -136,7 +150,7 @@ class ComputedDimensions:
             self._converted[id(node)] = found
         return self._converted[id(node)]
 
-    def _own_column(self, column: exp.Column) -> Expression:
+    def _own_column(self, column: exp.Expr) -> Expression:
         found = self._resolve(column)
         if id(column) in self._item_names or any(one.table for one in found.columns):
             raise UnsupportedExpression("it uses an alias or a column of another table")

@@ -7,16 +7,16 @@ dimension, or be inside an expression that is one. Columns keep their names in t
 the aggregates and those expressions are rewritten. The rest of the SQL text is preserved.
 
 If the SELECT joins other tables, their columns are treated as additional columns of the rollup's
-rows. The join keys must be dimensions, and every row of the join's result must come from a row of
-the rollup.
+rows. The join keys must be dimensions. A row of NULLs that an outer join adds stands for one row.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from types import MappingProxyType
 from typing import Final
 
 from sqlglot import exp
@@ -27,9 +27,10 @@ from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, field_of
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.names import folded
 from accel_dask.query_planner.percentiles import Percentile, percentile_of, row_cost
-from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
+from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.periods import TimeUses
@@ -115,6 +116,8 @@ class Fact:
     dimensions: dict[str, Dimension] = field(default_factory=dict)
     measures: dict[Measure, Column] = field(default_factory=dict)
     """The rollup's aggregate columns."""
+    is_optional: bool = False
+    """See `Contents.is_optional`."""
 
     def stored(self, measure: Measure) -> Column | None:
         return self.measures.get(measure)
@@ -129,7 +132,13 @@ class Fact:
     def is_never_null(self, column: Expression) -> bool:
         known = self.columns.get(folded(column.value))
         # NaN is loaded as NULL.
-        return known is not None and not known.nullable and known.type not in FLOATS
+        is_required = known is not None and not known.nullable and known.type not in FLOATS
+        return is_required and not self.is_optional
+
+
+def _as_column(node: int) -> Expression:
+    """Return a column of another table that stands for the condition with the ID `node`."""
+    return expressions.column(str(node), "BOOLEAN", "\0")
 
 
 class RollupMatch:
@@ -152,11 +161,12 @@ class RollupMatch:
         self.computed: Final = ComputedDimensions(self._scope, scan, names, resolve)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
-        self._arguments: dict[int, Expression | None] = {}
-        """The typed argument of each aggregate call, by node ID."""
+        self._arguments: dict[tuple[int, ...], Expression | None] = {}
+        """The typed argument of each aggregate call, by the IDs of the call and of its periods."""
         self.measures: set[Measure] = set()
         """The measures that the edits so far read."""
         self._has_subqueries = len(text.parsed.find_all(exp.Query)) > 1
+        self._is_optional = not names.bindings.keeps_rows(scan.reference.node, select)
         self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
         self.row_cost: Final = row_cost(self._calls)
@@ -172,16 +182,16 @@ class RollupMatch:
         Raises:
             NoMatch: If the result could differ.
         """
-        name, columns = self._whole_fact.name, self._whole_fact.columns
         dimensions = {folded(column.name): found for found, column in rollup.dimensions}
-        for alias in self._scope.aliases.difference(columns):
+        for alias in self._scope.aliases.difference(self._whole_fact.columns):
             # The column would take precedence, and the user might not be allowed to see it.
             if any(alias == folded(column.name) for column in rollup.columns):
                 raise NoMatch("an alias has the name of a column of the rollup")
         self.computed.start(rollup)
         # Most rollups fail because they lack a dimension, so check dimensions before measures.
+        name, columns = self._whole_fact.name, self._whole_fact.columns
         self._check_columns(Fact(name, columns, dimensions))
-        fact = Fact(name, columns, dimensions, dict(rollup.measures))
+        fact = Fact(name, columns, dimensions, dict(rollup.measures), self._is_optional)
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
         edits += self.computed.edits(outside=edits)
         return edits + list(self._names(edits))
@@ -241,11 +251,11 @@ class RollupMatch:
 
     def _check_joins(self) -> None:
         joins = self._select.args.get("joins") or ()
-        preserves_rows = self._bound.bindings.keeps_rows(self._scan.reference.node, self._select)
-        if not preserves_rows or any(join.method for join in joins):
+        has_filter = any(join.kind in {"SEMI", "ANTI"} for join in joins)
+        if (self._is_optional and has_filter) or any(join.method for join in joins):
             raise NoMatch(
                 "this type of join needs the individual rows",
-                "use an inner join with ON or USING, or put the table before a LEFT JOIN",
+                "use an inner or outer join with ON or USING",
             )
         self._joined = frozenset(
             folded(column.name) for join in joins for column in join.args.get("using") or ()
@@ -345,6 +355,7 @@ class RollupMatch:
             self._check_inside(call.expression, fact)
             suffix = self._text.cut(self._span(function)[1], end, self.computed.edits())
         new = self._over_measures(row, function, suffix, fact)
+        new = new or self._over_periods(row, function, suffix, fact)
         if new is None and (distinct is not None or row.ignores_duplicates):
             self._check_inside(function, fact)
             return None
@@ -355,13 +366,36 @@ class RollupMatch:
             raise MissingMeasure(what[:60])
         return Edit(start=start, end=end, replacement=new)
 
-    def _over_measures(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:
+    def _over_periods(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:
+        """Like `_over_measures`, but evaluate the CASE conditions on a time for each rollup row."""
+        cases = [case for case in call.find_all(exp.Case) if case.this is None]
+        periods: dict[int, str] = {}
+        for condition in (arm.this for case in cases for arm in case.args["ifs"]):
+            names = (self._own_column(one, fact) for one in condition.find_all(exp.Column))
+            if any(name and grains_of(fact.columns[name].type) for name in names):
+                self._check_inside(condition, fact)
+                (start, end), edits = self._span(condition), self.computed.edits()
+                # A dimension can have replaced the whole CASE.
+                if not any(edit.start < start < edit.end for edit in edits):
+                    periods[id(condition)] = Sql("({})", self._text.cut(start, end, edits))
+        return self._over_measures(row, call, suffix, fact, periods) if periods else None
+
+    def _over_measures(
+        self,
+        row: Function,
+        call: exp.Expr,
+        suffix: str,
+        fact: Fact,
+        periods: Mapping[int, str] = MappingProxyType({}),
+    ) -> str | None:
         """Return SQL that computes the aggregate `call` from the rollup's measures.
 
         Return None if `call` cannot be computed from the measures or needs no rewrite. `suffix` is
-        a FILTER clause for the rollup's rows, or is empty.
+        a FILTER clause for the rollup's rows, or is empty. `periods` has the SQL of the conditions
+        that are evaluated for those rows, by node ID.
         """
-        rewrite = AggregateRewrite(fact.name, fact)
+        conditions = {_as_column(node).key: sql for node, sql in periods.items()}
+        rewrite, key = AggregateRewrite(fact.name, fact, conditions), (id(call), *periods)
         counts_values = row.name == "count" and distinct_argument(without_filter(call))
 
         def rewritten(argument: Expression | None) -> str:
@@ -370,10 +404,10 @@ class RollupMatch:
             return rewrite.sql(row, argument, suffix)
 
         try:
-            if id(call) not in self._arguments:
+            if key not in self._arguments:
                 convert = distinct_values if counts_values else measure_argument
-                self._arguments[id(call)] = convert(call, self._measure_column)
-            argument = self._arguments[id(call)]
+                self._arguments[key] = convert(call, self._measure_column, periods)
+            argument = self._arguments[key]
             try:
                 sql = rewritten(argument)
             except UnsupportedExpression:
@@ -391,8 +425,10 @@ class RollupMatch:
         self.measures |= rewrite.measures
         self.computed.columns |= rewrite.dimensions
 
-    def _measure_column(self, column: exp.Column) -> Expression:
-        """Return the typed expression for a column reference in the argument of an aggregate."""
+    def _measure_column(self, column: exp.Expr) -> Expression:
+        """Return the typed expression for a column or a period in the argument of an aggregate."""
+        if not isinstance(column, exp.Column):
+            return _as_column(id(column))
         found, known = self._scope.resolve(column), self._scope.column(column)
         name, *path = found[1].split("\0") if found else [""]
         if found and path and found[0] == self._whole_fact.name:
@@ -421,7 +457,7 @@ class RollupMatch:
         if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL
             self._check_inside(argument, fact)
         self.measures.add(COUNT)
-        rows = qualified(fact.name, COUNT.column.name)
+        rows = AggregateRewrite(fact.name, fact).row_count()
         value = self._text.cut(*self._span(argument), self.computed.edits())
         counts = Sql("CASE WHEN ({}) IS NOT NULL THEN {} END", value, rows)
         return Sql(TOTAL_COUNT.formula, counts, filter=suffix)
@@ -444,7 +480,9 @@ class RollupMatch:
             edits = [*inner, *self.computed.edits(outside=inner)]
             row = self._text.cut(*self._span(percentile.row), edits)
         start, end = self._span(percentile.whole)
-        sql = percentile.sql(value, kind, qualified(fact.name, COUNT.column.name), suffix, row)
+        sql = percentile.sql(
+            value, kind, AggregateRewrite(fact.name, fact).row_count(), suffix, row
+        )
         return Edit(start=start, end=end, replacement=Sql("({})", sql))
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:

@@ -109,6 +109,7 @@ class Star:
         if select is None or not select.args.get("joins") or not names.bindings.is_complete:
             raise Unsafe
         RollupMatch(select, self._scans[fact], text, names)  # It rejects `*`, `x.f()` and more.
+        require(names.bindings.keeps_rows(self._scans[fact].reference.node, select))
         self._select, self._scope = select, SelectScope(select, names)
         clauses = clauses_of(select, "from_", "joins")
         require(all((join.text("side"), join.text("kind")) in _JOIN_TYPES for join in clauses))

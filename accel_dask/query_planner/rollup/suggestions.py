@@ -236,7 +236,9 @@ class _Requirements(RollupMatch):
             raise NoMatch("its percentile needs all shards on one host", "use fewer hosts")
         columns = {folded(column.name): column for column in self._scan.route.columns}
         raw = {name: Dimension(column.name) for name, column in columns.items()}
-        fact = _AnyRollup(self._whole_fact.name, columns, raw, route=self._scan.route)
+        fact = _AnyRollup(
+            self._whole_fact.name, columns, raw, {}, self._is_optional, route=self._scan.route
+        )
         self._check_columns(fact)
         for name in self._joined & columns.keys() | set(map(folded, filtered)):
             self._record_use(name, {""})
@@ -296,7 +298,7 @@ class _Requirements(RollupMatch):
             self.periods.add(fact.columns[own].name)
         self._record_use(own, {"", *grains})
 
-    def _measure_column(self, column: exp.Column) -> Expression:
+    def _measure_column(self, column: exp.Expr) -> Expression:
         # A rollup computes nothing from an attribute, just as from the column of a joined table.
         found = super()._measure_column(column)
         is_attribute = found.operator == "COLUMN" and attribute_of(found.value)

@@ -28,11 +28,13 @@ SELECT TIMESTAMP '2025-03-01' + to_seconds(i * 15) AS ts, i % 2 AS site, i % 5 A
 FROM range(40000) t(i)
 """
 VALUES = "ms, price, big, ratio, wide, due, url"
+WEIGHT = "CASE WHEN ts < TIMESTAMP '2025-03-02 10:00:00' OR site = 1 THEN 1 ELSE 2 END"
 ROLLUPS = (
     "bits: date_trunc('hour', ts); bitstring_agg(CASE WHEN clicks > 2 THEN site END, 0, 1)",
     "visitors: date_trunc('day', ts), site; bitstring_agg(visitor, -5000, 6000), avg(clicks)",
     f"counts: date_trunc('hour', ts), {VALUES}; count(*)",
     f"sites: site, {VALUES}; sum(clicks)",
+    f"weights: date_trunc('day', ts), {WEIGHT}; sum(visitor)",
 )
 
 
@@ -53,7 +55,7 @@ def worlds() -> Iterator[list[SpreadWorld]]:
             world.sharded.close()
 
 
-QUERIES = """
+QUERIES = f"""
 visitors | select count(distinct visitor) from visits
 visitors | select count(DISTINCT V.Visitor::bigint), count(*), avg(clicks), count(distinct site) from visits v
 visitors | select ts::date d, site, count(distinct visitor) from visits group by cube (1, 2) order by all
@@ -64,6 +66,10 @@ visitors | select count(distinct visitor) from visits where ts > '2025-03-07 21:
 visitors | select site from visits group by 1 having count(distinct visitor) > 9 order by -count(distinct visitor), 1 limit 1
 bits | select count(distinct site) filter (where clicks > 2) from visits where ts < '2025-03-05 01:30'
 sites | select site, count(distinct url), count(distinct ratio) from visits group by 1 order by 1
+visitors | select count(distinct case when ts > '2025-03-03 10:00' then visitor end) a from visits
+visitors | select s, count(distinct visitor) from (values (0), (7)) t(s) left join visits on site = s group by 1 order by 1
+sites | select median(s::int), quantile_disc(s::int, 0.00001) a, median(ms) from (values (0), (-7)) t(s) left join visits on site = s
+weights | select sum(case when ts > '2025-03-04 10:00' then visitor * {WEIGHT} end) a from visits
  | select count(distinct visitor % 5000) from visits
  | select count(distinct case when site = 0 then visitor else 7777 end) from visits
  | select count(distinct visitor) filter (where clicks = 1) from visits

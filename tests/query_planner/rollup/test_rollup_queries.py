@@ -102,8 +102,9 @@ class Writer:
             return f"SELECT DISTINCT {named} FROM flights{where}"
         source = "flights"
         if form == "joined":
-            kind = self.pick(["JOIN", "LEFT JOIN", "SEMI JOIN", "ANTI JOIN"])
-            source = f"flights f {kind} airlines a ON f.carrier = a.carrier"
+            kind = self.pick(["", "LEFT", "RIGHT", "RIGHT", "FULL", "SEMI", "ANTI"])
+            more = re.sub(r"\bcarrier\b", "f.carrier", self.pick(["true", self.condition()]))
+            source = f"flights f {kind} JOIN airlines a ON f.carrier = a.carrier AND ({more})"
             named = re.sub(r"\bcarrier\b", "f.carrier", named)
             keys = [re.sub(r"\bcarrier\b", "f.carrier", key) for key in keys]
             where = re.sub(r"\bcarrier\b", "f.carrier", where)
@@ -157,6 +158,10 @@ class Writer:
     def _value(self) -> str:
         if self.measures and self.draw.random() < 0.6:
             found = self.pick(self.measures)
+            if self.draw.random() < 0.25 and not found.startswith(("count(*", "count_if")):
+                function, _, argument = found[:-1].partition("(")
+                default = self.pick(["", " ELSE 0"]) if function in {"sum", "avg"} else ""
+                return f"{function}(CASE WHEN {self.condition()} THEN {argument}{default} END)"
             is_filtered = self.draw.random() < 0.2
             return f"{found} FILTER (WHERE {self.condition()})" if is_filtered else found
         number, value, dimension = self.pick(_NUMBERS), self.pick(_VALUES), self.pick(self.names)

@@ -60,6 +60,13 @@ daily | select carrier, count(*) + 1, sum(price)/count(*) from flights where fla
 daily | select carrier, count(*) filter (where flag) as n, avg(x) filter (where carrier > 2) as a from flights group by carrier
 daily | select a.label, count(*), sum(price) from flights f left join airlines a on a.carrier = f.carrier group by all
 daily | select label, count(*), sum(price), count(label), count(distinct label), max(kind) from flights join airlines using (carrier) group by all
+daily | select count(*), sum(price) from flights full join airlines using (carrier)
+daily | select count(*), sum(price) from flights right join airlines using (carrier)
+daily | select label, count(*), count(gap), count(f.carrier), count("at"), sum(kind), avg(x) from airlines a left join flights f on a.carrier = f.carrier and flag and kind < 3 group by 1
+daily | select label, sum(case when gap is null then 1 else 0 end) n, sum(case when kind > 3 then price else 1 end) p from airlines a left join flights f on a.carrier = f.carrier and "at" > '2013-01-01 10:00' and kind < 3 group by 1
+daily | select d, count(*), coalesce(sum(price), 0) p from range(date '2012-12-20', date '2013-01-09', interval 1 day) r(d) left join flights on date_trunc('day', "at") = d group by 1
+daily | select sum(case when "at" >= '2013-01-01 10:00' then price end) a, sum(case when "at" < '2013-01-01 10:00' and flag then price else 0 end) b from flights
+daily | select carrier, avg(case when year("at") = 2013 then x end) a, min(case when dayofweek("at") = 2 then delay when flag then 0 end) b from flights group by 1
 daily | select kind, avg(x) from airlines a join flights f on a.carrier = f.carrier and f.flag where a.kind < 5 group by kind
 daily | select carrier, sum(price) from flights semi join airlines using (carrier) group by carrier
 daily | with t as (select carrier c, count(*) n from flights group by carrier) select max(n), sum(n) from t
@@ -131,9 +138,8 @@ max has additional arguments | select max(name, 2) from flights
 x is not a dimension | select count(distinct x) from flights
 delay is not a dimension | select sum(price) filter (where delay > 2) as s from flights
 name of a result column | select count(*) filter (where flag IS TRUE) from flights
-join | select count(*) from flights full join airlines using (carrier)
-join | select count(*) from flights right join airlines using (carrier)
-join | select count(*) from airlines left join flights using (carrier)
+not a measure | select sum(coalesce(price, 1)) from airlines left join flights using (carrier)
+finer grain | select sum(case when "at" = '2013-01-01 10:00' then price end) from flights
 join | select count(*) from flights natural join airlines
 join | select label, count(*) from airlines semi join flights using (carrier) group by label
 join key x | select count(*) from flights join hops using (x)

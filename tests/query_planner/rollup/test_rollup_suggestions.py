@@ -157,6 +157,22 @@ def test_the_gain_is_estimated_and_large_rollups_are_omitted() -> None:
     assert suggest(shapes, ACME, cluster(), DatasetId(ACME, "others")) == ()
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select sum(case when ts >= '2024-03-01' then price else 0 end) as p from flights",
+        (
+            "select d, sum(price) from (values (date '2024-03-01')) t(d) "
+            "left join flights on ts::date = d group by 1"
+        ),
+    ],
+)
+def test_compared_periods_and_filled_gaps_need_a_daily_rollup(sql: str) -> None:
+    (one,) = found_for(sql)
+    assert one.rollup.dimensions == ("date_trunc('day', ts)",)
+    assert "sum(price)" in one.rollup.measures
+
+
 def test_suggested_measure_has_the_constants_of_the_query() -> None:
     history = History()
     history.add(ACME, "select origin, sum(price * 7) from flights group by 1", 9.0, is_rollup=False)

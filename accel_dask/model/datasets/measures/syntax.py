@@ -145,6 +145,15 @@ def is_filtered(node: Expression) -> bool:
     return node.operator == "CASE" and [one.key for one in node.operands[2:]] == ["NULL"]
 
 
+def is_strict(node: Expression) -> bool:
+    """Return whether `node` is certainly NULL in a row in which all its columns are NULL."""
+    if node.operator == "CASE":
+        return all(map(is_strict, (*node.operands[1::2], node.operands[-1])))
+    if node.operator in {*CASTS, "NEGATE", "+", "-", "*", "/", "//", "%", "abs", "round"}:
+        return any(map(is_strict, node.operands))
+    return node.operator in {"COLUMN", "NULL"}
+
+
 def number(text: str) -> Expression:
     if not _NUMBER.fullmatch(text):
         raise UnsupportedExpression(f"the number {text} is not supported in that notation")
