@@ -22,6 +22,7 @@ from accel_dask.sql.rewrites.clock import (
     clock_template,
     may_be_column,
 )
+from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
@@ -30,7 +31,7 @@ from flightsql_gateway.routing.pins import seen_by
 
 _NEVER: Final = dt.datetime.min  # noqa: DTZ901 - no statement reads it
 _TimeTypes = list[tuple[str, str]]
-"""The name and type of each date or time column of a dataset."""
+"""The name and type of each column of a dataset that is or contains a date or a time."""
 
 
 def utc_now() -> dt.datetime:
@@ -153,7 +154,8 @@ def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _TimeTypes]:
 
 
 def _time_types(route: DatasetRoute) -> _TimeTypes:
-    return [(one.name, one.type) for one in route.columns if one.type.startswith(("DATE", "TIME"))]
+    types = ((column.name, without_enums(column.type)) for column in route.columns)
+    return [(name, kind) for name, kind in types if "DATE" in kind or "TIME" in kind]
 
 
 def _check(

@@ -65,11 +65,15 @@ def test_local_date_prunes_and_reads_a_rollup_in_utc(gateway: PlanningGateway) -
     assert (used.rollup, used.shards, used.total_shards) == ("daily", 3, 4)
 
 
-def test_changed_type_of_a_converted_column_is_noticed(gateway: PlanningGateway) -> None:
+@pytest.mark.parametrize(
+    ("index", "kind"), [(0, "TIMESTAMP WITH TIME ZONE"), (1, "STRUCT(d DATE)")]
+)
+def test_changed_type_of_a_time_is_noticed(gateway: PlanningGateway, index: int, kind: str) -> None:
     plan, pipeline = gateway.plan(SQL), gateway.app.pipeline
     (route,) = plan.routes
-    zoned = replace(route.columns[0], type="TIMESTAMP WITH TIME ZONE")
-    changed = replace(route, columns=(zoned, *route.columns[1:]))
+    columns = list(route.columns)
+    columns[index] = replace(columns[index], type=kind)
+    changed = replace(route, columns=tuple(columns))
     with pipeline.prepared(Request(principal=ADMIN, dialect=DUCKDB, text=SQL), bool) as query:
         assert query.verify is not None
     query.verify(plan)
