@@ -38,6 +38,7 @@ _ENDS: Final = f"(?!{NAME_CHARACTER})"
 _NUMBER: Final = rf"[0-9]++(?:\.[0-9]++)?+(?!\.){_ENDS}"
 _PARAMETER: Final = rf"{_STARTS}\$[0-9]++{_ENDS}"
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
+_FILTER: Final = re.compile(r"\b(?:where|on)\b(.*?)(?:\b(?:group|order)\sby\b|\Z)", re.DOTALL)
 
 
 class LiteralType(StrEnum):
@@ -87,6 +88,14 @@ class Fingerprint(NamedTuple):
         A stage can use this to skip a statement without asking for its tree.
         """
         return any(map(" ".join(self.key[::2]).lower().__contains__, words))
+
+    def mentions_in_filter(self, word: str) -> bool:
+        """Return whether the lowercase `word` seems to occur in a WHERE or ON clause.
+
+        This only approximates the clauses, so it must not decide anything but an optimization.
+        """
+        code = " ".join(self.key[::2]).lower()
+        return word in code and any(word in clause for clause in _FILTER.findall(code))
 
 
 class Lexicon:

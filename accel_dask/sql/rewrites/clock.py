@@ -42,15 +42,15 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, unshared
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.local_periods import COMPARISONS, Term, converted_column
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
 from accel_dask.sql.zone_rules import Zones
 
-CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp", "zone")
-"""Every name in `CLOCK_KINDS` contains one of these, and so does every time zone conversion."""
+_CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
+"""Every name in `CLOCK_KINDS` contains one of these."""
 _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
@@ -123,6 +123,11 @@ class ClockTemplate(NamedTuple):
         given = [*values, str(instant_of(now))]
         found = [terms for slot in self.times if (terms := slot.terms(given))]
         return found if len(found) == len(self.times) else None
+
+
+def may_have_constants(statement: Fingerprint) -> bool:
+    """Return False if `clock_template` need not be tried, so that the tree is not needed."""
+    return statement.mentions(_CLOCK_STEMS) or statement.mentions_in_filter("zone")
 
 
 def reads_clock(node: exp.Expr) -> bool:

@@ -17,10 +17,10 @@ from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.clock import (
-    CLOCK_STEMS,
     ClockTemplate,
     clock_template,
     may_be_column,
+    may_have_constants,
 )
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.local import explained
@@ -84,7 +84,7 @@ def with_clock(
     if query.constants is not None or query.catalog:
         return query
     statement = query.statement(explained(query.sql))
-    if not statement.fingerprint.mentions(CLOCK_STEMS):
+    if not may_have_constants(statement.fingerprint):
         return query
     tenant, values = query.principal.tenant, statement.fingerprint.literals
     try:

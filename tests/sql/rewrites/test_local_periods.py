@@ -13,7 +13,7 @@ from duckdb_zones import duckdb_zones
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB
-from accel_dask.sql.rewrites.clock import clock_template
+from accel_dask.sql.rewrites.clock import clock_template, may_have_constants
 
 CHANGES = {
     "America/New_York": ["2026-03-08 07:00", "2026-11-01 06:00"],
@@ -63,6 +63,7 @@ def rewritten(site: Site, sql: str) -> str:
     best = clock_template(parsed, fingerprint.literals, duckdb_zones, routes)
     for template in best.alternatives():
         if filled := template.fill(fingerprint.literals, NOW):
+            assert may_have_constants(fingerprint)
             composed = template.composed(parsed, fingerprint.literals, NOW)
             assert parse(composed, tenant, quota).tree == parse(filled, tenant, quota).tree
             return filled
@@ -154,3 +155,9 @@ def test_remaining_conversions_prune_shards(site: Site, condition: str) -> None:
     (used,) = site.plan(sql).datasets
     assert used.shards < used.total_shards
     assert site.differs(sql) == ""
+
+
+def test_conversion_in_a_grouping_key_needs_no_tree() -> None:
+    key = "timezone('Asia/Tokyo', tz)::DATE"
+    sql = f"SELECT {key} FROM events WHERE k > 1 GROUP BY {key} ORDER BY {key}"
+    assert not may_have_constants(DUCKDB.fingerprint(sql))
