@@ -29,6 +29,7 @@ from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
     SECOND,
     TIME_TYPES,
+    TIMES,
     Evaluator,
     conversion_of,
     evaluator,
@@ -40,11 +41,10 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
-from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ, Type
+from accel_dask.sql.types import Type
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
-_TIMES: Final = frozenset([DATE, TIMESTAMP, TIMESTAMPTZ])
 _ERA: Final = 1461 * DAY_MICROSECONDS
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
@@ -277,7 +277,8 @@ def _limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Lim
     if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):
         return None
     # A string or a parameter would be read as the type of the cast, instead of the column's.
-    if node.unnest() is not column and any(names.type_of(x[0]) not in _TIMES for _, _, x in ends):
+    kinds = (kind_of(names.type_of(nodes[0])) for _, _, nodes in ends)
+    if node.unnest() is not column and not TIMES.issuperset(kinds):
         return None
     select = column.find_ancestor(exp.Select)
     where = select.args.get("where") if select is not None else None

@@ -32,6 +32,7 @@ from accel_dask.sql.constants import (
     ranges_for,
     rounded_up,
 )
+from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
 from accel_dask.sql.zone_rules import ZoneRules, Zones
 
@@ -115,8 +116,7 @@ def _is_cast(node: exp.Expr) -> bool:
 def _truncation(node: exp.Expr, kind: str, inner: str) -> str:
     """Return the unit to which `node` truncates its operand of the kind `inner`, or ''."""
     if isinstance(node, exp.DateTrunc | exp.TimestampTrunc) and has_only(node, "this", "unit"):
-        word = node.args["unit"]
-        unit = word.name.lower() if isinstance(word, exp.Var | exp.Literal) else ""
+        unit = unit_of(node)
         return unit if unit in UNITS and inner != DATE else ""
     is_date = _is_cast(node) or (called(node) == "date" and has_only(node, "this"))
     return "day" if is_date and kind == DATE else ""

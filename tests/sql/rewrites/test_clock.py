@@ -244,3 +244,14 @@ def test_calls_share_the_evaluation_of_a_common_ancestor(
     template = compiled(site, "SELECT k FROM events WHERE " + " OR ".join(["d > today()"] * 30))
     assert len(template.times) == 30
     assert counted.call_count <= 3 * 30
+
+
+def test_local_date_changes_only_at_local_midnight(site: Site) -> None:
+    item = "CAST(timezone('Europe/Berlin', now()) AS DATE)"
+    sql = f"SELECT {item} AS x, count(*) FROM events GROUP BY {item}"
+    first, midnight = as_of(site, sql), dt.datetime.fromisoformat("2026-07-16 22:00")
+    assert first is not None
+    assert site.plan(first).not_repeatable == ""
+    assert site.differs(first) == ""
+    assert as_of(site, sql, midnight - dt.timedelta(microseconds=1)) == first
+    assert as_of(site, sql, midnight) != first
