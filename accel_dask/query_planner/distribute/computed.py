@@ -16,7 +16,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.clauses import NotMergeable, span_of
 from accel_dask.query_planner.distribute.partitioning import Partitioning
-from accel_dask.sql.bind.nodes import clauses_of, limit_of, opaque_part
+from accel_dask.sql.bind.nodes import clauses_of, has_only, limit_of, opaque_part
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
@@ -122,7 +122,10 @@ class Subqueries:
         `query`, whose own text stays available, and it takes precedence over the edits there.
         """
         start, end = self._span(query)
-        sql = f"{self._text.text[start - 1]}SELECT * FROM {table}"  # noqa: S608 - a generated name
+        # DuckDB counts its check for a second row as a side effect, and then rejects a reference
+        # to the alias of an enclosing subquery. An aggregate needs no check, like the original.
+        columns = "first(COLUMNS(*))" if _is_scalar_aggregate(query) else "*"
+        sql = f"{self._text.text[start - 1]}SELECT {columns} FROM {table}"  # noqa: S608
         return Edit(start=start - 1, end=end, replacement=sql)
 
     def sql(self, query: exp.Expr) -> str:
@@ -131,6 +134,18 @@ class Subqueries:
         body, *ctes = (text.cut(*self._span(node)) for node in (query, *self.ctes(query)))
         distinct = "DISTINCT " * _is_list(query)
         return f"WITH {', '.join(ctes)} " * bool(ctes) + f"SELECT {distinct}* FROM ({body})"  # noqa: S608
+
+
+def _is_scalar_aggregate(query: exp.Expr) -> bool:
+    """Return whether `query` is a subquery outside FROM that always returns one row."""
+    around, items = query.parent, clauses_of(query, "expressions")
+    return (
+        isinstance(around, exp.Subquery)
+        and not isinstance(around.parent, exp.From | exp.Join)
+        and has_only(query, "with_", "expressions", "from_", "joins", "where")
+        and any(map(calls_in, items))
+        and not any(item.find(exp.Unnest, exp.Explode) for item in items)
+    )
 
 
 def _is_list(query: exp.Expr) -> bool:

@@ -305,6 +305,13 @@ select name, e from flights, unnest([3, 40]) u(e) where x < e and x > 2
 select a.name, b.x from flights a join flights b on a.x = b.x and a.carrier = 1 and b.flag right join hops h on h.x = a.x and a.x > 3
 select a.name, h.leg from flights a join airlines l on a.carrier = l.carrier and a.x > 9 full join hops h on h.x = a.x
 select s.y from (select s, x from flights) where x < 5 order by s.y limit 3
+select (select count(*) from hops where x > (select avg(x) / 2 from flights)) as n, x from flights where n > 1
+with q as (select x from flights where x > (select avg(x) from hops)) select (select count(*) from q) as n, x from q where n > 1
+select count(*) from flights where x in (select unnest(list(x)) from hops)
+select count(*) from flights where x > all (select unnest([min(x), avg(x)]) from hops)
+select count(*) from flights where (x, carrier) >= (select (min(x), count(*)) from hops)
+select count(*) from flights where x = any (select max(x) from hops where x < 30)
+select count(*), max(top) from flights, ((select max(x) as top, min(x) from hops)) where x < top
 """
 
 
