@@ -14,9 +14,7 @@ from __future__ import annotations
 import datetime as dt
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import cache
 from typing import Final, NamedTuple
-from zoneinfo import available_timezones
 
 from sqlglot import exp
 
@@ -38,6 +36,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.rewrites.clock import is_clock_call
+from accel_dask.sql.time_zones import zone_names
 from accel_dask.sql.tree import LEAVES, Values, called
 from accel_dask.sql.types import (
     BIGINT,
@@ -112,7 +111,6 @@ _TRUNCATIONS: Final = frozenset([*_DAYS, "decade", "century"])
 _PART_FUNCTIONS: Final = frozenset(["date_part", "datepart", "extract", *_DAYS])
 _PART_DIGITS: Final = 7
 """The number of digits in which the year or any other part of a date fits."""
-_zones = cache(available_timezones)
 
 
 def literal_classes(form: Fingerprint) -> tuple[object, ...]:
@@ -608,7 +606,7 @@ def _is_small(node: exp.Expr) -> bool:
 
 
 def _zone_days(zone: exp.Expr) -> int | None:
-    return 1 if zone.is_string and zone.name in _zones() else None
+    return 1 if zone.is_string and zone.name in zone_names() else None
 
 
 def _may_be_alias(column: exp.Expr, names: Names) -> bool:

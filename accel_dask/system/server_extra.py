@@ -36,6 +36,7 @@ PACKAGES: Final = (
     "anyio",
     "mcp",
     "psutil",
+    "tzdata",
     "yaml",
 )
 """The import names of the packages in the `server` extra."""

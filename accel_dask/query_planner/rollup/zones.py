@@ -7,7 +7,8 @@ import re
 from functools import lru_cache
 from math import gcd
 from typing import Final
-from zoneinfo import ZoneInfo
+
+from accel_dask.sql.time_zones import time_zone
 
 _DAY: Final = 86_400
 _YEAR: Final = 366 * _DAY
@@ -35,14 +36,14 @@ def is_zone_aligned(zone: str, seconds: int, first: int, last: int) -> bool:
         return False
     try:
         return all(_common_divisor(zone, year) % seconds == 0 for year in years)
-    except (KeyError, ValueError, OSError):  # Python does not know the zone
+    except KeyError:  # The zone is unknown.
         return False
 
 
 @lru_cache(maxsize=4096)
 def _common_divisor(zone: str, year: int) -> int:
     """Return the greatest common divisor of a zone's offsets and transition times in one year."""
-    place = ZoneInfo(zone)
+    place = time_zone(zone)
 
     def offset(at: int) -> int:
         found = dt.datetime.fromtimestamp(at, place).utcoffset() or dt.timedelta()

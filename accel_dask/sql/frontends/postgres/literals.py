@@ -11,11 +11,12 @@ import math
 import re
 import struct
 import uuid
-import zoneinfo
 from collections.abc import Iterator
 from decimal import Decimal
 from functools import cache
 from typing import Final, NamedTuple
+
+from accel_dask.sql.time_zones import zone_names
 
 _DAY: Final = 86_400_000_000
 _SPACE: Final = " \t\n\r\f\v"
@@ -306,4 +307,4 @@ def _zones() -> dict[str, str]:
     Abbreviations such as CET are omitted. PostgreSQL can interpret them as fixed UTC offsets
     instead of zones.
     """
-    return {name.lower(): name for name in zoneinfo.available_timezones() if "/" in name}
+    return {name.lower(): name for name in zone_names() if "/" in name}

@@ -5,6 +5,7 @@ The output corresponds to the settings `DateStyle = ISO` and `IntervalStyle = po
 
 from __future__ import annotations
 
+import datetime as dt
 import math
 from decimal import Decimal
 from typing import Any, Final
@@ -17,10 +18,14 @@ from numpy.typing import NDArray
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.types import PgType
+from accel_dask.sql.time_zones import time_zone
 from flightsql_gateway.protocols.rows.text import as_text, concat, interval_parts, joined_items
 
 _FIRST_DAY: Final = -719_162
 """The date 0001-01-01, in days since 1970-01-01."""
+_SECOND: Final = 1_000_000
+_DAY: Final = 86_400
+_CYCLE: Final = 146_097 * _DAY
 
 
 def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
@@ -117,12 +122,32 @@ def _datetimes(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
     is_infinite = pc.ends_with(text, "y")
     if zone == "UTC":
         return pc.if_else(is_infinite, text, concat(_trimmed(text), "+00"))
-    finite = pc.if_else(is_infinite, None, column).view(pa.timestamp("us", zone))
-    local = pc.local_timestamp(finite)
-    east = pc.subtract(local.view(pa.int64()), finite.view(pa.int64())).fill_null(0).to_numpy()
+    finite = pc.if_else(is_infinite, None, ticks)
+    east = _utc_offsets(finite.fill_null(0).to_numpy() // _SECOND, zone) * _SECOND
+    local = pc.add(finite, east).view(pa.timestamp("us"))
     offset = pc.replace_substring_regex(_clock(np.abs(east)), "(:00)+$", "")
     sign = pc.if_else(east < 0, "-", "+")
     return pc.if_else(is_infinite, text, concat(_trimmed(as_text(local)), sign, offset))
+
+
+def _utc_offsets(instants: NDArray[Any], zone: str) -> NDArray[Any]:
+    """Return the offset of `zone` at each Unix time. Both are in seconds.
+
+    Arrow's kernel would use the operating system's rules, and ends them in 2037.
+    """
+    place = time_zone(zone)
+
+    def at(times: NDArray[Any]) -> NDArray[Any]:
+        # Python's dates end in 9999, but the calendar repeats after 400 years.
+        times = np.where(times > _CYCLE, _CYCLE + times % _CYCLE, np.maximum(times, -_CYCLE))
+        found = [dt.datetime.fromtimestamp(one, place).utcoffset() for one in times.tolist()]
+        return np.array([one.total_seconds() if one else 0 for one in found], np.int64)
+
+    days, day_of = np.unique(instants // _DAY * _DAY, return_inverse=True)
+    offsets = at(days)[day_of]
+    changes = offsets != at(days + _DAY)[day_of]
+    offsets[changes] = at(instants[changes])
+    return offsets
 
 
 def _trimmed(with_fraction: pa.Array) -> pa.Array:

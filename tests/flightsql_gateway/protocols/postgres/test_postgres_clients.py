@@ -151,3 +151,20 @@ def test_a_column_of_nanoseconds_arrives_in_microseconds(world: World) -> None:
         for binary in False, True:
             (moment,) = connection.execute("SELECT * FROM t", binary=binary).fetchone()
             assert moment.isoformat() == "1970-01-01T00:00:00.000001"
+
+
+@pytest.mark.parametrize("zone", ["America/Vancouver", "Africa/Casablanca", "Australia/Lord_Howe"])
+@pytest.mark.parametrize("year", [2026, 2040])
+def test_literals_columns_and_output_follow_the_same_zone_rules(
+    world: World, zone: str, year: int
+) -> None:
+    """The operating system can have older rules than DuckDB, which converts the columns."""
+    start = f"TIMESTAMPTZ '{year}-12-01 00:00:00'"
+    hours = f"generate_series({start}, {start} + INTERVAL '8760 hours', INTERVAL '5 hours')"
+    with connect(world) as connection:
+        connection.execute(f"SET TimeZone = '{zone}'")
+        sql = f"SELECT t, to_char(t, 'YYYY-MM-DD HH24:MI:SS') FROM {hours} AS t ORDER BY 1"
+        result = connection.execute(sql).pgresult
+        rows = [(result.get_value(n, 0), result.get_value(n, 1)) for n in range(result.ntuples)]
+    assert rows[0][1] == b"%d-12-01 00:00:00" % year
+    assert [shown[:19] for shown, _ in rows] == [converted for _, converted in rows]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import zoneinfo
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import chain, combinations, product
@@ -32,6 +31,7 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     with_fast_paths,
 )
 from accel_dask.sql.frontends.postgres.types import PgType
+from accel_dask.sql.time_zones import time_zone
 
 _PROMOTIONS: Final = (
     (*types.INTEGERS, types.NUMERIC, types.INEXACT, types.FLOAT4, types.FLOAT8),
@@ -556,7 +556,7 @@ def _parsed_datetime(text: Value, to: PgType) -> Value:
 @lru_cache(maxsize=1024)
 def skips_a_day(zone: str) -> bool:
     """Return whether the time zone has ever skipped a day by moving across the date line."""
-    place = zoneinfo.ZoneInfo(zone)
+    place = time_zone(zone)
     years = (1800, 1900, 1980, 2000, 2030)
     offsets = [
         dt.datetime(year, 1, 1, tzinfo=place).utcoffset() or dt.timedelta() for year in years

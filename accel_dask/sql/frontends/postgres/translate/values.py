@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
-import zoneinfo
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
 from itertools import islice
@@ -34,6 +33,7 @@ from accel_dask.sql.frontends.postgres.translate.tracing import string_literal, 
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.frontends.raised_errors import failing_cast
 from accel_dask.sql.lexer.rules import QUOTED_NAME
+from accel_dask.sql.time_zones import time_zone
 
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
@@ -355,7 +355,7 @@ def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
     if moment.tzinfo:
         return str(moment.astimezone(dt.UTC))
     # For a local time that is ambiguous or skipped, PostgreSQL chooses the later instant.
-    place = zoneinfo.ZoneInfo(zone)
+    place = time_zone(zone)
     return str(max(moment.replace(tzinfo=place, fold=fold).astimezone(dt.UTC) for fold in (0, 1)))
 
 
