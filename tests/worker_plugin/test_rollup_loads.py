@@ -111,6 +111,25 @@ def loaded(order: LoadOrder, query: str) -> list[tuple[Any, ...]]:
         return engine.execute(query).fetchall()
 
 
+@pytest.mark.parametrize(("groups", "limit"), [(10, 64 * 1024), (200_000, 1536 * 1024)])
+def test_rollup_file_is_compact(tmp_path: Path, groups: int, limit: int) -> None:
+    """Without compression, a row of this rollup has 64 bytes."""
+    order = order_for(tmp_path, parse_rollup("by_time: at; avg(n), sum(m)"))
+    path = Path(order.task.files[0].path)
+    duckdb.execute(
+        f"""COPY (SELECT make_timestamp(i % {groups}) AS "at", NULL::DATE AS Day, '' AS s,
+            i % 97 AS n, (i % 991)::DECIMAL(9, 2) AS m, 0::DOUBLE AS x FROM range(200000) t(i))
+        TO '{path}'"""
+    )
+    file = DataFile(path=str(path), size_bytes=path.stat().st_size, record_count=200_000)
+    order = replace(order, task=replace(order.task, files=(file,), source_bytes=file.size_bytes))
+    (outcome,) = load_rollups(order)
+    assert outcome.ok is not None
+    assert (outcome.ok.rows, outcome.ok.file_bytes <= limit) == (groups, True)
+    total = 'SELECT sum("rollup:count(*)") FROM data, (FROM rollup_by_time LIMIT 1) AS one(a, b)'
+    assert loaded(order, total) == [(200_000,)]
+
+
 def test_a_rollup_is_built_beside_the_rows_and_counted(tmp_path: Path) -> None:
     order = order_for(
         tmp_path,

@@ -28,7 +28,8 @@ _SAMPLED_SHARDS: Final = 16
 _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
 _DIMENSION_BYTES: Final = 2
-_MEASURE_BYTES: Final = 8
+_MEASURE_BYTES: Final = 4
+"""Sums of integers and decimals compress to 1 to 3 bytes, and sums of doubles to about 8."""
 _FEW_VALUES: Final = 100
 """Such a column is counted as a dimension, so that its rollup can serve other queries too."""
 _SPARSE_BITS: Final = 100

@@ -63,10 +63,13 @@ _STRING_BYTES: Final = 24
 """The estimated size of a string value."""
 _LIST_VALUES: Final = 8
 """The estimated number of elements in a list or map."""
-_SMALL_SOURCE_BYTES = 512 * 1024
-"""If a shard's source files are smaller than this, the shard file uses a small DuckDB block size.
-With the default block size, even a shard file with one row takes half a MiB.
+SMALL_BLOCK_BYTES: Final = 16 * 1024
+"""The block size for a few rows. Every DuckDB file has at least two blocks, but in blocks this
+small, DuckDB does not bit-pack numbers of 8 bytes or more.
 """
+_BLOCK_BYTES: Final = 256 * 1024
+_SMALL_SOURCE_BYTES = 512 * 1024
+"""If a shard's source files are smaller than this, the shard file has small blocks."""
 
 
 class _Filled(NamedTuple):
@@ -285,25 +288,34 @@ def _insert_sorted(
 
 
 @contextmanager
-def new_database(order: LoadOrder, file: Path, spill: Path) -> Iterator[duckdb.DuckDBPyConnection]:
-    """Open `file` as a DuckDB database with the limits of `order`. Errors become load errors."""
+def new_database(
+    order: LoadOrder, file: Path, spill: Path, block_bytes: int | None = None
+) -> Iterator[duckdb.DuckDBPyConnection]:
+    """Open `file` as a DuckDB database with the limits of `order`. Errors become load errors.
+
+    By default, the block size depends on the size of the shard's source files.
+    """
+    if block_bytes is None:
+        is_small = order.task.source_bytes < _SMALL_SOURCE_BYTES
+        block_bytes = SMALL_BLOCK_BYTES if is_small else _BLOCK_BYTES
     with (
         _translated(order),
-        _open_database(order, file, spill) as connection,
+        _open_database(order, file, spill, block_bytes) as connection,
         _size_watch(order, file, connection),
     ):
         yield connection
 
 
-def _open_database(order: LoadOrder, file: Path, spill: Path) -> duckdb.DuckDBPyConnection:
-    is_small = order.task.source_bytes < _SMALL_SOURCE_BYTES
+def _open_database(
+    order: LoadOrder, file: Path, spill: Path, block_bytes: int
+) -> duckdb.DuckDBPyConnection:
     connection = duckdb.connect(
         file,
         config={
             "memory_limit": f"{order.memory_bytes}B",
             "threads": order.threads,
             "temp_directory": str(spill),
-            "default_block_size": 16 * 1024 if is_small else 256 * 1024,
+            "default_block_size": block_bytes,
             "enable_external_file_cache": False,
             "autoinstall_known_extensions": False,
             "autoload_known_extensions": False,

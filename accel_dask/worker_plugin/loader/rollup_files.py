@@ -27,13 +27,22 @@ from accel_dask.model.serving.ticket import shard_database
 from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.loader.build_rollups import build_joined_rollup, check_rollup
-from accel_dask.worker_plugin.loader.build_shard import build, new_database, unlink_database
+from accel_dask.worker_plugin.loader.build_shard import (
+    SMALL_BLOCK_BYTES,
+    build,
+    new_database,
+    unlink_database,
+)
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, RollupOutcome
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
 from accel_dask.worker_plugin.loader.validate import distinct_values
 
 _UNLIMITED_BYTES: Final = 2**62
+_BLOCK_BYTES: Final = 128 * 1024
+"""The smallest block size with which DuckDB bit-packs sums, which have 16 bytes."""
+_FEW_VALUES: Final = 20_000
+"""Without compression, this many values are about as large as two blocks."""
 _NO_MEMORY: Final = (
     "Building it exceeded the loader's memory limit. Raise [host] loader_memory_bytes."
 )
@@ -108,9 +117,7 @@ def _build(
 ) -> ShardManifest:
     started, task = time.monotonic(), order.task
     table = rollup_table(DatasetId(order.tenant, order.dataset), wanted.rollup, task.columns)
-    # Setting `source_bytes` to 0 selects a small block size. Most rollups would not fill a large
-    # block.
-    with new_database(replace(order, task=replace(task, source_bytes=0)), file, spill) as database:
+    with new_database(order, file, spill, _BLOCK_BYTES) as database:
         shards = ShardDir(Path(order.shard_dir))
         files = {shard: shards.shard_file(shard) for one in table.tables for shard in one.shards}
         for shard, path in (files | {task.shard_id: base}).items():
@@ -125,6 +132,8 @@ def _build(
         dimensions = [column for _, column in table.dimensions]
         distinct = distinct_values(database, dimensions) if table.computed else ()
         database.execute("CHECKPOINT")
+    if rows * len(table.columns) <= _FEW_VALUES and file.stat().st_size <= 8 * _BLOCK_BYTES:
+        _use_small_blocks(order, file, spill)
     file_bytes = file.stat().st_size
     if file_bytes > order.max_file_bytes:
         raise QuotaExceeded(no_room_for_rollup(order))
@@ -141,3 +150,13 @@ def _build(
         load_ms=round((time.monotonic() - started) * 1000),
         peak_memory_bytes=0,
     )
+
+
+def _use_small_blocks(order: LoadOrder, file: Path, spill: Path) -> None:
+    """Rewrite the database `file`, whose blocks are nearly empty."""
+    original = shutil.move(file, spill / "rollup.duckdb")
+    with new_database(order, file, spill, SMALL_BLOCK_BYTES) as database:
+        (name,) = database.execute("SELECT current_database()").fetchall()[0]
+        database.execute(f"ATTACH {quoted_text(str(original))} AS original (READ_ONLY)")
+        database.execute(f"COPY FROM DATABASE original TO {quoted(name)}")
+        database.execute("CHECKPOINT")
