@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from accel_dask.model.routing import DatasetRoute
+from sqlglot import exp
+
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.rewrites.constant_columns import constant_edits
 from accel_dask.sql.rewrites.enum_order import with_enum_order
 from accel_dask.sql.rewrites.pull_up import pulled_up
 from accel_dask.sql.rewrites.session import session_edits
 
 
-def bound_statement(
-    statement: Statement, context: PlanContext
-) -> tuple[Names, tuple[DatasetRoute, ...]]:
-    """Bind `statement`, and return it together with the current route of each of its tables.
+def bound_statement(statement: Statement, context: PlanContext) -> Names:
+    """Bind `statement`, and apply the rewrites that every run needs.
 
     The bound statement depends on no statistic, and only on the literals in `ParsedQuery.fixed`.
 
@@ -37,9 +37,17 @@ def bound_statement(
     names = bound(parameterized(parsed), routes, has_definitions=has_definitions)
     if not has_definitions:  # Otherwise `accel_dask.access` has checked the visible columns.
         check_columns(names)
-    if edits := session_edits(names, tenant):
+    if edits := [*session_edits(names, tenant), *constant_edits(names)]:
         parsed = replace(rewritten(names.parsed, edits, tenant, quota), fixed=fixed)
         names = bound(parsed, routes, has_definitions=has_definitions)
-    if (flat := pulled_up(names, tenant, quota, context.routing)) is not names:
-        return flat, resolve(flat.parsed, tenant, context.routing)
-    return names, routes
+    return pulled_up(names, tenant, quota, context.routing)
+
+
+def with_ctes_repeated(names: Names, context: PlanContext) -> Names:
+    """Return a bound statement in which each SELECT that aggregates a CTE reads the CTE's tables.
+
+    These SELECTs can read rollups. Without rollups, they can take twice as long as the original.
+    """
+    if not names.parsed.find_all(exp.CTE):
+        return names
+    return pulled_up(names, context.tenant, context.quota, context.routing, repeats=True)

@@ -9,19 +9,20 @@ chooses executors and prints their SQL.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
+from accel_dask.errors import LimitExceeded
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.rollup import rollup_name
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.binding import bound_statement
+from accel_dask.query_planner.binding import bound_statement, with_ctes_repeated
 from accel_dask.query_planner.distribute.advice import Advice, advise
 from accel_dask.query_planner.distribute.limits import may_skip_parts
 from accel_dask.query_planner.distribute.split import Printer, RewriteRejected, distributable
@@ -72,7 +73,9 @@ def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If one of its datasets has no epoch that is ready.
     """
-    return CompiledQuery(bound_statement(statement, context)[0])
+    names = bound_statement(statement, context)
+    repeated = with_ctes_repeated(names, context)
+    return CompiledQuery(names, None if repeated is names else CompiledQuery(repeated))
 
 
 class NeedsWholeStatement(Exception):
@@ -100,11 +103,20 @@ class _Reading(NamedTuple):
         counts = ((self.chosen.get(n) or scan).rows for n, scan in enumerate(self.scans))
         return sum(_UNKNOWN_ROWS if count is None else count for count in counts)
 
+    @property
+    def base_rows(self) -> float:
+        """The number of rows to read from the tables that have no rollup."""
+        return self.rows - sum(choice.rows for choice in self.chosen.values())
+
 
 class CompiledQuery:
     """A statement without the values of its parameters. Thread-safe."""
 
-    def __init__(self, names: Names) -> None:
+    def __init__(self, names: Names, repeated: CompiledQuery | None = None) -> None:
+        """Compile `names`. `repeated` is the compilation of `with_ctes_repeated`, if it differs."""
+        self._repeated = repeated
+        self.nodes: Final[int] = len(names.parsed.nodes) + (repeated.nodes if repeated else 0)
+        """The size of the syntax trees."""
         workarounds, self._reasons = workaround_edits(names)
         self.names: Final = names.with_edits(workarounds) if workarounds else names
         self._bound = names
@@ -189,7 +201,15 @@ class CompiledQuery:
         pruned, why_pruned = self.scans(routes, arguments, context)
         reading = self.reading(pruned, arguments, context, compile_lock)
         assert isinstance(reading, _Reading)
-        query, tables, datasets, own, chosen, misses = reading
+        # EXPLAIN and the advisor examine the form of the statement that can read the most rollups.
+        examined, found = self._repeated or self, reading
+        if examined is not self and (others := examined.routes(context)):
+            repeats, _ = examined.scans(others, arguments, context)
+            found = cast("_Reading", examined.reading(repeats, arguments, context, compile_lock))
+            if found.base_rows < reading.base_rows and found.chosen:
+                with suppress(LimitExceeded):
+                    return examined.plan(sql, arguments, others, context, compile_lock)
+        query, tables, datasets, own, chosen, _ = reading
         parsed, filtered = query.names.parsed, own.columns()
         if any(n not in chosen and may_compute(datasets[n].route, c) for n, c in filtered.items()):
             raise NeedsWholeStatement
@@ -221,7 +241,8 @@ class CompiledQuery:
 
         def rollups() -> Iterable[str]:
             why_not = [
-                f"none for {datasets[n].route.dataset_id}: {miss}" for n, miss in misses.items()
+                f"none for {found.scans[n].route.dataset_id}: {miss}"
+                for n, miss in found.misses.items()
             ]
             return dict.fromkeys([*map(str, chosen.values()), *why_not])
 
@@ -238,10 +259,10 @@ class CompiledQuery:
             reasons=Notes(reasons),
             routes=tuple(map(routes.__getitem__, self._first_tables)),
             rollups=Notes(rollups),
-            rollup_tables=[*map(tables.__getitem__, chosen)],
-            misses={tables[number]: miss for number, miss in misses.items()},
+            rollup_tables=[*map(found.tables.__getitem__, found.chosen)],
+            misses={found.tables[number]: miss for number, miss in found.misses.items()},
             not_repeatable=self._not_repeatable,
-            statement=self._bound,
+            statement=examined._bound,  # noqa: SLF001 - the same class
             filtered=frozenset([one for _, found, _ in arguments.filters for one in found.columns]),
             candidate=query.tiles.candidate(printer, run, assignment, context),
         )

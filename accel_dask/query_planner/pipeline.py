@@ -132,7 +132,7 @@ def compiled(
         query = compile_query(statement, context)
     parsed = query.names.parsed
     if cache is not None:
-        size = _BYTES_PER_NODE * len(parsed.nodes) + 4 * len(parsed.text)
+        size = _BYTES_PER_NODE * query.nodes + 4 * len(parsed.text)
         cache.put(query, _inputs(context), fingerprint, parsed.fixed, size)
     return query, resolve(parsed, context.tenant, context.routing)
 

@@ -46,6 +46,7 @@ REWRITES = {
     "rewrites/session: session values": r"'acme' AS VARCHAR\) AS u",
     "rewrites/inlining: the condition of a subquery": r'"wrapped"\."fee" > ',
     "rewrites/pull_up: a subquery that is pulled up": r'max\("wrapped"\."region"\)',
+    "rewrites/constant_columns: a time from a CTE": r"> \(DATE '2000-01-01'\)",
     "rewrites/session_zone: the session's time zone": r"Asia/Tokyo",
     "bind/scopes: names without the tenant": r" visits\.fee > ",
     "rewrites/enum_order: casts to an ENUM": r"CAST\('\w+' AS ENUM",
@@ -255,6 +256,18 @@ def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:
     assert not findings.differences, "\n".join(findings.differences)
     applied = {name.partition(":")[0] for name, _ in findings.rewrites}
     assert applied >= {"rewrites/inlining", "rewrites/pull_up"}
+
+
+def test_twins_agree_on_shared_ctes_constants_and_correlated_subqueries(twins: Twins) -> None:
+    statements = (
+        "WITH b AS (SELECT * FROM visits) SELECT max({0}) AS m FROM b UNION ALL SELECT min({0}) FROM b",  # noqa: E501
+        "WITH p AS (SELECT DATE '2000-01-01' AS {0}) SELECT count(*) AS n FROM visits t, p WHERE t.day > {0}",  # noqa: E501
+        "SELECT count(*) AS n FROM visits t WHERE EXISTS (FROM wards w WHERE w.ward = t.ward AND {0} IS NOT NULL)",  # noqa: E501
+    )
+    names = ("fee", "diagnosis", "born", "since")
+    findings = compare(twins, requests_for(sql.format(n) for sql in statements for n in names))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert "rewrites/constant_columns" in {name.partition(":")[0] for name, _ in findings.rewrites}
 
 
 def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:

@@ -41,6 +41,7 @@ from accel_dask.sql.calls import (
     calls_and_columns,
     calls_in,
     distinct_argument,
+    is_aggregate,
     plain_arguments,
     row_of,
     without_filter,
@@ -68,6 +69,7 @@ _CLAUSES: Final = frozenset(
 )  # fmt: skip
 _LATER: Final = ("having", "windows", "qualify", "distinct", "order")
 """The clauses that, like the select list, are evaluated after grouping."""
+_JOIN: Final = "write it as a join"
 _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table's named columns"
 _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (
@@ -161,6 +163,8 @@ class RollupMatch:
         self.computed: Final = ComputedDimensions(self._scope, scan, names, resolve)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
+        self.correlated: list[exp.Column] = []
+        """The references to the SELECT's tables from its subqueries."""
         self._arguments: dict[tuple[int, ...], Expression | None] = {}
         """The typed argument of each aggregate call, by the IDs of the call and of its periods."""
         self.measures: set[Measure] = set()
@@ -174,7 +178,7 @@ class RollupMatch:
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
-            raise NoMatch("the query returns individual rows rather than groups", self._to_group())
+            raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
 
     def edits(self, rollup: RollupTable) -> list[Edit]:
         """Return the edits that make the SELECT read `rollup`.
@@ -236,18 +240,24 @@ class RollupMatch:
                 self._check_node(node)
         if self._has_subqueries:
             for query in (child for node in self._own_nodes() for child in node.iter_expressions()):
-                if isinstance(query, exp.Query) and not self._is_closed(query):
-                    raise NoMatch("a subquery might be correlated", "write it as a join")
+                if isinstance(query, exp.Query):
+                    self._check_subquery(query)
 
-    def _to_group(self) -> str:
-        """Return the remedy for a SELECT that returns individual rows."""
-        if isinstance(self._select.parent, exp.CTE):
-            return "if the query aggregates this CTE more than once, declare it NOT MATERIALIZED"
-        return _AGGREGATE
-
-    def _is_closed(self, query: exp.Expr) -> bool:
-        inner = query.this if isinstance(query, exp.Subquery) else query
-        return isinstance(inner, exp.Table) or self._bound.is_closed(inner)
+    def _check_subquery(self, query: exp.Expr) -> None:
+        """Record the columns of the SELECT that `query` reads. They must be plain dimensions."""
+        names, inner = self._bound, query.this if isinstance(query, exp.Subquery) else query
+        if isinstance(inner, exp.Table) or names.is_closed(inner):
+            return
+        keys = ((column, names.bindings.find(column)) for column in inner.find_all(exp.Column))
+        outer = [column for column, key in keys if key and key[0] in self._scope.sources]
+        is_lateral = isinstance(query.parent, exp.From | exp.Join) and query.arg_key == "this"
+        if is_lateral or not names.is_closed(inner, without=outer):
+            raise NoMatch("a subquery might be correlated", _JOIN)
+        # An aggregate of outer columns belongs to the outer SELECT.
+        aggregated = {id(one) for call in filter(is_aggregate, inner.walk()) for one in call.walk()}
+        if any(id(one) in aggregated or grains_of(names.type_of(one).name) for one in outer):
+            raise NoMatch("a correlated subquery reads a time or aggregates an outer column", _JOIN)
+        self.correlated += outer
 
     def _check_joins(self) -> None:
         joins = self._select.args.get("joins") or ()
@@ -265,7 +275,7 @@ class RollupMatch:
         if isinstance(node, _REFUSED):
             raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-            raise NoMatch("the query selects all columns with *", self._to_group())
+            raise NoMatch("the query selects all columns with *", _AGGREGATE)
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
@@ -295,6 +305,8 @@ class RollupMatch:
                 raise NoMatch(f"the join key {name} is not a dimension of the rollup")
         for column in self._grouped_columns:
             self._check_use(column, fact)
+        for column in self.correlated:
+            self._check_column(column, fact)
 
     def _check_use(self, column: exp.Column, fact: Fact) -> None:
         """Check that `column` is a dimension, or is inside an expression that is one."""

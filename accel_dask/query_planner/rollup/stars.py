@@ -108,7 +108,8 @@ class Star:
         select, text = own_select(self._scans[fact].reference.node), SplicedText(names.parsed, ())
         if select is None or not select.args.get("joins") or not names.bindings.is_complete:
             raise Unsafe
-        RollupMatch(select, self._scans[fact], text, names)  # It rejects `*`, `x.f()` and more.
+        # The match also rejects `*`, `x.f()` and more.
+        require(not RollupMatch(select, self._scans[fact], text, names).correlated)
         require(names.bindings.keeps_rows(self._scans[fact].reference.node, select))
         self._select, self._scope = select, SelectScope(select, names)
         clauses = clauses_of(select, "from_", "joins")

@@ -30,7 +30,7 @@ from accel_dask.model.rollup_workload import RollupRequirement, content_of
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.binding import bound_statement
+from accel_dask.query_planner.binding import bound_statement, with_ctes_repeated
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
@@ -38,6 +38,7 @@ from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
 from accel_dask.sql.bind.nodes import bare, clauses_of, own_select
+from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
@@ -61,7 +62,8 @@ def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, .
     dropped.
     """
     try:
-        names, routes = bound_statement(Statement(sql), context)
+        names = with_ctes_repeated(bound_statement(Statement(sql), context), context)
+        routes = resolve(names.parsed, context.tenant, context.routing)
     except AccelError:
         return ()
     return bound_requirements(names, routes)

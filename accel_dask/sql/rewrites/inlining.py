@@ -23,6 +23,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, joined
+from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
@@ -48,6 +49,15 @@ class Projection(NamedTuple):
     constants: frozenset[int]
     """The indexes of the `values` that read no column."""
     conditions: tuple[str, ...]
+
+
+def body_of(node: exp.Expr) -> exp.Select | None:
+    """Return the SELECT that a subquery in FROM or a reference to a CTE stands for."""
+    owner = cte_of(node) if isinstance(node, exp.Table) else node
+    if not isinstance(owner, exp.Subquery | exp.CTE) or is_recursive(owner):
+        return None
+    is_plain = has_only(node, "this", "alias") and has_only(owner, "this", "alias")
+    return owner.this if is_plain and isinstance(owner.this, exp.Select) else None
 
 
 def projection_of(

@@ -26,7 +26,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, identifier
-from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
+from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.names import derived_name
@@ -35,13 +35,14 @@ from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.rewrites.inlining import (
     CLAUSES,
+    body_of,
     can_replace,
     outer_sort_keys,
     projection_of,
     where_edits,
     where_offset,
 )
-from accel_dask.sql.tree import Edit, names_function, span_of
+from accel_dask.sql.tree import Edit, ParsedQuery, names_function, span_of
 
 _MAX_SUBQUERIES: Final = 6
 """The most subqueries that are pulled up in one statement, which is bound again after each."""
@@ -51,11 +52,17 @@ class Unsafe(Exception):
     """Raised if pulling up a subquery might change the statement's meaning."""
 
 
-def pulled_up(names: Names, tenant: TenantId, quota: Quota, routing: RoutingTable) -> Names:
-    """Return the statement with the simple subqueries of its aggregating SELECTs pulled up."""
+def pulled_up(
+    names: Names, tenant: TenantId, quota: Quota, routing: RoutingTable, *, repeats: bool = False
+) -> Names:
+    """Return the statement with the simple subqueries of its aggregating SELECTs pulled up.
+
+    DuckDB reads the tables of a CTE only once, unless the CTE is NOT MATERIALIZED. Such a CTE is
+    pulled up into several SELECTs only if `repeats` is true.
+    """
     with suppress(QueryError):  # The new statement can exceed a limit of the gate.
         for _ in range(_MAX_SUBQUERIES):
-            if (edits := next(_alternatives(names), None)) is None:
+            if (edits := next(_alternatives(names, repeats), None)) is None:
                 break
             parsed = replace(
                 rewritten(names.parsed, edits, tenant, quota), fixed=names.parsed.fixed
@@ -65,7 +72,7 @@ def pulled_up(names: Names, tenant: TenantId, quota: Quota, routing: RoutingTabl
     return names
 
 
-def _alternatives(names: Names) -> Iterator[list[Edit]]:
+def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
     """Yield the edits for each subquery that can be pulled up."""
     selects = names.parsed.find_all(exp.Select)
     for select in selects if selects[1:] and names.bindings.is_complete else ():
@@ -73,23 +80,25 @@ def _alternatives(names: Names) -> Iterator[list[Edit]]:
         if not clauses_of(select, "group", "having", "distinct") and next(calls, None) is None:
             continue
         for clause in clauses_of(select, "from_", "joins"):
-            if (body := _body(clause.this)) is not None:
+            body = body_of(clause.this)
+            if body is not None and (repeats or not _is_shared(body.parent, names.parsed)):
                 with suppress(Unsafe):
                     yield _edits(select, clause.this, body, names)
 
 
-def _body(node: exp.Expr) -> exp.Select | None:
-    """Return the SELECT that a subquery in FROM or a reference to a CTE stands for."""
-    owner = cte_of(node) if isinstance(node, exp.Table) else node
-    if not isinstance(owner, exp.Subquery | exp.CTE) or is_recursive(owner):
-        return None
-    is_plain = has_only(node, "this", "alias") and has_only(owner, "this", "alias")
-    return owner.this if is_plain and isinstance(owner.this, exp.Select) else None
+def _is_shared(owner: exp.Expr | None, parsed: ParsedQuery) -> bool:
+    """Return whether `owner` is a CTE that DuckDB evaluates once for several references."""
+    is_inlined = owner is None or owner.args.get("materialized") is False
+    return not is_inlined and _references(owner, parsed) > 1
+
+
+def _references(cte: exp.Expr | None, parsed: ParsedQuery) -> int:
+    return sum(cte_of(table) is cte for table in parsed.find_all(exp.Table))
 
 
 def _only_wraps(node: exp.Expr, names: Names, depth: int = 0) -> bool:
     """Return whether a source is a dataset, or only joins, filters and projects such sources."""
-    body = _body(node)
+    body = body_of(node)
     if body is None or depth == _MAX_SUBQUERIES:
         return id(node) in names.scans
     return projection_of(body, names, lambda _, name: name) is not None and all(
@@ -231,14 +240,9 @@ def name_edits(
 
 
 def _removal(cte: exp.CTE, text: SplicedText) -> list[Edit]:
-    """Return the edit that removes `cte`, or none if the CTE still has another reference.
-
-    DuckDB reads the tables of a CTE only once, unless the CTE is NOT MATERIALIZED. Reading them for
-    each reference would be slower whenever there is no rollup.
-    """
+    """Return the edit that removes `cte`, or none if the CTE still has another reference."""
     parsed, clause, index = text.parsed, cte.parent, cte.index or 0
-    is_last = sum(cte_of(table) is cte for table in parsed.find_all(exp.Table)) == 1
-    require(is_last or cte.args.get("materialized") is False)
+    is_last = _references(cte, parsed) == 1
     for table in cte.this.find_all(exp.Table):  # Another CTE could hide a table of the body.
         alike = (one for one in parsed.find_all(exp.CTE) if folded(one.alias) == folded(table.name))
         require(table.db or all((one is cte and is_last) or one is cte_of(table) for one in alike))

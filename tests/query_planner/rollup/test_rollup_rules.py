@@ -108,6 +108,13 @@ daily | select count(*) from flights where "at" between '2013-01-01' and '2013-0
 weekly | select count(*) from flights where "at" >= '2013-01-01 10:00:00'
 monthly | select sum(price) from flights where day < '2013-01-07'
 monthly | select small, last_day(day), count(*) from flights group by all
+daily | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier and kind > 0)
+daily | select sum(price) from flights where not exists (select 1 from airlines where flag and carrier = 2)
+daily | select (select max(label) from airlines a where a.carrier = f.carrier) as name, count(*) from flights f group by carrier
+daily | with f as (select * from flights where flag) select carrier, sum(price) / (select sum(price) from f) as share from f group by 1
+daily | with f as (select carrier, price from flights where flag) select carrier, sum(price) from f group by 1 union all select -1, sum(price) from f
+daily | with p as (select timestamp '2013-01-01 10:30' as since) select carrier, count(*) from flights, p where "at" >= since group by 1
+daily | with p(a, b) as (select 1, date '2013-01-02') select carrier, count(*) from flights where "at" < (select b from p) group by 1
 """
 
 REFUSED = """
@@ -144,7 +151,12 @@ join | select count(*) from flights natural join airlines
 join | select label, count(*) from airlines semi join flights using (carrier) group by label
 join key x | select count(*) from flights join hops using (x)
 sum(a.kind + x) is not a measure | select sum(a.kind + x) from flights f join airlines a using (carrier)
-correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier)
+x is not a dimension | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = x)
+reads a time | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier and f."at" >= '2013-01-01 10:30')
+aggregates an outer column | select (select sum(f.carrier) from airlines limit 1) as n, count(*) from flights f
+might be correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.s.y)
+might be correlated | select count(*) from flights f, (select f.carrier + 1 as next) n where next > 2
+individual rows | with f as (select x from flights where flag) select count(*) from f union all select x from f
 carrier is a column of several tables | select carrier, count(*) from flights f, airlines a where f.carrier = a.carrier group by f.carrier, 1
 random function | select count(*) from flights where random() < 2
 name f | select f, count(*) from flights f group by 1

@@ -90,7 +90,7 @@ def random_statement(rng: random.Random) -> str:
 
 def selects(world: SpreadWorld, sql: str) -> int:
     """Return the number of SELECTs that remain after the rewrite."""
-    return len(bound_statement(Statement(sql), world.context)[0].parsed.find_all(exp.Select))
+    return len(bound_statement(Statement(sql), world.context).parsed.find_all(exp.Select))
 
 
 def result(relation: duckdb.DuckDBPyRelation) -> tuple[object, ...]:
@@ -138,7 +138,7 @@ def test_subquery_is_not_pulled_up(world: SpreadWorld, sql: str) -> None:
 
 def test_parameters_keep_their_numbers(world: SpreadWorld) -> None:
     sql = "WITH w AS (SELECT b AS x FROM t WHERE c = ?) SELECT sum(x) + ? AS n FROM w WHERE x > ?"
-    parsed = bound_statement(Statement(sql), world.context)[0].parsed
+    parsed = bound_statement(Statement(sql), world.context).parsed
     assert [mark.number for mark in parsed.marks] == [1, 0, 2]
 
 

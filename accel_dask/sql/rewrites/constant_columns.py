@@ -1,0 +1,80 @@
+"""Propagates the times that a CTE or subquery defines as constants into the conditions.
+
+In `WITH p AS (SELECT DATE '2026-03-01' AS since) SELECT ... FROM t, p WHERE t.day >= p.since`, the
+condition becomes `t.day >= DATE '2026-03-01'`. It can then prune shards and select the buckets of a
+rollup. `(SELECT since FROM p)` is replaced too. The join stays.
+
+Only times are propagated, because DuckDB casts a string or number literal more freely than a column
+with the same value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlglot import exp
+
+from accel_dask.sql.bind.nodes import bare, clauses_of, has_only
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.compose import Sql
+from accel_dask.sql.constants import TIMES, constant_of, is_constant
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.inlining import body_of, can_replace
+from accel_dask.sql.tree import Edit, span_of
+
+
+def constant_edits(names: Names) -> Iterator[Edit]:
+    """Yield the edits that replace columns and scalar subqueries in conditions with their times."""
+    parsed = names.parsed
+    if not names.bindings.is_complete or not any(map(_is_constant, parsed.find_all(exp.Select))):
+        return
+    for node in filter(_is_in_condition, parsed.find_all(exp.Column, exp.Subquery)):
+        value = _of_column(node, names) if isinstance(node, exp.Column) else _selected(node, names)
+        # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
+        time = constant_of(value) if value else None
+        if time and time.kind in TIMES and (old := span_of(node)) and (new := span_of(value)):
+            sql = Sql("({})", SplicedText(parsed, ()).cut(*new))
+            yield Edit(start=old[0], end=old[1], replacement=sql)
+
+
+def _is_constant(select: exp.Expr) -> bool:
+    """Return whether `select` returns exactly one row, and reads nothing."""
+    return has_only(select, "expressions") and all(map(is_constant, map(bare, select.expressions)))
+
+
+def _is_in_condition(node: exp.Expr) -> bool:
+    clause = node.find_ancestor(exp.Where, exp.Join, exp.Select)
+    # An ASOF join needs a column on each side.
+    is_condition = isinstance(clause, exp.Where | exp.Join) and not clause.args.get("method")
+    is_operand = isinstance(node.parent, exp.Binary | exp.Between | exp.Cast | exp.Paren)
+    is_filter = isinstance(clause and clause.parent, exp.Filter)
+    return is_condition and is_operand and not is_filter and not is_part_of_name(node)
+
+
+def _of_column(column: exp.Column, names: Names) -> exp.Expr | None:
+    """Return the constant expression that `column` has in every row, if there is one."""
+    bindings, select = names.bindings, column.parent_select
+    if (key := bindings.find(column)) is None or select is None:
+        return None
+    source, name = key
+    items = (clause.this for clause in clauses_of(select, "from_", "joins"))
+    body = next((body_of(one) for one in items if bindings.sources.get(id(one)) is source), None)
+    if body is None or not _is_constant(body) or not can_replace(column, select, names):
+        return None
+    members = bindings.scopes[id(select)].members
+    is_certain = any(member.source is source and member.is_certain for member in members)
+    return bare(body.expressions[source.output.names.index(name)]) if is_certain else None
+
+
+def _selected(subquery: exp.Expr, names: Names) -> exp.Expr | None:
+    """Return the constant expression that a scalar subquery selects, if there is one."""
+    select = subquery.this
+    if not (isinstance(select, exp.Select) and has_only(subquery, "this")):
+        return None
+    if not has_only(select, "expressions", "from_") or len(select.expressions) != 1:
+        return None
+    item = bare(select.expressions[0])
+    if isinstance(item, exp.Column):
+        return _of_column(item, names)
+    return item if _is_constant(select) else None

@@ -1,0 +1,130 @@
+"""Shared CTEs, CTEs of constants and correlated subqueries read rollups, with the same results."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+from collections import Counter
+from collections.abc import Iterator
+
+import duckdb
+import pytest
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.query_planner.rollup.suggestions import requirements_of
+
+pytestmark = pytest.mark.property
+
+COUNT = int(os.environ.get("ACCEL_SUBQUERY_STATEMENTS", "150"))
+ROLLUPS = {
+    "sales": ["daily: sold, region, product; count(*), sum(price), sum(quantity)"],
+    "requests": ["hourly: date_trunc('hour', started), service; count(*), sum(bytes)"],
+}
+GRAMMAR = {
+    "shared": ("WITH b AS (SELECT {items} FROM sales {where}) {uses}",),
+    "items": ("*", "sold, region, price, store", "sold, product region, quantity price, store"),
+    "where": ("", "WHERE sold >= DATE '2024-03-10'", "WHERE region <> 'east' OR product = 1"),
+    "uses": (
+        "SELECT region, {total} / (SELECT {total} FROM b) AS share FROM b GROUP BY 1",
+        "SELECT {total} AS n FROM b UNION ALL SELECT {total} FROM b WHERE sold < DATE '2024-04-01'",
+        ("SELECT sold, {total} AS n FROM b WHERE region IN "
+        "(SELECT region FROM b GROUP BY 1 ORDER BY {total}, 1 LIMIT 2) GROUP BY 1"),
+        ("SELECT region, {total} - (SELECT {total} FROM b AS c WHERE c.region = b.region) AS n "
+        "FROM b GROUP BY 1"),
+        "SELECT {total} AS n FROM b UNION ALL SELECT price FROM b WHERE sold = DATE '2024-04-01'",
+    ),
+    "total": ("sum(price)", "sum(price)", "count(*)", "max(store)"),
+    "constant": (
+        "WITH {p} SELECT service, count(*) AS n FROM {joined} WHERE {period} GROUP BY 1",
+        "WITH {p} SELECT a, sum(bytes) AS n FROM {joined} WHERE {period} GROUP BY ROLLUP (a)",
+        "WITH {p} SELECT count(*) AS n FROM requests WHERE started {op} (SELECT a FROM p)",
+        "WITH {p} SELECT count(*) AS n FROM requests WHERE started IN (SELECT a FROM p)",
+        "WITH {p} SELECT count(*) FILTER (WHERE started {op} a) FROM requests, p",
+        "WITH {p} SELECT count(started) AS n FROM p ASOF JOIN requests ON a >= started",
+        "SELECT count(*) AS n FROM requests, (SELECT {time} AS a, {time} AS b) p WHERE {period}",
+    ),
+    "p": (
+        "p AS (SELECT {time} AS a, {time} AS b)", "p(b, a) AS (SELECT {time} AS a, {time} AS b)",
+        "p AS (SELECT {time} AS a, {time} AS b WHERE false)",
+    ),
+    "time": (
+        "DATE '2024-04-18'", "TIMESTAMP '2024-04-19 10:30:00'", "TIMESTAMPTZ '2024-04-20 01:00+02'",
+        "DATE '2024-04-21' - 2", "DATE '2024-04-20' - INTERVAL 5 HOUR", "CAST(NULL AS DATE)",
+    ),
+    "joined": (
+        "requests, p", "p CROSS JOIN requests", "requests JOIN p ON started {op} b",
+        "requests LEFT JOIN p ON started {op} b", "p LEFT JOIN requests ON started {op} p.b",
+        "p FULL JOIN requests ON started {op} p.b",
+    ),
+    "period": (
+        "started {op} p.a", "started BETWEEN a AND b", "b {op} started OR a IS NULL",
+        "started {op} a + INTERVAL 1 HOUR", "a IS NOT DISTINCT FROM b", "started {op} (a)::DATE",
+    ),
+    "op": (">=", "<", ">", "<="),
+    "correlated": (
+        "SELECT region, {total} AS n FROM sales s WHERE {test} GROUP BY 1",
+        "SELECT category, {total} AS n FROM sales s JOIN products q USING (product) WHERE {test} GROUP BY 1",  # noqa: E501
+        "SELECT (SELECT max(category) FROM products p WHERE {link}) AS c, {total} AS n FROM sales s GROUP BY s.product, region, store, sold",  # noqa: E501
+        "SELECT {total} AS n FROM sales s GROUP BY s.product, region HAVING {test}",
+    ),
+    "test": (
+        "EXISTS (SELECT 1 FROM products p WHERE {link} AND category = 'food')",
+        "NOT EXISTS (SELECT * FROM products p WHERE {link} AND p.product > 3)",
+        "(SELECT count(*) FROM products p WHERE {link}) > 0",
+        "s.product IN (SELECT product + 1 FROM products p WHERE {link})",
+    ),
+    "link": (
+        "p.product = s.product", "product < s.product", "length(region) = product",
+        "p.product = store", "p.product = day(sold)",
+        "EXISTS (SELECT 1 WHERE p.product = s.product + 1)",
+    ),
+}  # fmt: skip
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["one host", "two hosts"])
+def gateway(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
+    with planning_gateway(request.param, ROLLUPS) as found:
+        yield found
+
+
+@pytest.mark.parametrize("kind", ["shared", "constant", "correlated"])
+def test_random_statements_give_duckdbs_results(gateway: PlanningGateway, kind: str) -> None:
+    rng, world, reads_rollup = random.Random(kind), gateway.world, Counter[bool]()
+    for _ in range(COUNT):
+        sql = f"{{{kind}}}"
+        while "{" in sql:
+            sql = re.sub(r"\{(\w+)\}", lambda found: rng.choice(GRAMMAR[found[1]]), sql)
+        try:
+            expected = world.expected(sql)
+        except (duckdb.BinderException, duckdb.NotImplementedException):
+            continue
+        plan = gateway.plan(sql)
+        found = world.run(plan)
+        assert (found.names, found.types) == (expected.names, expected.types), sql
+        assert sorted(found.rows) == sorted(expected.rows), sql
+        reads_rollup[any(used.rollup for used in plan.datasets)] += 1
+    assert min(reads_rollup[True], reads_rollup[False]) > COUNT / 8
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    "source",
+    ["requests, p WHERE started >= since", "requests WHERE started >= (SELECT since FROM p)"],
+)
+def test_time_from_a_cte_prunes_shards(gateway: PlanningGateway, source: str, dialect: str) -> None:
+    sql = f"WITH p AS (SELECT current_date - 1 AS since) SELECT count(*) AS n FROM {source}"
+    (used,) = gateway.plan(sql, dialect).datasets
+    assert (used.shards, used.rollup) == (2, "hourly")
+
+
+def test_shared_cte_without_a_rollup_is_read_once(gateway: PlanningGateway) -> None:
+    sql = (
+        "WITH b AS (SELECT * FROM sales WHERE note = 'note 1') "
+        "SELECT store, sum(price) AS total FROM b GROUP BY 1 UNION ALL SELECT 0, sum(price) FROM b"
+    )
+    plan = gateway.plan(sql)
+    assert "FROM b" in plan.fragments[0].sql
+    assert "none for acme.sales: daily: note is not a dimension of the rollup" in plan.rollups
+    needed = requirements_of(sql, gateway.world.context)
+    assert [len(one.requirement.dimensions) for one in needed] == [2, 1]
