@@ -135,7 +135,7 @@ class CompiledQuery:
         self._rollups = RollupChooser(self.names)
         self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
         self._advice = Memo[Hashable, Advice](1)
-        self.tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
+        self._tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
 
     @cached_property
     def _variants(self) -> Variants[CompiledQuery]:
@@ -225,6 +225,7 @@ class CompiledQuery:
             raise NeedsWholeStatement
         printer = query.printer(chosen, compile_lock)
         run = Run(own.printed(), scans, datasets, [*map(shard_ids, scans)], filtered)
+        values = run.values if query is self else arguments.printed()
         try:
             fragment = printer.fragment(run, assignment, series, context, compile_lock)
         except RewriteRejected as error:
@@ -264,7 +265,7 @@ class CompiledQuery:
             not_repeatable=self._not_repeatable,
             statement=examined._bound,  # noqa: SLF001 - the same class
             filtered=frozenset([one for _, found, _ in arguments.filters for one in found.columns]),
-            candidate=query.tiles.candidate(printer, run, assignment, context),
+            candidate=self._tiles.candidate(printer, run, values, assignment, context),
         )
 
     def reading(

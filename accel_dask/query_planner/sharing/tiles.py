@@ -48,6 +48,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_edit
 from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.tree import Values
 
 log = logging.getLogger(__name__)
 
@@ -188,14 +189,23 @@ class TileCompiler:
         self._templates = Memo[Printer, TileTemplate | None](capacity)
 
     def candidate(
-        self, printer: Printer, run: Run, assignment: Assignment, context: PlanContext
+        self,
+        printer: Printer,
+        run: Run,
+        values: Values,
+        assignment: Assignment,
+        context: PlanContext,
     ) -> Candidate | None:
-        """Return a candidate if the statement aggregates, and one executor has it all in memory."""
+        """Return a candidate if the statement aggregates, and one executor has it all in memory.
+
+        `printer` and `run` can be those of a variant whose joins a rollup replaces. The statement's
+        own `values` then keep it on the same page as the tiles without joins.
+        """
         if self._condition is None or assignment.spread is not None or assignment.cold:
             return None
         compile_tile = partial(_template, printer, run, context)
         template = partial(self._templates.compute, printer, function=compile_tile)
-        return Candidate(self._condition.fill(run.values), run, template)
+        return Candidate(self._condition.fill(values), run, template)
 
 
 def _template(printer: Printer, run: Run, context: PlanContext) -> TileTemplate | None:
