@@ -91,6 +91,10 @@ class Cut(Struct, frozen=True):
     """The estimated number of rows in `edges`, if rows are spread evenly over time."""
 
 
+_UNCUT: Final = Cut((), is_short=False, rows=0)
+"""A dimension that is not truncated has no edges."""
+
+
 class TimeUses:
     """The ways in which one SELECT uses the time columns of one of its tables."""
 
@@ -157,7 +161,7 @@ class Period:
         self._bounds = bounds_of(scan.route, column)
         kind = kind_of(Type.of(self._type))
         self._ends = [(limit, _first_beyond(kind, limit, values)) for limit in limits]
-        self._cuts: dict[str, Cut] = {}
+        self._cuts = {"": _UNCUT}
         self.share: Final = self._share()
         """The estimated fraction of the scanned shards' rows that are inside the period."""
 

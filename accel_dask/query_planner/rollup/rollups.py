@@ -48,7 +48,10 @@ MATCHES: Final = 3
 
 
 class _Bucketed(NamedTuple):
-    """A time dimension of a rollup, and the constants that a SELECT compares its column with."""
+    """A time dimension of a rollup, and the constants that a SELECT compares its column with.
+
+    The dimension is either truncated, or a DATE column by which the rollup is sorted.
+    """
 
     column: int
     dimension: Dimension
@@ -185,7 +188,7 @@ class RollupChooser:
         times = tuple(
             _Bucketed(columns.index(column.name), one, match.times.limits(column.name), not number)
             for number, (one, column) in enumerate(files.table.dimensions)
-            if one.grain
+            if one.grain or (not number and column.type == "DATE" and column.name in columns)
         )
         read = {
             column.name for measure, column in files.table.measures if measure in match.measures

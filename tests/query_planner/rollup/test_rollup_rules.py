@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world
+from planning_gateway import planning_gateway
 
 from accel_dask.errors import ScanLimit
 from accel_dask.model.ids import DatasetId
@@ -256,6 +257,16 @@ def test_tiles_agree_on_an_automatic_rollup_that_is_about_as_cheap(
             used(world.plan("select carrier, count(*) from flights group by 1")) == prefix + chosen
         )
         world.sharded.close()
+
+
+@pytest.mark.parametrize(("last", "chosen"), [("01", "by_day"), ("29", "by_region")])
+def test_cost_of_a_rollup_that_starts_with_a_date_depends_on_the_period(
+    last: str, chosen: str
+) -> None:
+    rollups = ["by_day: sold, region, product; count(*)", "by_region: region, sold; count(*)"]
+    sql = f"select count(*) from sales where sold between '2024-02-01' and '2024-02-{last}'"
+    with planning_gateway(1, {"sales": rollups}) as gateway:
+        assert used(gateway.plan(sql)) == chosen
 
 
 def test_shards_that_are_not_in_memory_have_no_rollup(worlds: tuple[SpreadWorld, ...]) -> None:
