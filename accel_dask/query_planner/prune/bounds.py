@@ -19,6 +19,7 @@ from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
     Value,
     calendar_day,
+    datetime_of,
     instant,
     is_in_calendar,
     truncated,
@@ -32,6 +33,7 @@ The function returns a range (low, high) that contains the value, or None if par
 equals `high` unless the value cannot be represented exactly.
 """
 
+_FOUR_DIGITS: Final = 1000
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
 
@@ -191,6 +193,12 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
             )
         case ("year",):
             return _mapped(lower, _year), _mapped(upper, _year)
+        case ("year", _) if isinstance(lower, int) and isinstance(upper, int):
+            return _year(lower), _year(upper)
+        case ("format", pattern) if (
+            isinstance(lower, int) and isinstance(upper, int) and _year(lower) >= _FOUR_DIGITS
+        ):
+            return f"{datetime_of(lower):{pattern}}", f"{datetime_of(upper):{pattern}}"
         case (part,):
             return _cyclic(part, lower, upper)
         case _:

@@ -11,8 +11,8 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY, leading_weights
+from accel_dask.query_planner.prune.operands import Resolve, operand_of
 from accel_dask.query_planner.prune.predicates import (
     FALSE,
     NULL,
@@ -31,25 +31,15 @@ from accel_dask.query_planner.prune.predicates import (
     Prefix,
 )
 from accel_dask.sql.bind.nodes import flat, has_only, names_in
-from accel_dask.sql.bind.sources import Operand, Step
+from accel_dask.sql.bind.sources import Operand
+from accel_dask.sql.constants import NULL as NULL_CONSTANT
 from accel_dask.sql.constants import (
-    DATE_TYPES,
-    TIME_TYPES,
     Constant,
-    conversion_of,
     evaluator,
-    is_plain_type,
     list_evaluator,
     ranges_for,
 )
-from accel_dask.sql.constants import NULL as NULL_CONSTANT
 from accel_dask.sql.tree import Values, called
-
-Resolve = Callable[[exp.Column], Operand | None]
-"""A function that traces a column reference to the table columns that supply its values.
-
-The function returns None if those columns cannot be determined.
-"""
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
     exp.EQ: "=",
@@ -326,72 +316,3 @@ _CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Condition
     exp.StartsWith: _prefix_match,
     **dict.fromkeys(OPERATORS, _comparison),
 }
-
-_PARTS: Final = frozenset(["year", "quarter", "month", "day"])
-_UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
-_PART_NODES: Final[dict[type[exp.Expr], str]] = {
-    exp.Year: "year",
-    exp.Quarter: "quarter",
-    exp.Month: "month",
-    exp.Day: "day",
-    exp.DayOfMonth: "day",
-}
-_WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamptz"])
-
-
-def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
-    """Return the `Operand` for a column or a function of a column, or None for anything else."""
-    if isinstance(node, exp.Paren):
-        return operand_of(node.this, resolve)
-    if isinstance(node, exp.Column):
-        return resolve(node)
-    found = _step_of(node)
-    if found is None:
-        return None
-    step, kind, inner_node = found
-    inner = operand_of(inner_node, resolve)
-    if inner is None or inner.kind not in _WITH_CALENDAR:
-        return None
-    return Operand(inner.places, kind, 0, (*inner.steps, step))
-
-
-def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
-    """Split a date function call such as `year(d)` into (function, kind of result, argument).
-
-    Return None if shard pruning does not support the function.
-    """
-    match node:
-        case exp.Cast() if has_only(node, "this", "to", "safe"):
-            if is_plain_type(node.to, DATE_TYPES):
-                return ("trunc", "day"), "date", node.this
-            if is_plain_type(node.to, TIME_TYPES):
-                return ("same",), "timestamp", node.this
-        case _ if conversion := conversion_of(node):
-            return (
-                ("same" if conversion[0].upper() == "UTC" else "zone",),
-                "timestamp",
-                conversion[1],
-            )
-        case exp.TimestampTrunc() | exp.DateTrunc() if has_only(node, "this", "unit"):
-            unit = _word(node.args.get("unit"))
-            if unit in _UNITS:
-                return ("trunc", unit), "truncated", node.this
-        case exp.Extract() if has_only(node, "this", "expression"):
-            part = _word(node.this)
-            if part in _PARTS:
-                return (part,), "integer", node.expression
-        case exp.Anonymous() if str(node.this).lower() in {"date_part", "datepart"}:
-            arguments = node.expressions
-            part = _word(arguments[0]) if len(arguments) == 2 else ""
-            if part in _PARTS:
-                return (part,), "integer", arguments[1]
-        case _ if type(node) in _PART_NODES and has_only(node, "this"):
-            return (_PART_NODES[type(node)],), "integer", node.this
-    return None
-
-
-def _word(node: object) -> str:
-    """Return the lowercase name of a time unit, which can be written as `DAY` or `'day'`."""
-    if isinstance(node, exp.Var | exp.Literal) and isinstance(node.this, str):
-        return folded(node.this)
-    return ""

@@ -8,9 +8,13 @@ import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import date, timedelta
+from itertools import product
 
+import duckdb
 import pytest
 import sqlglot
+from planning_gateway import planning_gateway
+from query_results import without_rewrites
 from sqlglot import exp
 
 from accel_dask.model.datasets.epoch import ShardSummary
@@ -342,6 +346,74 @@ def test_the_parts_of_a_date_that_may_be_infinite_may_be_null() -> None:
     for condition in ("year(day) IS NULL", "(month(day) = 1) IS NOT TRUE"):
         sql = f"SELECT 1 FROM flights WHERE {condition}"
         assert kept(sql, {"flights": odd}) == [[0]], condition
+
+
+ODD_DAYS = (
+    ("2023-12-30", "2023-12-31"), ("2024-03-01", "2024-03-31"), ("2024-12-31", "2025-01-01"),
+    ("2024-03-05", "infinity"), ("-infinity", "2025-06-01"), ("0999-05-01", "1001-01-01"),
+    ("2026-02-01", None), (None, None), ("9999-12-31", "12024-03-01"),
+)  # fmt: skip
+NUMBERS = (
+    "CAST(year(t) AS DOUBLE)",
+    "CAST(trunc(CAST(month(t) AS DECIMAL(18,0))) AS INTEGER)",
+    "coalesce(year(t), CASE WHEN isinf(date_trunc('decade', t)) THEN CAST(3 AS BIGINT) END)",
+    "coalesce(year(t)::DOUBLE, CASE WHEN isinf(t) THEN CAST(2023 AS DOUBLE) END)",
+    "coalesce(year(t), CASE WHEN isinf(t) THEN CAST(3 AS FLOAT) END)",
+    "coalesce(month(t), CASE WHEN isinf(t) THEN CAST(2024 AS BIGINT) END)",
+    "coalesce(year(t), CASE WHEN isinf(other) THEN CAST(2024 AS BIGINT) END)",
+    "coalesce(year(t), CASE WHEN isinf(t) THEN CAST(3 AS BIGINT) ELSE 2024 END)",
+)
+NUMBER_TESTS = ("= 2024", "= 3", "= 2023.00001", "= '2023.4'", "<> 2024", "< 2024", "IS NULL")
+STRINGS = (
+    "strftime(t, '%Y-%m')",
+    "strftime(t, '%m-%Y')",
+    "CAST(t AS VARCHAR)",
+    "CASE WHEN isfinite(t::TIMESTAMP) THEN strftime(t::TIMESTAMP, '%Y-%m-%d') END",
+    "CASE WHEN isfinite(other) THEN strftime(t, '%Y-%m-%d') END",
+)
+STRING_TESTS = (
+    "= '2024-03'", "> '2024-03-31'", "< '1'", "<> '2023-12'", "LIKE '12%'", "= 'infinity'",
+    "IS NULL",
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("kind", ["DATE", "TIMESTAMP"])
+def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
+    with duckdb.connect() as plain:
+        without_rewrites(plain)
+        plain.execute(f"CREATE TABLE odd (n INTEGER, t {kind}, other DATE)")
+        rows = [(n, one) for n, days in enumerate(ODD_DAYS) for one in days]
+        plain.executemany("INSERT INTO odd VALUES (?, ?, 'infinity')", rows)
+        measured = (
+            "SELECT min(t)::TEXT, max(t)::TEXT, count(*) - count(t) FROM odd GROUP BY n ORDER BY n"
+        )
+        shards = [[stats("t", one[:2], one[2])] for one in plain.execute(measured).fetchall()]
+        odd, pruned = dataset("odd", {"t": kind, "other": "DATE"}, shards, rows=2), 0
+        cases = [*product(NUMBERS, NUMBER_TESTS), *product(STRINGS, STRING_TESTS)]
+        for (value, test), negation in product(cases, ("", "NOT")):
+            source = f"FROM odd WHERE {negation} ({value} {test})"
+            (remaining,) = kept(f"SELECT 1 {source}", {"odd": odd})
+            needed = plain.execute(f"SELECT n {source}").fetchall()
+            assert {n for (n,) in needed} <= set(remaining), source
+            pruned += len(remaining) < len(ODD_DAYS)
+    assert pruned > len(cases) / 2
+
+
+@pytest.mark.parametrize(
+    ("dialect", "condition"),
+    [
+        ("postgres", "extract(year FROM sold) = 2024 AND extract(month FROM sold) = 3"),
+        ("postgres", "CAST(trunc(extract(year FROM sold)) AS integer) = 2023"),
+        ("postgres", "date_part('month', sold) = 3"),
+        ("postgres", "to_char(sold, 'YYYY-MM') = '2024-03'"),
+        ("postgres", "sold::text LIKE '2024-03%'"),
+        ("mysql", "date_format(sold, '%Y-%m-%d') BETWEEN '2024-03-01' AND '2024-03-09'"),
+    ],
+)
+def test_translated_condition_reads_one_shard(dialect: str, condition: str) -> None:
+    with planning_gateway(1, {}) as gateway:
+        (used,) = gateway.plan(f"SELECT count(*) FROM sales WHERE {condition}", dialect).datasets
+    assert (used.shards, used.total_shards) == (1, 4)
 
 
 # Joins

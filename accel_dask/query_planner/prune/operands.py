@@ -1,0 +1,162 @@
+"""Finds the functions of a column whose bounds follow from the column's minimum and maximum."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.sql.bind.inference import declared_type
+from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.sources import Operand, Step
+from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, conversion_of, is_plain_type
+from accel_dask.sql.tree import called
+
+Resolve = Callable[[exp.Column], Operand | None]
+"""A function that traces a column reference to the table columns that supply its values.
+
+The function returns None if those columns cannot be determined.
+"""
+
+_PARTS: Final = frozenset(["year", "quarter", "month", "day"])
+_UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
+_PART_NODES: Final[dict[type[exp.Expr], str]] = {
+    exp.Year: "year",
+    exp.Quarter: "quarter",
+    exp.Month: "month",
+    exp.Day: "day",
+    exp.DayOfMonth: "day",
+}
+_WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamptz"])
+_FORMATS: Final = frozenset(
+    [
+        "%Y", "%Y%m", "%Y%m%d", "%Y-%m", "%Y-%m-%d", "%Y/%m", "%Y/%m/%d", "%Y-%m-%d %H",
+        "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S",
+    ]
+)  # fmt: skip
+"""The formats whose strings have the order of their times."""
+_WIDE_NUMBERS: Final = {
+    **dict.fromkeys(["INTEGER", "BIGINT", "DECIMAL(18,0)"], "integer"),
+    "DECIMAL(38,0)": "wide",
+    "DOUBLE": "double",
+}
+"""The kind of each type that can represent every part of a date."""
+_SAME: Final = ("same",)
+
+
+def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
+    """Return the `Operand` for a column or a function of a column, or None for anything else."""
+    if isinstance(node, exp.Paren):
+        return operand_of(node.this, resolve)
+    if isinstance(node, exp.Column):
+        return resolve(node)
+    if isinstance(node, exp.Case | exp.Coalesce):
+        return _guarded(node, resolve)
+    found = _step_of(node)
+    if found is None:
+        return _converted(node, resolve)
+    step, kind, inner_node = found
+    inner = operand_of(inner_node, resolve)
+    if inner is None or inner.kind not in _WITH_CALENDAR:
+        return None
+    return _applied(step, kind, inner)
+
+
+def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
+    """Return the operand for a time as a string, or for a part of a date as another number."""
+    to, is_format = _cast_type(node), isinstance(node, exp.TimeToStr)
+    is_trunc = called(node) == "trunc" and has_only(node, "this")
+    if (inner := operand_of(node.this, resolve) if to or is_format or is_trunc else None) is None:
+        return None
+    if inner.kind not in _WITH_CALENDAR:
+        kind = inner.kind if is_trunc else _WIDE_NUMBERS.get(to)
+        is_part = bool(inner.steps) and inner.steps[-1][0] in _PARTS
+        return inner._replace(kind=kind) if kind and is_part else None
+    if is_format and has_only(node, "this", "format") and node.args["format"].is_string:
+        pattern = node.args["format"].name
+    else:
+        pattern = "%Y-%m-%d" if (inner.kind, to) == ("date", "VARCHAR") else ""
+    return _applied(("format", pattern), "text", inner) if pattern in _FORMATS else None
+
+
+def _applied(step: Step, kind: str, inner: Operand) -> Operand:
+    return Operand(inner.places, kind, 0, (*filter(_SAME.__ne__, inner.steps), step))
+
+
+def _cast_type(node: exp.Expr) -> str:
+    """Return the name of the type to which `node` casts its operand, or '' if it is no cast."""
+    is_cast = isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe")
+    return declared_type(node.args["to"]).name if is_cast else ""
+
+
+def _guarded(node: exp.Case | exp.Coalesce, resolve: Resolve) -> Operand | None:
+    """Return the operand for a function that has a special case for infinite times."""
+    if isinstance(node, exp.Case):
+        value = _result_if("isfinite", node, node, resolve)
+        operand = operand_of(value, resolve) if value else None
+        # Every step already allows for NULL in the shards that can have an infinite time.
+        return operand if operand and operand.steps and operand.steps[-1][0] == "format" else None
+    operand, others = operand_of(node.this, resolve), node.expressions
+    if not (operand and operand.steps[-1:] == (("year",),) and len(others) == 1):
+        return None
+    special = _result_if("isinf", others[0], node.this, resolve)
+    if special is None or _WIDE_NUMBERS.get(_cast_type(special)) != operand.kind:
+        return None
+    return operand._replace(steps=(*operand.steps[:-1], ("year", "if finite")))
+
+
+def _result_if(function: str, case: exp.Expr, value: exp.Expr, resolve: Resolve) -> exp.Expr | None:
+    """Return `x` if `case` is `CASE WHEN function(t) THEN x END`, for the time `t` in `value`."""
+    match case.args.get("ifs"):
+        case [branch] if has_only(case, "ifs") and called(branch.this) == function:
+            time = next(branch.this.iter_expressions(), branch)
+        case _:
+            return None
+    time = time.this if isinstance(time, exp.DateTrunc | exp.TimestampTrunc) else time
+    operand = operand_of(time, resolve)
+    is_own = set(value.find_all(exp.Column)) == {time.find(exp.Column)}
+    return branch.args["true"] if operand and operand.kind in _WITH_CALENDAR and is_own else None
+
+
+def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
+    """Split a date function call such as `year(d)` into (function, kind of result, argument).
+
+    Return None if shard pruning does not support the function.
+    """
+    match node:
+        case exp.Cast() if has_only(node, "this", "to", "safe"):
+            if is_plain_type(node.to, DATE_TYPES):
+                return ("trunc", "day"), "date", node.this
+            if is_plain_type(node.to, TIME_TYPES):
+                return _SAME, "timestamp", node.this
+        case _ if conversion := conversion_of(node):
+            return (
+                ("same" if conversion[0].upper() == "UTC" else "zone",),
+                "timestamp",
+                conversion[1],
+            )
+        case exp.TimestampTrunc() | exp.DateTrunc() if has_only(node, "this", "unit"):
+            unit = _word(node.args.get("unit"))
+            if unit in _UNITS:
+                return ("trunc", unit), "truncated", node.this
+        case exp.Extract() if has_only(node, "this", "expression"):
+            part = _word(node.this)
+            if part in _PARTS:
+                return (part,), "integer", node.expression
+        case exp.Anonymous() if str(node.this).lower() in {"date_part", "datepart"}:
+            arguments = node.expressions
+            part = _word(arguments[0]) if len(arguments) == 2 else ""
+            if part in _PARTS:
+                return (part,), "integer", arguments[1]
+        case _ if type(node) in _PART_NODES and has_only(node, "this"):
+            return (_PART_NODES[type(node)],), "integer", node.this
+    return None
+
+
+def _word(node: object) -> str:
+    """Return the lowercase name of a time unit, which can be written as `DAY` or `'day'`."""
+    if isinstance(node, exp.Var | exp.Literal) and isinstance(node.this, str):
+        return folded(node.this)
+    return ""
