@@ -311,6 +311,7 @@ def test_column_that_is_passed_as_a_unit_or_option_is_masked(call: str, column: 
         "SELECT TIMESTAMP '2024-01-01' AT TIME ZONE email AS x FROM orders",
         "SELECT trim(BOTH email FROM 'UTC+') AS x FROM orders",
         "SELECT 'UTC' GLOB email || '*' AS x FROM orders",
+        "SELECT '@' IN email AS x FROM orders",
         "SELECT count(*) OVER (ROWS id PRECEDING) AS x FROM orders ORDER BY x",
         "SELECT count(*) FROM orders,",
         "SELECT count(*) FROM orders CROSS JOIN (SELECT 1 FROM range(2)), ORDER BY 1",

@@ -216,6 +216,17 @@ class SelectScope:
         is_row = is_row and not isinstance(column.parent, exp.Ordered)
         return not column.table and name in self.aliases and not is_row
 
+    def sees(self, column: exp.Column) -> bool:
+        """Return whether `column` certainly refers to one of the sources.
+
+        The right side of a SEMI or ANTI join is visible only in the join's own condition.
+        """
+        joins = self.select.args.get("joins") or ()
+        if not any(join.kind in {"SEMI", "ANTI"} for join in joins):
+            return self.resolve(column) is not None
+        key = self._names.bindings.find(column)
+        return key is not None and key[0] in self.sources
+
     def is_own_alias(self, column: exp.Expr) -> bool:
         """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
         name, key = folded(column.name), self.resolve(column)
@@ -279,7 +290,7 @@ def _is_constant(source: exp.Expr) -> bool:
 
 
 def _is_known(column: exp.Column, scopes: tuple[SelectScope, ...]) -> bool:
-    if any(scope.resolve(column) for scope in scopes):
+    if any(scope.sees(column) for scope in scopes):
         return True
     # The name may refer to an alias in the select list, unless a column shadows the alias.
     return bool(scopes) and scopes[0].is_alias(column)

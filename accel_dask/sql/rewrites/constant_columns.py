@@ -40,16 +40,33 @@ def constant_edits(names: Names) -> Iterator[Edit]:
 
 def _is_constant(select: exp.Expr) -> bool:
     """Return whether `select` returns exactly one row, and reads nothing."""
-    return has_only(select, "expressions") and all(map(is_constant, map(bare, select.expressions)))
+    return (
+        has_only(select, "expressions")
+        and all(map(is_constant, map(bare, select.expressions)))
+        and not select.find(exp.Placeholder)
+    )
 
 
 def _is_in_condition(node: exp.Expr) -> bool:
-    clause = node.find_ancestor(exp.Where, exp.Join, exp.Select)
+    clause = node.find_ancestor(exp.Where, exp.Join, exp.Select, exp.Lambda)
     # An ASOF join needs a column on each side.
     is_condition = isinstance(clause, exp.Where | exp.Join) and not clause.args.get("method")
     is_operand = isinstance(node.parent, exp.Binary | exp.Between | exp.Cast | exp.Paren)
     is_filter = isinstance(clause and clause.parent, exp.Filter)
-    return is_condition and is_operand and not is_filter and not is_part_of_name(node)
+    return (
+        is_condition
+        and is_operand
+        and not (is_filter or is_part_of_name(node) or _may_be_key(node))
+    )
+
+
+def _may_be_key(node: exp.Expr) -> bool:
+    """Return whether `node` might be in a copy of a grouping key, which must equal the others."""
+    while (parent := node.parent) is not None:
+        if parent.args.get("group") and node.arg_key not in {"with_", "from_", "joins", "where"}:
+            return True
+        node = parent
+    return False
 
 
 def _of_column(column: exp.Column, names: Names) -> exp.Expr | None:

@@ -152,20 +152,22 @@ def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
     if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if any(map(_follows_function_name, clause)):
+    if any(map(_cannot_be_parenthesized, clause)):
         return False
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True
     return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
 
 
-def _follows_function_name(node: exp.Expr) -> bool:
-    """Return whether the gate would take a parenthesis at the start of `node` for a call.
+def _cannot_be_parenthesized(node: exp.Expr) -> bool:
+    """Return whether the gate would misread a parenthesis at the start of `node`.
 
     This applies after GLOB and in a window's frame, because `glob` and `range` are also functions.
+    After the IN of `x IN y`, a parenthesis would start a list.
     """
     is_pattern = isinstance(node.parent, exp.Glob) and node.arg_key == "expression"
-    return is_pattern or isinstance(node, exp.WindowSpec)
+    is_container = isinstance(node.parent, exp.In) and node.arg_key == "field"
+    return is_pattern or is_container or isinstance(node, exp.WindowSpec)
 
 
 def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:

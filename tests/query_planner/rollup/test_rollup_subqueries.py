@@ -1,5 +1,6 @@
 """Shared CTEs, CTEs of constants and correlated subqueries read rollups, with the same results."""
 
+# ruff: noqa: E501 - one statement per line
 from __future__ import annotations
 
 import os
@@ -64,8 +65,8 @@ GRAMMAR = {
     "op": (">=", "<", ">", "<="),
     "correlated": (
         "SELECT region, {total} AS n FROM sales s WHERE {test} GROUP BY 1",
-        "SELECT category, {total} AS n FROM sales s JOIN products q USING (product) WHERE {test} GROUP BY 1",  # noqa: E501
-        "SELECT (SELECT max(category) FROM products p WHERE {link}) AS c, {total} AS n FROM sales s GROUP BY s.product, region, store, sold",  # noqa: E501
+        "SELECT category, {total} AS n FROM sales s JOIN products q USING (product) WHERE {test} GROUP BY 1",
+        "SELECT (SELECT max(category) FROM products p WHERE {link}) AS c, {total} AS n FROM sales s GROUP BY s.product, region, store, sold",
         "SELECT {total} AS n FROM sales s GROUP BY s.product, region HAVING {test}",
     ),
     "test": (
@@ -105,6 +106,40 @@ def test_random_statements_give_duckdbs_results(gateway: PlanningGateway, kind: 
         assert sorted(found.rows) == sorted(expected.rows), sql
         reads_rollup[any(used.rollup for used in plan.datasets)] += 1
     assert min(reads_rollup[True], reads_rollup[False]) > COUNT / 8
+
+
+MARCH = "WITH p AS (SELECT DATE '2024-03-01' AS a)"
+KEY = "product IN (SELECT product FROM sales WHERE sold = (SELECT a FROM p) AND id % 100 < 2)"
+AROUND_SEMI_JOIN = (
+    "SELECT count(*) FROM {} WHERE EXISTS (SELECT 1 FROM products a {} WHERE {} = a.product)"
+)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"{MARCH} SELECT count(*) FROM sales, p WHERE list_filter([sold], lambda A: a > DATE '2024-02-01') <> []",
+        f"{MARCH} SELECT {KEY}, count(*) FROM products GROUP BY {KEY}",
+        f"{MARCH} SELECT {KEY}, count(*) FROM products GROUP BY 1 HAVING {KEY}",
+        f"{MARCH} SELECT count(*) FROM sales, p WHERE '03' IN a::VARCHAR",
+        "SELECT count(*) FROM (SELECT region || note AS x FROM sales) s WHERE 'eas' IN x",
+        AROUND_SEMI_JOIN.format(
+            "requests", "SEMI JOIN requests ON service = product", "minute(started)"
+        ),
+        AROUND_SEMI_JOIN.format(
+            "requests", "ANTI JOIN (SELECT 1 AS started) b ON false", "minute(started)"
+        ),
+        AROUND_SEMI_JOIN.format("sales", "SEMI JOIN sales b USING (product)", "quantity"),
+    ],
+)
+def test_rewrite_does_not_change_what_a_name_means(gateway: PlanningGateway, sql: str) -> None:
+    found, expected = gateway.world.run(gateway.plan(sql)), gateway.world.expected(sql)
+    assert (found.names, sorted(found.rows)) == (expected.names, sorted(expected.rows))
+
+
+def test_parameter_next_to_a_constant_is_kept(gateway: PlanningGateway) -> None:
+    sql = "SELECT count(*) FROM sales WHERE sold > (SELECT a FROM (SELECT DATE '2024-03-01' a, ?::INT)) AND product > ?"
+    assert gateway.world.answer(sql, [1, 3]).rows == gateway.world.expected(sql, [1, 3]).rows
 
 
 @pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
