@@ -110,6 +110,12 @@ def calls_and_columns(part: exp.Expr, skipped: Container[int] = ()) -> list[exp.
     return found
 
 
+def returns_rows(node: exp.Expr) -> bool:
+    """Return whether `node` is a call that can return any number of rows, such as `unnest`."""
+    row = FUNCTIONS.get(called(node))
+    return isinstance(node, exp.Unnest) or (row is not None and row.returns_rows)
+
+
 def calls_in(part: exp.Expr) -> list[exp.Expr]:
     """Return the aggregate calls in `part`, excluding those in subqueries."""
     return [node for node in calls_and_columns(part) if not isinstance(node, exp.Column)]

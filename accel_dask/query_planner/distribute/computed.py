@@ -18,7 +18,7 @@ from accel_dask.query_planner.distribute.clauses import NotMergeable, span_of
 from accel_dask.query_planner.distribute.partitioning import Partitioning
 from accel_dask.sql.bind.nodes import clauses_of, has_only, limit_of, opaque_part
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.calls import calls_in
+from accel_dask.sql.calls import calls_in, returns_rows
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_fixed_names
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -144,7 +144,7 @@ def _is_scalar_aggregate(query: exp.Expr) -> bool:
         and not isinstance(around.parent, exp.From | exp.Join)
         and has_only(query, "with_", "expressions", "from_", "joins", "where")
         and any(map(calls_in, items))
-        and not any(item.find(exp.Unnest, exp.Explode) for item in items)
+        and not any(returns_rows(node) for item in items for node in item.walk())
     )
 
 

@@ -24,8 +24,8 @@ from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Output
-from accel_dask.sql.calls import calls_in
-from accel_dask.sql.functions.table import FUNCTIONS, UNREPEATABLE
+from accel_dask.sql.calls import calls_in, returns_rows
+from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import Type
@@ -181,7 +181,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     # FROM comes first, as in `FROM t SELECT x`
     if start is None or from_ is None or start == from_[0]:
         return None
-    if any(map(_returns_rows, select.walk())) or any(
+    if any(map(returns_rows, select.walk())) or any(
         item.find(exp.Window) or any(calls_in(item)) for item in select.expressions
     ):
         return None
@@ -209,11 +209,6 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
     if span is None or where.find(exp.Query, exp.Placeholder):
         return False
     return UNREPEATABLE.isdisjoint(map(called, where.walk()))
-
-
-def _returns_rows(node: exp.Expr) -> bool:
-    row = FUNCTIONS.get(called(node))
-    return isinstance(node, exp.Unnest) or (row is not None and row.returns_rows)
 
 
 def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:

@@ -7,11 +7,11 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.bind.sources import Operand, Step
 from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, conversion_of, is_plain_type
+from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
 
 Resolve = Callable[[exp.Column], Operand | None]
@@ -138,25 +138,18 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
                 conversion[1],
             )
         case exp.TimestampTrunc() | exp.DateTrunc() if has_only(node, "this", "unit"):
-            unit = _word(node.args.get("unit"))
+            unit = unit_of(node)
             if unit in _UNITS:
                 return ("trunc", unit), "truncated", node.this
         case exp.Extract() if has_only(node, "this", "expression"):
-            part = _word(node.this)
+            part = unit_of(node)
             if part in _PARTS:
                 return (part,), "integer", node.expression
         case exp.Anonymous() if str(node.this).lower() in {"date_part", "datepart"}:
             arguments = node.expressions
-            part = _word(arguments[0]) if len(arguments) == 2 else ""
+            part = unit_of(node) if len(arguments) == 2 else ""
             if part in _PARTS:
                 return (part,), "integer", arguments[1]
         case _ if type(node) in _PART_NODES and has_only(node, "this"):
             return (_PART_NODES[type(node)],), "integer", node.this
     return None
-
-
-def _word(node: object) -> str:
-    """Return the lowercase name of a time unit, which can be written as `DAY` or `'day'`."""
-    if isinstance(node, exp.Var | exp.Literal) and isinstance(node.this, str):
-        return folded(node.this)
-    return ""

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from accel_dask.sql.constants import SECOND
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.types import PgType
@@ -23,7 +24,6 @@ from flightsql_gateway.protocols.rows.text import as_text, concat, interval_part
 
 _FIRST_DAY: Final = -719_162
 """The date 0001-01-01, in days since 1970-01-01."""
-_SECOND: Final = 1_000_000
 _DAY: Final = 86_400
 _CYCLE: Final = 146_097 * _DAY
 
@@ -123,7 +123,7 @@ def _datetimes(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
     if zone == "UTC":
         return pc.if_else(is_infinite, text, concat(_trimmed(text), "+00"))
     finite = pc.if_else(is_infinite, None, ticks)
-    east = _utc_offsets(finite.fill_null(0).to_numpy() // _SECOND, zone) * _SECOND
+    east = _utc_offsets(finite.fill_null(0).to_numpy() // SECOND, zone) * SECOND
     local = pc.add(finite, east).view(pa.timestamp("us"))
     offset = pc.replace_substring_regex(_clock(np.abs(east)), "(:00)+$", "")
     sign = pc.if_else(east < 0, "-", "+")
