@@ -51,6 +51,12 @@ UNITS: Final = {
     "week": (0, 7 * DAY_MICROSECONDS), "month": (1, 0), "quarter": (3, 0), "year": (12, 0),
 }  # fmt: skip
 """The length of each unit, in months and microseconds."""
+ORDERED_FORMATS: Final = {
+    "%Y": "year", "%Y%m": "month", "%Y-%m": "month", "%Y/%m": "month", "%Y%m%d": "day",
+    "%Y-%m-%d": "day", "%Y/%m/%d": "day", "%Y-%m-%d %H": "hour", "%Y-%m-%d %H:%M": "minute",
+    "%Y-%m-%d %H:%M:%S": "second",
+}  # fmt: skip
+"""The formats whose strings have the order of their times, each with its smallest unit."""
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _EPOCH_DAY: Final = _EPOCH.toordinal()
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -187,8 +193,14 @@ def truncated(at: int, unit: str) -> int:
 
 def rounded_up(at: int, unit: str) -> int:
     """Return the first start of a `unit` that is not before `at`; see `truncated`."""
-    start, (months, length) = truncated(at, unit), UNITS[unit]
-    return at if start == at else _months_later(start, months) + length
+    start = truncated(at, unit)
+    return at if start == at else units_later(start, 1, unit)
+
+
+def units_later(at: int, count: int, unit: str) -> int:
+    """Return the instant `count` units after `at`; see `truncated`."""
+    months, length = UNITS[unit]
+    return _months_later(at, count * months) + count * length
 
 
 # Compiling
@@ -491,7 +503,7 @@ def _as_time(kind: str, value: Constant) -> Constant:
 
 
 def _as_integer(bits: int, value: Constant) -> Constant:
-    return _integer(_whole(_parsed(value)), bits)
+    return _integer(int(value.value) if value.kind == "boolean" else _whole(_parsed(value)), bits)
 
 
 def _as_double(value: Constant) -> Constant:
@@ -633,7 +645,8 @@ def _compare(function: Callable[[int, int], bool], left: Constant, right: Consta
     if left.kind in TIMES:
         return _boolean(function(int(left.value), _of(TIMES, right)))
     pair = _whole(left), _whole(right)
-    return _boolean(function(*pair)) if max(map(abs, pair)) < 2**53 else _unknown()
+    is_exact = left.kind == right.kind == "integer" or max(map(abs, pair)) < 2**53
+    return _boolean(function(*pair)) if is_exact else _unknown()
 
 
 def _between(value: Constant, low: Constant, high: Constant) -> Constant:

@@ -10,7 +10,13 @@ from sqlglot import exp
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.bind.sources import Operand, Step
-from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, conversion_of, is_plain_type
+from accel_dask.sql.constants import (
+    DATE_TYPES,
+    ORDERED_FORMATS,
+    TIME_TYPES,
+    conversion_of,
+    is_plain_type,
+)
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
 
@@ -30,13 +36,6 @@ _PART_NODES: Final[dict[type[exp.Expr], str]] = {
     exp.DayOfMonth: "day",
 }
 _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamptz"])
-_FORMATS: Final = frozenset(
-    [
-        "%Y", "%Y%m", "%Y%m%d", "%Y-%m", "%Y-%m-%d", "%Y/%m", "%Y/%m/%d", "%Y-%m-%d %H",
-        "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S",
-    ]
-)  # fmt: skip
-"""The formats whose strings have the order of their times."""
 _WIDE_NUMBERS: Final = {
     **dict.fromkeys(["INTEGER", "BIGINT", "DECIMAL(18,0)"], "integer"),
     "DECIMAL(38,0)": "wide",
@@ -78,7 +77,7 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
         pattern = node.args["format"].name
     else:
         pattern = "%Y-%m-%d" if (inner.kind, to) == ("date", "VARCHAR") else ""
-    return _applied(("format", pattern), "text", inner) if pattern in _FORMATS else None
+    return _applied(("format", pattern), "text", inner) if pattern in ORDERED_FORMATS else None
 
 
 def _applied(step: Step, kind: str, inner: Operand) -> Operand:

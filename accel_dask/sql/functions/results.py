@@ -74,6 +74,9 @@ def unnested(arguments: Sequence[Type]) -> Type:
     return element(arguments) if len(arguments) == 1 else types.UNKNOWN
 
 
+_PLAIN_TIMES: Final = frozenset([types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ])
+
+
 def operator(sign: str) -> Rule:
     """Return the rule of the binary operator `sign`, which is `+`, `-`, `*`, `/`, `//` or `%`."""
 
@@ -95,10 +98,10 @@ def _time_arithmetic(sign: str, left: Type, right: Type) -> Type:
         return left
     if left == types.DATE and right.is_number:
         return left
-    if left in {types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ} and right == types.INTERVAL:
+    if left in _PLAIN_TIMES and right == types.INTERVAL:
         return types.TIMESTAMP if left == types.DATE else left
-    if left.is_time and left == right:
-        return types.BIGINT if left == types.DATE else types.INTERVAL
+    if left.is_time and (left == right or {left, right} <= _PLAIN_TIMES):
+        return types.BIGINT if left == right == types.DATE else types.INTERVAL
     return types.UNKNOWN
 
 

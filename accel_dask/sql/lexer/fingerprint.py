@@ -39,6 +39,10 @@ _NUMBER: Final = rf"[0-9]++(?:\.[0-9]++)?+(?!\.){_ENDS}"
 _PARAMETER: Final = rf"{_STARTS}\$[0-9]++{_ENDS}"
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
 _FILTER: Final = re.compile(r"\b(?:where|on)\b(.*?)(?:\b(?:group|order)\sby\b|\Z)", re.DOTALL)
+_SUM_OF_COLUMN: Final = re.compile(
+    r'(?<![\w:])(?<!\? )(?<!as )(?!and\b|between\b)\w++"?(?:::\w++| as \w++|\))*+ ?[-+]'
+    r'|[-+] ?(?:\(|cast\()*+(?!date\b|interval\b)[\w."]++(?!\()'
+)
 
 
 class LiteralType(StrEnum):
@@ -89,13 +93,18 @@ class Fingerprint(NamedTuple):
         """
         return any(map(" ".join(self.key[::2]).lower().__contains__, words))
 
-    def mentions_in_filter(self, word: str) -> bool:
-        """Return whether the lowercase `word` seems to occur in a WHERE or ON clause.
+    def computes_in_filter(self, words: Iterable[str]) -> bool:
+        """Return whether a WHERE or ON clause seems to add to a column, or has one of `words`.
 
-        This only approximates the clauses, so it must not decide anything but an optimization.
+        This is only an approximation, so it must not decide anything but an optimization.
         """
-        code = " ".join(self.key[::2]).lower()
-        return word in code and any(word in clause for clause in _FILTER.findall(code))
+        code = "?".join(self.key[::2]).lower()
+        start = min(code.find("where") % (len(code) + 1), code.find("join") % (len(code) + 1))
+        code = code[start:]
+        if "+" not in code and "-" not in code and not any(map(code.__contains__, words)):
+            return False
+        code = " and ".join(_FILTER.findall(code))
+        return any(map(code.__contains__, words)) or _SUM_OF_COLUMN.search(code) is not None
 
 
 class Lexicon:

@@ -2,8 +2,8 @@
 
 With constants, the planner can prune shards and the gateway can cache the result. Each call is
 replaced together with the arithmetic around it, so `date_trunc('day', now()) - INTERVAL 7 DAY`
-becomes one constant that changes once a day. A conversion of a column is moved to the constant that
-it is compared with; see `local_periods`. This module reads no clock; the caller passes the time.
+becomes one constant that changes once a day. A function of a time column is moved to the constant
+that it is compared with; see `time_ranges`. The caller reads the clock, and passes the time.
 
 All calls in a statement must return the same time. Therefore, if one call cannot be replaced, the
 whole statement is left unchanged.
@@ -44,13 +44,16 @@ from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, 
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.rewrites.local_periods import COMPARISONS, Term, converted_column
+from accel_dask.sql.rewrites.monotonic import Inverter
+from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
 from accel_dask.sql.zone_rules import Zones
 
 _CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
 """Every name in `CLOCK_KINDS` contains one of these."""
+_FUNCTION_STEMS: Final = ("zone", "epoch", "diff", "strftime")
+"""The same for the functions that `time_ranges` replaces."""
 _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
@@ -61,10 +64,10 @@ _SUBQUERY_PARTS: Final = (exp.Alias, exp.Select, exp.Subquery)
 class _Slot(NamedTuple):
     """An expression that each run replaces with a time, or with conditions on a column."""
 
-    call: int
-    """The index of a call in the expression; see `_calls`."""
+    anchor: int
+    """The index of the comparison, or of a call in the expression; see `_anchors`."""
     levels: int
-    """How far above that call the expression is."""
+    """How far above that node the expression is."""
     terms: Callable[[Values], Sequence[Term] | None]
     column: str = ""
 
@@ -109,9 +112,9 @@ class ClockTemplate(NamedTuple):
 
     def composed(self, parsed: ParsedQuery, values: Values, now: dt.datetime) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
-        calls, text, edits = _calls(parsed), SplicedText(parsed, ()), []
+        anchors, text, edits = _anchors(parsed), SplicedText(parsed, ()), []
         for slot, terms in zip(self.times, self._terms(values, now) or (), strict=True):
-            node = calls[slot.call]
+            node = anchors[slot.anchor]
             column = slot.column and text.cut(*_span(node.find(exp.Column)))
             for _ in range(slot.levels):
                 node = node.parent or node
@@ -127,7 +130,11 @@ class ClockTemplate(NamedTuple):
 
 def may_have_constants(statement: Fingerprint) -> bool:
     """Return False if `clock_template` need not be tried, so that the tree is not needed."""
-    return statement.mentions(_CLOCK_STEMS) or statement.mentions_in_filter("zone")
+    return (
+        statement.mentions(_CLOCK_STEMS)
+        or statement.computes_in_filter(_FUNCTION_STEMS)
+        or "'epoch'" in statement.literals
+    )
 
 
 def reads_clock(node: exp.Expr) -> bool:
@@ -164,11 +171,13 @@ def clock_template(
     values: Values,
     zones: Zones | None = None,
     routes: Sequence[DatasetRoute] = (),
+    is_ordinary: Callable[[DatasetRoute, int], bool] = lambda *_: False,
 ) -> ClockTemplate:
     """Compile the uses of the clock and of `zones` in `parsed`, a result of `parse_fingerprint`.
 
     `values` has the statement's literals, and `routes` has the route of each table if all are
-    known. The statement stays unchanged if a replacement would rename a result column.
+    known. `is_ordinary` tells whether the column with an index has only `ORDINARY_TIMES`. The
+    statement stays unchanged if a replacement would rename a result column.
 
     Raises:
         QueryError: If the statement cannot be bound to `routes`.
@@ -178,14 +187,17 @@ def clock_template(
         return ClockTemplate()
     # Most statements convert only their grouping keys.
     in_conditions = [one for one in _calls(parsed) if one.find_ancestor(*COMPARISONS)]
-    if not (called_names or in_conditions):
+    has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
+    if not (called_names or in_conditions or has_functions):
         return ClockTemplate()
     compiler = _Compiler(parsed, values)
     best = compiler.template(None, [])
-    if zones is None or all(map(reads_clock, compiler.calls)):
-        return best
-    periods = [*compiler.periods(zones, routes)] if routes else []
-    for comparisons in ([], periods) if periods else ([],):
+    variants: list[list[_Period]] = (
+        [[]] if zones and any(map(conversion_of, compiler.calls)) else []
+    )
+    if has_functions and (periods := [*compiler.periods(zones, routes, is_ordinary)]):
+        variants.append(periods)
+    for comparisons in variants:
         if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):
             best = template._replace(simpler=best)
     return best
@@ -231,32 +243,46 @@ class _Compiler:
             words=CLOCK_WORDS.intersection(map(called, clock_calls)),
         )
 
-    def periods(self, zones: Zones, routes: Sequence[DatasetRoute]) -> Iterator[_Period]:
-        """Yield the comparisons of a converted column with constants, in WHERE and ON clauses."""
-        names: Names | None = None
-        indexes = {id(call): index for index, call in enumerate(self.calls)}
-        for comparison in self._parsed.find_all(*COMPARISONS):
+    def periods(
+        self,
+        zones: Zones | None,
+        routes: Sequence[DatasetRoute],
+        is_ordinary: Callable[[DatasetRoute, int], bool],
+    ) -> Iterator[_Period]:
+        """Yield the comparisons of a `TimeFunction` with constants, in WHERE and ON clauses."""
+        names = bound(self._parsed, routes, has_definitions=True)
+        inverter = Inverter(names, zones)
+        for index, comparison in enumerate(self._parsed.find_all(*COMPARISONS), len(self.calls)):
             operand, others = _sides(comparison)
-            if not any(conversion_of(node) for node in operand.walk()) or not is_value(others[0]):
+            if not _may_be_function(comparison) or not is_value(others[0]):
                 continue
             constants = [evaluator(one, with_clock=True, zones=zones) for one in others]
-            if not (_filters_rows(comparison) and all(one(self._now) for one in constants)):
+            found = all(one(self._now) for one in constants) and time_function(operand, inverter)
+            if not found:
                 continue
-            names = names or bound(self._parsed, routes, has_definitions=True)
-            if (found := converted_column(operand, names, zones)) is None:
-                continue
-            slot = _Slot(
-                indexes[id(found.conversion)],
-                found.conversion.depth - comparison.depth,
-                found.terms(comparison, operand, constants),
-                plain(self._parsed.text[slice(*_span(found.column))]),
-            )
-            yield comparison, slot
+            key = names.bindings.find(found.column)
+            places = key[0].columns[key[1]].copy_of if key else ()
+            if found.is_total or (places and all(is_ordinary(routes[t], c) for t, c in places)):
+                column = plain(self._parsed.text[slice(*_span(found.column))])
+                terms = found.terms(comparison, operand, constants)
+                yield comparison, _Slot(index, 0, terms, column)
 
 
 def _calls(parsed: ParsedQuery) -> list[exp.Expr]:
     """Return the calls that read the clock or convert a time."""
     return [node for node in parsed.nodes if reads_clock(node) or conversion_of(node)]
+
+
+def _anchors(parsed: ParsedQuery) -> list[exp.Expr]:
+    """Return the nodes that slots refer to. The list is the same with and without parameters."""
+    return [*_calls(parsed), *parsed.find_all(*COMPARISONS)]
+
+
+def _may_be_function(comparison: exp.Expr) -> bool:
+    """Return whether `comparison` might compare a `TimeFunction` with constants, in a filter."""
+    operand = unparenthesized(_sides(comparison)[0])
+    is_computed = not isinstance(operand, exp.Column) and operand.find(exp.Column)
+    return bool(is_computed) and _filters_rows(comparison)
 
 
 def _span(node: exp.Expr | None) -> tuple[int, int]:

@@ -15,6 +15,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.clock import (
     ClockTemplate,
@@ -22,6 +23,7 @@ from accel_dask.sql.rewrites.clock import (
     may_be_column,
     may_have_constants,
 )
+from accel_dask.sql.rewrites.monotonic import ORDINARY_TIMES
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
@@ -30,8 +32,8 @@ from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, Rules
 from flightsql_gateway.routing.pins import seen_by
 
 _NEVER: Final = dt.datetime.min  # noqa: DTZ901 - no statement reads it
-_TimeTypes = list[tuple[str, str]]
-"""The name and type of each column of a dataset that is or contains a date or a time."""
+_TimeTypes = list[tuple[str, str, bool]]
+"""The name and type of each column that is or contains a time, and the result of `is_ordinary`."""
 
 
 def utc_now() -> dt.datetime:
@@ -136,7 +138,8 @@ def _compiled(
     tables = tuple(folded(one.table) for one in parsed.tables)
     routes, size = _routes(tables, tenant, table), 4 * len(statement.text)
     try:
-        template = clock_template(parsed, fingerprint.literals, zones.for_statement(), routes)
+        rules = zones.for_statement()
+        template = clock_template(parsed, fingerprint.literals, rules, routes, is_ordinary)
     except RulesUnavailable:  # This template is not cached, so that a later statement tries again.
         return _Compiled(clock_template(parsed, fingerprint.literals), tables, {})
     compiled = _Compiled(template, tables, _types(routes))
@@ -154,8 +157,17 @@ def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _TimeTypes]:
 
 
 def _time_types(route: DatasetRoute) -> _TimeTypes:
-    types = ((column.name, without_enums(column.type)) for column in route.columns)
-    return [(name, kind) for name, kind in types if "DATE" in kind or "TIME" in kind]
+    return [
+        (column.name, kind, is_ordinary(route, index))
+        for index, column in enumerate(route.columns)
+        if "DATE" in (kind := without_enums(column.type)) or "TIME" in kind
+    ]
+
+
+def is_ordinary(route: DatasetRoute, column: int) -> bool:
+    """Return whether statistics show that a time column has only `ORDINARY_TIMES`."""
+    bounds = value_range(route, column, range(len(route.shards)))
+    return bounds is not None and all(at in ORDINARY_TIMES for at in bounds)
 
 
 def _check(

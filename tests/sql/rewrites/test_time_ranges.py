@@ -1,4 +1,4 @@
-"""A condition on a converted time selects the same rows as the range that replaces it."""
+"""A condition on a function of a time selects the same rows as the range that replaces it."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_template, may_have_constants
+from flightsql_gateway.pipeline.translation.clock import is_ordinary
 
 CHANGES = {
     "America/New_York": ["2026-03-08 07:00", "2026-11-01 06:00"],
@@ -60,7 +61,7 @@ def rewritten(site: Site, sql: str) -> str:
     fingerprint, tenant, quota = DUCKDB.fingerprint(sql), site.context.tenant, site.context.quota
     parsed = parse_fingerprint(sql, fingerprint, tenant, quota)
     routes = [site.route] * len(parsed.tables)
-    best = clock_template(parsed, fingerprint.literals, duckdb_zones, routes)
+    best = clock_template(parsed, fingerprint.literals, duckdb_zones, routes, is_ordinary)
     for template in best.alternatives():
         if filled := template.fill(fingerprint.literals, NOW):
             assert may_have_constants(fingerprint)

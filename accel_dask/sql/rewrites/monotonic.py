@@ -1,0 +1,363 @@
+"""Inverts expressions that are monotonic in one time column, such as `now() - ts` or `epoch(ts)`.
+
+A *threshold* is a rational number that lies between two values: `y >= 5` has the threshold
+`5 - EPSILON`, and `y > 5` has `5 + EPSILON`. Each operation maps a threshold of its result to the
+threshold of its operand at which the result crosses it. Times and intervals count in microseconds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from fractions import Fraction
+from functools import partial
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.sql import types
+from accel_dask.sql.bind.nodes import flat, has_only, unparenthesized
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.constants import (
+    DATE,
+    DAY_MICROSECONDS,
+    SECOND,
+    TIMES,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNITS,
+    Constant,
+    Evaluator,
+    conversion_of,
+    evaluator,
+    rounded_up,
+    truncated,
+    units_later,
+)
+from accel_dask.sql.rewrites.session_zone import unit_of
+from accel_dask.sql.tree import Values, called
+from accel_dask.sql.zone_rules import ZoneRules, Zones
+
+EPSILON: Final = Fraction(1, 10**80)
+INTEGER, EXACT, DOUBLE, INTERVAL = "integer", "exact", "double", "interval"
+"""The kinds of values besides times. `EXACT` is an integer or a decimal."""
+
+_KINDS: Final = {
+    types.DATE: DATE,
+    types.TIMESTAMP: TIMESTAMP,
+    types.TIMESTAMPTZ: TIMESTAMPTZ,
+    types.INTERVAL: INTERVAL,
+    types.DOUBLE: DOUBLE,
+}
+_NUMBER_KINDS: Final = {
+    types.Kind.INTEGER: INTEGER,
+    types.Kind.DECIMAL: EXACT,
+    types.Kind.NUMBER: EXACT,
+}
+_NUMBERS: Final = frozenset([INTEGER, EXACT, DOUBLE])
+_MAX_DOUBLE_SECONDS: Final = 2**32
+"""Up to this number of seconds, a double can tell two consecutive microseconds apart."""
+_END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
+ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLENNIUM)
+"""The years 1000 to 2999, in which every operation is monotonic and has a result."""
+
+Inverse = Callable[[Fraction, Values], Fraction]
+"""Maps a threshold, given the statement's parameters. It raises ValueError if it is not sure."""
+
+
+class Step(NamedTuple):
+    """One operation on the path from an expression to its column."""
+
+    operand: exp.Expr
+    inverse: Inverse
+    is_decreasing: bool = False
+    is_total: bool = False
+    """Whether the inverse is also right for times outside `ORDINARY_TIMES`, such as infinity."""
+    is_costly: bool = True
+    """False for a cast or a truncation, which DuckDB and the planner see through."""
+
+
+class Inverter:
+    """Finds the steps of the expressions in one statement."""
+
+    def __init__(self, names: Names, zones: Zones | None) -> None:
+        self._names, self._zones = names, zones
+
+    def kind(self, node: exp.Expr) -> str:
+        """Return the kind of the values of `node`, or '' if it is not supported."""
+        found = self._names.type_of(node)
+        return _KINDS.get(found.plain) or _NUMBER_KINDS.get(found.kind, "")
+
+    def steps(self, node: exp.Expr) -> list[Step] | None:
+        """Return the steps from `node` to a column, or None unless all of them are monotonic."""
+        steps = []
+        while not isinstance(node := unparenthesized(node), exp.Column):
+            if (step := self._step(node)) is None:
+                return None
+            steps.append(step)
+            node = step.operand
+        return steps if self.kind(node) in TIMES else None
+
+    def _step(self, node: exp.Expr) -> Step | None:
+        if isinstance(node, exp.Case | exp.Coalesce):
+            return self.guard(node)
+        operands = [one for one in node.iter_expressions() if one.find(exp.Column)]
+        if len(operands) == 2 and isinstance(node, exp.Add | exp.Mul):
+            return self._neutral(node)
+        kind, inner = self.kind(node), self.kind(operands[0]) if len(operands) == 1 else ""
+        if not (kind and inner):
+            return None
+        if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.IntDiv | exp.DateAdd):
+            return self._arithmetic(node, operands[0], kind, inner)
+        if inner in _NUMBERS:
+            return _number_function(node, operands[0], kind, inner)
+        if kind in TIMES and inner in TIMES:
+            return self._conversion(node, operands[0], kind, inner)
+        return self._count(node, operands[0], inner) if kind in _NUMBERS else None
+
+    def _constant(self, node: exp.Expr) -> Evaluator:
+        return evaluator(node, with_clock=True, zones=self._zones)
+
+    def guard(self, node: exp.Expr) -> Step | None:
+        """Return the step into an expression that has a special case only for infinite times."""
+        case = node if isinstance(node, exp.Case) else next(iter(node.expressions), node)
+        branches = case.args.get("ifs") or []
+        if len(branches) != 1 or not has_only(case, "ifs") or len(node.expressions) > 1:
+            return None
+        (branch,) = branches
+        if case is node:
+            value, name, calls = branch.args["true"], "isfinite", [branch.this]
+        else:
+            value, name, calls = node.this, "isinf", flat(branch.this, exp.Or)
+        if {*map(called, calls)} != {name} or self.kind(value) != self.kind(node):
+            return None
+        times = [next(call.iter_expressions()) for call in calls]
+        constants = [self._constant(one) for one in times if not self._is_finite(one)]
+
+        def inverse(threshold: Fraction, values: Values) -> Fraction:
+            for constant in constants:
+                _value(constant(values), TIMES)
+            return threshold
+
+        return Step(value, inverse, is_costly=False)
+
+    def _is_finite(self, node: exp.Expr) -> bool:
+        """Return whether `node` is the column or a conversion of it."""
+        steps = self.steps(node)
+        return steps is not None and all(step.is_total for step in steps)
+
+    def _neutral(self, node: exp.Expr) -> Step | None:
+        """Return the step into the left operand, if the right one does not move a threshold."""
+        other = unparenthesized(node.expression)
+        if not self.kind(node) == self.kind(node.this) == INTEGER:
+            return None
+        if isinstance(node, exp.Add):  # The difference of two times has no years.
+            part = other.this if isinstance(other, exp.Mul) and other.expression.is_int else None
+            operand = part.expressions[-1] if part and _part(part) == "year" else None
+            is_zero = operand and self.kind(operand) == INTERVAL and self.steps(operand)
+            return Step(node.this, lambda threshold, _: threshold) if is_zero else None
+        # `y * CAST(y BETWEEN low AND high AS BIGINT)` is `y`, except that low values become zero.
+        test = other.this if type(other) is exp.Cast else other
+        if not (isinstance(test, exp.Between) and has_only(test, "this", "low", "high")):
+            return None
+        if called(test.this) != "epoch_us" or test.this != node.this:
+            return None
+        low, high = (self._constant(test.args[end]) for end in ("low", "high"))
+
+        def inverse(threshold: Fraction, values: Values) -> Fraction:
+            first, last = _value(low(values), {INTEGER}), _value(high(values), {INTEGER})
+            return _provided(0 <= first < threshold and last >= _END_OF_MILLENNIUM, threshold)
+
+        is_time = self.kind(test.this.expressions[0]) in TIMES
+        is_column = isinstance(test.this.expressions[0], exp.Column)
+        return Step(node.this, inverse) if is_time and is_column else None
+
+    def _conversion(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
+        """Return the step for a function from times to times."""
+        zone = (conversion_of(node) or ("",))[0]
+        first: Callable[[int], int] = int
+        if is_costly := zone.upper() not in {"", "UTC"}:
+            if inner == DATE or not self._zones or (rules := self._zones(zone)) is None:
+                return None
+            first = rules.instant if inner == TIMESTAMPTZ else partial(_local_time, rules)
+        elif unit := _truncation(node, kind, inner):
+            first = partial(rounded_up, unit=unit)
+        elif not zone and not _is_cast(node):
+            return None
+
+        def inverse(threshold: Fraction, _: Values) -> Fraction:
+            return first(math.ceil(threshold)) - EPSILON
+
+        return Step(operand, inverse, is_total=True, is_costly=is_costly)
+
+    def _count(self, node: exp.Expr, operand: exp.Expr, inner: str) -> Step | None:
+        """Return the step for a function that counts the units in a time or an interval."""
+        if isinstance(node, exp.DateDiff) and called(node) in {"date_diff", "datediff"}:
+            unit, is_start = unit_of(node).removesuffix("s"), operand is node.expression
+            other = self._constant(node.this if is_start else node.expression)
+            is_known = inner in TIMES and unit in UNITS.keys() - {"week"}
+            inverse = partial(_before_boundaries, unit, -1 if is_start else 1, other)
+            return Step(operand, inverse, is_decreasing=is_start) if is_known else None
+        part = _part(node) or called(node)
+        found = _COUNTS.get((part, INTERVAL if inner == INTERVAL else TIMESTAMP))
+        return Step(operand, lambda threshold, _: found(threshold)) if found else None
+
+    def _arithmetic(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
+        """Return the step for an operator whose other operand is constant."""
+        is_left, is_sum = operand is node.this, isinstance(node, exp.Add | exp.Sub | exp.DateAdd)
+        other = self._constant(node.expression if is_left else node.this)
+        is_decreasing = isinstance(node, exp.Sub) and not is_left
+        if inner in TIMES:
+            is_supported = is_sum
+            amount = partial(_shift, inner) if kind in TIMES else partial(_value, kinds=TIMES)
+        else:
+            is_supported = {kind, inner} <= _NUMBERS and _converts_exactly(inner, kind)
+            is_supported &= is_sum or is_left or isinstance(node, exp.Mul)
+            is_supported &= not isinstance(node, exp.Div) or kind == DOUBLE
+            is_supported &= not isinstance(node, exp.IntDiv) or kind == inner == INTEGER
+            amount = partial(number_as, kind)
+        sign, operator = -1 if isinstance(node, exp.Sub) else 1, type(node)
+
+        def inverse(threshold: Fraction, values: Values) -> Fraction:
+            constant = amount(other(values))
+            if kind == DOUBLE:
+                threshold = _before_double(threshold)
+            elif kind == INTEGER and inner in TIMES:
+                threshold *= DAY_MICROSECONDS
+            if is_sum:
+                threshold = constant - threshold if is_decreasing else threshold - sign * constant
+            elif operator is exp.Mul:
+                threshold /= _provided(constant > 0, constant)
+            else:
+                quotient = _before_trunc(threshold) if operator is exp.IntDiv else threshold
+                threshold = quotient * _provided(constant > 0, constant)
+            return _before_double(threshold) if kind == DOUBLE else threshold
+
+        return Step(operand, inverse, is_decreasing) if is_supported else None
+
+
+def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
+    """Return the step for a cast or a rounding of a number."""
+    is_floor = isinstance(node, exp.Floor) and has_only(node, "this")
+    if not is_floor and not (type(node) is exp.Cast and _is_cast(node)):
+        return None
+    places = () if is_floor else node.args["to"].expressions[1:]
+    if kind != INTEGER and not _converts_exactly(inner, kind):
+        return None
+    if kind == EXACT and not (is_floor or places):
+        return None
+    unit = Fraction(1, 10 ** int(places[0].name) if places else 1)
+
+    def inverse(threshold: Fraction, _: Values) -> Fraction:
+        if is_floor:
+            threshold = math.ceil(threshold) - EPSILON
+        elif kind != DOUBLE:
+            threshold = unit * _before_round(threshold / unit, to_even=inner == DOUBLE)
+        return _before_double(threshold) if kind == DOUBLE else threshold
+
+    return Step(operand, inverse)
+
+
+def _converts_exactly(inner: str, kind: str) -> bool:
+    """Return False if DuckDB might not round correctly when it converts `inner` to `kind`."""
+    return inner != EXACT if kind == DOUBLE else inner != DOUBLE
+
+
+def number_as(kind: str, constant: Constant | None) -> Fraction:
+    """Return a constant that is combined with a number of `kind`; see `Inverse` for errors."""
+    if kind != DOUBLE:
+        return _value(constant, {INTEGER, "decimal"})
+    value = _value(constant, {INTEGER, "decimal", DOUBLE})
+    is_whole = value.denominator == 1 and abs(value) < 2**53
+    return _provided(is_whole or (constant is not None and constant.kind == DOUBLE), value)
+
+
+def _value(constant: Constant | None, kinds: frozenset[str] | set[str]) -> Fraction:
+    if constant is None or constant.kind not in kinds:
+        raise ValueError
+    return Fraction(constant.value)
+
+
+def _provided(condition: object, value: Fraction) -> Fraction:
+    if not condition:
+        raise ValueError
+    return value
+
+
+def _shift(kind: str, constant: Constant | None) -> Fraction:
+    """Return the microseconds by which a constant moves every time of `kind`."""
+    if constant and (kind, constant.kind) == (DATE, INTEGER):
+        return Fraction(constant.value) * DAY_MICROSECONDS
+    return _provided(constant and not constant.months, _value(constant, {INTERVAL}))
+
+
+def _before_trunc(threshold: Fraction) -> Fraction:
+    """Invert rounding toward zero."""
+    return math.ceil(threshold) - EPSILON if threshold > 0 else math.floor(threshold) + EPSILON
+
+
+def _before_round(threshold: Fraction, *, to_even: bool = False) -> Fraction:
+    """Invert rounding to the nearest integer. Ties go away from zero, unless `to_even`."""
+    above = math.ceil(threshold)
+    rounds_up = above % 2 == 0 if to_even else above > 0
+    return above - Fraction(1, 2) + (-EPSILON if rounds_up else EPSILON)
+
+
+def _before_double(threshold: Fraction) -> Fraction:
+    """Invert rounding to the nearest double."""
+    if abs(threshold) < 1e-40:
+        return threshold
+    near = float(threshold)
+    far = math.nextafter(near, math.inf if near < threshold else -math.inf)
+    middle = (Fraction(near) + Fraction(far)) / 2
+    return middle + (-EPSILON if float(middle) > threshold else EPSILON)
+
+
+def _before_epoch(threshold: Fraction) -> Fraction:
+    """Invert `epoch`, whose rounding depends on the type, except at multiples of half a second."""
+    at = math.ceil(_before_double(threshold) * SECOND)
+    is_exact = at % (SECOND // 2) <= 1
+    return _provided(is_exact and abs(threshold) < _MAX_DOUBLE_SECONDS, at - EPSILON)
+
+
+_COUNTS: Final[dict[tuple[str, str], Callable[[Fraction], Fraction]]] = {
+    **{("epoch", kind): _before_epoch for kind in (TIMESTAMP, INTERVAL)},
+    **{("epoch_us", kind): Fraction for kind in (TIMESTAMP, INTERVAL)},
+    ("epoch_ms", TIMESTAMP): lambda threshold: _before_round(threshold) * 1000,
+    ("day", INTERVAL): lambda threshold: _before_trunc(threshold) * DAY_MICROSECONDS,
+}
+"""The inverse of each function that counts units, by its name and the kind of its operand."""
+
+
+def _before_boundaries(
+    unit: str, sign: int, other: Evaluator, threshold: Fraction, values: Values
+) -> Fraction:
+    """Invert `date_diff`. Before 1970, it does not count the boundaries of all units alike."""
+    start = truncated(int(_value(other(values), TIMES)), unit)
+    at = units_later(start, math.ceil(sign * threshold), unit)
+    return _provided(min(start, at) > 0, at - EPSILON)
+
+
+def _local_time(rules: ZoneRules, instant: int) -> int:
+    if rules.is_near_change(instant):
+        raise ValueError
+    return rules.local_time(instant)
+
+
+def _is_cast(node: exp.Expr) -> bool:
+    return isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe")
+
+
+def _part(node: exp.Expr) -> str:
+    """Return the part that `extract` or `date_part` returns, or '' for another node."""
+    is_part = isinstance(node, exp.Extract) or called(node) in {"date_part", "datepart"}
+    return unit_of(node) if is_part else ""
+
+
+def _truncation(node: exp.Expr, kind: str, inner: str) -> str:
+    """Return the unit to which `node` truncates its operand of the kind `inner`, or ''."""
+    if isinstance(node, exp.DateTrunc | exp.TimestampTrunc) and has_only(node, "this", "unit"):
+        unit = unit_of(node)
+        return unit if unit in UNITS and inner != DATE else ""
+    is_date = _is_cast(node) or (called(node) == "date" and has_only(node, "this"))
+    return "day" if is_date and kind == DATE else ""

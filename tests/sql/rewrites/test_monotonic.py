@@ -1,0 +1,195 @@
+"""A comparison of arithmetic on a time becomes a range with exactly the same rows."""
+
+# ruff: noqa: E501 - one expression per line
+from __future__ import annotations
+
+import datetime as dt
+import random
+from collections.abc import Iterator
+
+import duckdb
+import pytest
+from cut_site import Site, cut_site
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
+from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.rewrites.clock import clock_template
+from flightsql_gateway.pipeline.translation.clock import is_ordinary
+
+ANCHORS = [
+    "1000-01-03", "1969-12-31 23:00", "1970-01-01", "2024-02-29", "2026-01-01", "2026-03-31 12:00",
+    "2026-04-01", "2026-07-15 12:00", "2106-02-07 06:28:16", "2999-12-29",
+]  # fmt: skip
+OFFSETS = sorted(
+    sign * size + nudge
+    for size in (0, 500, 1000, 500_000, 10**6, 1_500_000, 60 * 10**6, 3600 * 10**6, 86_400 * 10**6)
+    for sign in (-1, 1)
+    for nudge in (-1, 0, 1)
+)
+ROWS = len(ANCHORS) * len(OFFSETS)
+EVENTS = f"""
+SELECT i AS k, ts, timezone('UTC', ts) AS tz, ts::DATE AS d,
+    CASE i WHEN 3 THEN 'infinity' ELSE ts END AS endless,
+    CASE i WHEN 3 THEN '20260-01-01' ELSE ts END AS far
+FROM range({ROWS}) r(i), LATERAL (
+    SELECT CASE WHEN i <> 1 THEN {ANCHORS}[i // {len(OFFSETS)} + 1]::TIMESTAMP
+        + to_microseconds({OFFSETS}[i % {len(OFFSETS)} + 1]) END AS ts
+)
+"""
+NOW = dt.datetime.fromisoformat("2026-07-15 12:00")
+TIMES = [
+    "DATE '2026-04-01'", "TIMESTAMP '2026-03-31 12:00:00.5'", "TIMESTAMPTZ '2026-01-01 00:00:00+00'",
+    "DATE '1969-12-31'", "TIMESTAMP '1970-01-01 00:30'",
+]  # fmt: skip
+INTERVALS = [
+    "INTERVAL 1 DAY", "INTERVAL '90 minutes'", "INTERVAL '-1 second'", "INTERVAL 1 MONTH",
+    "INTERVAL '1 day -1 hour'", "to_days(30)",
+]  # fmt: skip
+NUMBERS = ["1", "7", "1000", "3600", "0.001", "2.5", "1e6", "0.1e0", "-2", "0", "1775001600"]
+UNITS = [
+    "microsecond", "millisecond", "second", "minute", "hours", "day", "week", "month", "quarter",
+    "year",
+]  # fmt: skip
+FUNCTIONS = {
+    "time": [
+        ("time", "({x} + {interval})"), ("time", "({interval} + {x})"),
+        ("time", "({x} - {interval})"), ("time", "date_add({x}, {interval})"),
+        ("time", "({x}::DATE + 7)"), ("time", "({x}::DATE - 1)"), ("time", "{x}::TIMESTAMPTZ"),
+        ("time", "date_trunc('{unit}', {x})"), ("time", "CASE WHEN isfinite({column}) THEN {x} END"),
+        ("interval", "({time} - {x})"), ("interval", "({x} - {time})"),
+        ("number", "(DATE '2026-04-01' - {x}::DATE)"), ("number", "epoch({x})"),
+        ("number", "epoch_ms({x})"), ("number", "epoch_us({x})"),
+        ("number", "extract(epoch FROM {x})"), ("number", "date_part('epoch', {x})"),
+        ("number", "date_diff('{unit}', {x}, {time})"), ("number", "datediff('{unit}', {time}, {x})"),
+        ("number", "(epoch_us({x}) * CAST(epoch_us({x}) BETWEEN 1000 AND 32536771199999999 AS BIGINT))"),
+        ("text", "strftime({x}, '%Y-%m-%d')"), ("text", "strftime({x}, '%Y%m')"),
+        ("text", "strftime({x}, '%Y-%m-%d %H:%M:%S')"), ("text", "strftime({x}, '%d.%m.%Y')"),
+    ],
+    "interval": [
+        ("number", "epoch({x})"), ("number", "epoch_us({x})"), ("number", "epoch_ms({x})"),
+        ("number", "extract(day FROM {x})"), ("number", "date_part('hour', {x})"),
+        ("number", "(epoch_us({x}) + date_part('year', {x}) * 453600000000)"),
+        ("interval", "({x} + {interval})"), ("time", "({time} + {x})"),
+    ],
+    "number": [
+        *(("number", f"({{x}} {sign} {{number}})") for sign in ("+", "-", "*", "/", "//")),
+        *(("number", f"({{number}} {sign} {{x}})") for sign in "+-*/"),
+        *(("number", f"CAST({{x}} AS {to})") for to in ("BIGINT", "DOUBLE", "FLOAT", "DECIMAL")),
+        *(("number", f"CAST({{x}} AS DECIMAL({size}))") for size in ("18,0", "38,2", "38,6", "20")),
+        ("number", "TRY_CAST({x} AS INTEGER)"), ("number", "floor({x})"),
+        ("number", "coalesce({x}, CASE WHEN isinf({column}) THEN 0 END)"),
+        ("number", "coalesce({x}, 0)"),
+    ],
+    "text": [("text", "({x})")],
+}  # fmt: skip
+CONDITIONS = [
+    *(f"{{x}} {operator} {{a}}" for operator in ("<", "<=", "=", ">=", ">")),
+    "{a} < {x}", "{a} >= {x}", "{x} BETWEEN {a} AND {b}", "NOT ({x} > {a})",
+]  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with cut_site(EVENTS, rows=ROWS) as site:
+        yield site
+
+
+def rewritten(site: Site, sql: str) -> str:
+    fingerprint, context = DUCKDB.fingerprint(sql), site.context
+    parsed = parse_fingerprint(sql, fingerprint, context.tenant, context.quota)
+    best = clock_template(parsed, fingerprint.literals, None, [site.route], is_ordinary)
+    filled = (template.fill(fingerprint.literals, NOW) for template in best.alternatives())
+    return next(filter(None, filled), sql)
+
+
+def random_function(rng: random.Random) -> str:
+    kind, x = "time", (column := rng.choice(["ts", "ts", "tz", "d", "d", "endless", "far"]))
+    for _ in range(rng.randint(1, 4)):
+        kind, template = rng.choice(FUNCTIONS[kind])
+        constants = {"time": TIMES, "interval": INTERVALS, "number": NUMBERS, "unit": UNITS}
+        x = template.format(x=x, column=column, **{n: rng.choice(v) for n, v in constants.items()})
+    return x
+
+
+def literal_near(site: Site, x: str, rng: random.Random) -> str:
+    """Return a constant at or next to the value of `x` in a random row."""
+    row = f"SELECT typeof({x}), CAST({x} AS VARCHAR) FROM events WHERE k = {rng.randrange(4, ROWS)}"
+    [(kind, text)] = site.oracle.sql(row).fetchall()
+    if kind == "INTERVAL":
+        days, rest = rng.choice([0, 1, -1, 30, 105, -90]), rng.choice([0, 1, -1, 43_200, 86_400])
+        return rng.choice([f"INTERVAL '{days} days {rest} seconds'", *INTERVALS])
+    if "TIME" in kind or kind == "DATE":
+        return rng.choice([f"CAST('{text}' AS {kind})", f"'{text}'", *TIMES[:2]])
+    if kind == "VARCHAR":
+        return f"'{rng.choice([text, text, text[:-1]])}'"
+    whole = f"{text}".partition(".")[0]
+    return rng.choice(
+        [f"{text}", whole, whole, f"{whole}.5", f"{whole}e0", f"CAST({text} AS DOUBLE)"]
+    )
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
+    rng, replaced = random.Random(seed), 0
+    for _ in range(400):
+        x = random_function(rng)
+        try:
+            a, b = literal_near(site, x, rng), literal_near(site, x, rng)
+            condition = rng.choice(CONDITIONS).format(x=x, a=a, b=b)
+            sql = f"SELECT count(*), sum(k) FROM events WHERE {condition}"
+            expected = site.oracle.sql(sql).fetchall()
+        except duckdb.Error:
+            continue
+        if (new := rewritten(site, sql)) != sql:
+            replaced += 1
+            assert site.oracle.sql(new).fetchall() == expected, (sql, new)
+    assert replaced > 50
+
+
+@pytest.mark.parametrize("column", ["endless", "far"])
+def test_column_with_extreme_times_keeps_its_condition(site: Site, column: str) -> None:
+    sql = "FROM events WHERE epoch({}) > 5 AND strftime({0}, '%Y') = '2026'".replace("{}", "{0}")
+    assert rewritten(site, sql.format(column)) == sql.format(column)
+    assert "epoch" not in rewritten(site, sql.format("ts"))
+
+
+@pytest.fixture(scope="module")
+def gateway() -> Iterator[PlanningGateway]:
+    rollups = {"requests": ["hourly: date_trunc('hour', started), service; count(*)"]}
+    with planning_gateway(1, rollups) as gateway:
+        yield gateway
+
+
+@pytest.mark.parametrize(
+    ("dialects", "condition"),
+    [
+        ("duckdb postgres mysql", "started + INTERVAL '1' DAY > now()"),
+        ("duckdb postgres mysql", "started + INTERVAL '2' HOUR >= TIMESTAMP '2024-04-19 09:10:00'"),
+        ("duckdb postgres", "CAST(started AS DATE) + 1 >= DATE '2024-04-20'"),
+        ("duckdb postgres", "DATE '2024-04-20' - started::date <= 1"),
+        ("duckdb postgres", "now() - started < INTERVAL '1 day'"),
+        ("duckdb postgres", "current_date - started::date <= 1"),
+        ("duckdb postgres", "extract(epoch FROM started) >= 1713500000"),
+        (
+            "duckdb postgres",
+            "extract(epoch FROM started)::bigint BETWEEN 1713500000 AND 1713600000",
+        ),
+        ("duckdb postgres", "date_part('epoch', started) * 1000 >= 1713500000000"),
+        ("duckdb postgres", "extract(epoch FROM now() - started) / 3600 < 24"),
+        ("duckdb postgres", "extract(day FROM now() - started) < 1"),
+        ("duckdb", "epoch_ms(started) >= 1713500000123"),
+        ("duckdb", "date_diff('hour', started, now()) < 24"),
+        ("mysql", "UNIX_TIMESTAMP(started) >= UNIX_TIMESTAMP(NOW()) - 86400"),
+        ("mysql", "DATEDIFF(NOW(), started) < 2"),
+        ("mysql", "TO_DAYS(NOW()) - TO_DAYS(started) <= 1"),
+        ("mysql", "TIMESTAMPDIFF(HOUR, started, NOW()) < 24"),
+    ],
+)
+def test_period_prunes_and_reads_a_rollup(
+    gateway: PlanningGateway, dialects: str, condition: str
+) -> None:
+    for dialect in dialects.split():
+        sql = f"SELECT service, count(*) AS n FROM requests WHERE {condition} GROUP BY service"
+        (used,) = gateway.plan(sql, dialect).datasets
+        assert (used.rollup, used.shards) == ("hourly", 2), dialect
