@@ -237,6 +237,17 @@ class ParsedQuery:
         nodes = self.find_all(exp.Identifier)
         return Counter([folded(node.this) for node in nodes if not names_function(node)])
 
+    @cached_property
+    def containers(self) -> frozenset[tuple[int, int]]:
+        """The spans of the expressions that directly follow the IN of an `x IN y`."""
+        fields = filter(None, [test.args.get("field") for test in self.find_all(exp.In)])
+        return frozenset(
+            span
+            for container in fields
+            for span in filter(None, map(span_of, container.walk()))
+            if span[0] == (span_of(container) or span)[0]
+        )
+
     def mentions(self, name: str) -> bool:
         """Return whether the statement might use the lowercase `name`, even outside its tree."""
         return name in self.identifiers or name in self.calls or name in self.omitted.words

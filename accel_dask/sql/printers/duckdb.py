@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from dataclasses import replace
 from typing import Final
 
 from sqlglot import exp
@@ -64,8 +65,18 @@ class SplicedText:
 
     def _composed(self, start: int, end: int, edits: list[Edit]) -> str:
         parsed = self.parsed
+        if containers := parsed.containers:
+            edits = [_no_list(one, containers) if one.start > start else one for one in edits]
         text, applied = _applied(parsed.text[:end], _outermost(edits), start)
         return Deferred(text, lambda: excerpt(Subtree.of(parsed), start, end, applied).parts)
+
+
+def _no_list(edit: Edit, containers: Collection[tuple[int, int]]) -> Edit:
+    """Keep `edit` from putting a parenthesis after the IN of `x IN y`, which would start a list."""
+    if not edit.replacement.startswith("(") or all(edit.start != at for at, _ in containers):
+        return edit
+    template = "coalesce({})" if (edit.start, edit.end) in containers else "coalesce{}"
+    return replace(edit, replacement=Sql(template, edit.replacement))
 
 
 def _outermost(edits: list[Edit]) -> list[Edit]:

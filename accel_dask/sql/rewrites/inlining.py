@@ -163,11 +163,9 @@ def _cannot_be_parenthesized(node: exp.Expr) -> bool:
     """Return whether the gate would misread a parenthesis at the start of `node`.
 
     This applies after GLOB and in a window's frame, because `glob` and `range` are also functions.
-    After the IN of `x IN y`, a parenthesis would start a list.
     """
     is_pattern = isinstance(node.parent, exp.Glob) and node.arg_key == "expression"
-    is_container = isinstance(node.parent, exp.In) and node.arg_key == "field"
-    return is_pattern or is_container or isinstance(node, exp.WindowSpec)
+    return is_pattern or isinstance(node, exp.WindowSpec)
 
 
 def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:

@@ -137,6 +137,18 @@ def test_rewrite_does_not_change_what_a_name_means(gateway: PlanningGateway, sql
     assert (found.names, sorted(found.rows)) == (expected.names, sorted(expected.rows))
 
 
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_rewritten_container_does_not_become_an_in_list(hosts: int) -> None:
+    rollups = {"sales": ["all: sold, region; count(*), avg(quantity), sum(price)"]}
+    with planning_gateway(hosts, rollups) as gateway:
+        for test in (
+            "'5' IN median(quantity)::TEXT", "'.' IN avg(quantity)::TEXT", "'1' IN count(*)::TEXT",
+            "'.' NOT IN avg(quantity)::TEXT", "5 IN [avg(quantity)::INT]",
+        ):  # fmt: skip
+            sql = f"SELECT {test} AS a, {test} FROM sales"
+            assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql), sql
+
+
 def test_parameter_next_to_a_constant_is_kept(gateway: PlanningGateway) -> None:
     sql = "SELECT count(*) FROM sales WHERE sold > (SELECT a FROM (SELECT DATE '2024-03-01' a, ?::INT)) AND product > ?"
     assert gateway.world.answer(sql, [1, 3]).rows == gateway.world.expected(sql, [1, 3]).rows
