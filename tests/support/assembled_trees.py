@@ -26,8 +26,8 @@ def _observable(node: exp.Expr) -> tuple[object, ...]:
     meta = [node.meta_get(key) for key in (SPAN, KEYWORD, CALLED, IS_PLUS, WRITTEN)]
     if parameter_of(node) is not None:
         del meta[-1]  # A marker has no value as written.
-    if isinstance(node, exp.Select | exp.SetOperation):
-        del meta[0]  # A query has a span only in parentheses.
+    if isinstance(node, exp.SetOperation):
+        del meta[0]  # The parser does not record every span of a set operation.
     if isinstance(node, exp.Literal):
         meta.append(node.meta_get("start") is None)
     return type(node).__name__, node.arg_key, node.index, meta, arguments

@@ -29,6 +29,7 @@ _EXPRESSIONS: Final = frozenset(
     [Role.STRING, Role.NUMBER, Role.OPERAND, Role.PREDICATE, Role.CONDITION]
 )
 _NEW: Final = object.__new__
+_QUERIES: Final = (exp.Select, exp.SetOperation)
 _FREE_LENGTH: Final = 2000
 """The number of characters that can be compiled in vain for a part of any length."""
 _MAX_PASSES: Final = 3
@@ -204,6 +205,7 @@ def assemble(sql: Composed) -> Assembled | None:
         return None
     builder = _Builder()
     tree = builder.build(value)
+    tree.meta.pop(SPAN, None)  # A query has a span only in parentheses.
     omitted = Omitted().union(builder.omitted)
     # The parser moves IGNORE NULLS from an operand to the call around it.
     is_exact = omitted.words.isdisjoint(["ignore", "respect"])
@@ -246,7 +248,10 @@ class _Builder:
         for (before, node, end), value in zip(pattern.placeholders, values, strict=True):
             self.pieces.append(before)
             self._length += len(before)
-            given[node] = self.build(value)
+            start = self._length
+            built = given[node] = self.build(value)
+            if isinstance(built, _QUERIES):  # A placeholder for a query is always in parentheses.
+                built.meta[SPAN] = start, self._length
             shifts.append(self._length - end)
         self._print(pattern.last)
         self.omitted.add(pattern.omitted)
