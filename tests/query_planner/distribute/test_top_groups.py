@@ -136,8 +136,8 @@ def random_statement(rng: random.Random) -> tuple[str, str]:
 @pytest.mark.parametrize("batch", divided(range(BATCHES), quick=1, slow=2))
 def test_random_statements(plain: duckdb.DuckDBPyConnection, batch: int) -> None:
     rng, rounds = random.Random(seed := SEED * BATCHES + batch), Counter[int]()
-    hosts = 4 - batch % 3  # A random placement could give one of two hosts all shards.
-    world = hits_world(plain, seed, hosts, is_regular=hosts == 2, has_key=batch % 4 == 0)
+    hosts = 4 - batch % 3  # A random placement could give one of a few hosts all shards.
+    world = hits_world(plain, seed, hosts, is_regular=hosts < 4, has_key=batch % 4 == 0)
     with closing(world.sharded):
         for _ in range(QUERIES // BATCHES):
             limited = world.with_quota(max_gather_rows=rng.choice([ROWS, ROWS // 6]))
