@@ -64,15 +64,21 @@ _FIRST_INSTANT: Final = (1 - _EPOCH_DAY) * DAY_MICROSECONDS
 _END_OF_TIME: Final = (date.max.toordinal() + 1 - _EPOCH_DAY) * DAY_MICROSECONDS
 _MAX_MONTHS: Final = 12 * date.max.year
 
-_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
-_TIMESTAMP: Final = re.compile(
-    r"\d{4}-\d\d-\d\d[ T](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,6})?)?", re.ASCII
+_ISO_TIME: Final = re.compile(
+    r"\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,6})?)?)?", re.ASCII
 )
-_OFFSET: Final = re.compile(
-    r"(.*:\d\d:\d\d(?:\.\d+)?)(?:Z|([+-])(0\d|1[0-4])(?::([0-5]\d))?)", re.ASCII
+_TIME: Final = re.compile(
+    r"(\d{4})([-/])(\d\d?)\2(\d\d?)(?:[ T](\d\d?):(\d\d)(?::(\d\d)(?:\.(\d{1,6})0{0,3})?)?"
+    r"(?:Z| UTC|([+-](?:0\d|1[0-4]))(?::?([0-5]\d))?)?)?",
+    re.ASCII,
 )
+_INTERVAL_PART: Final = re.compile(r"(-?\d{1,9}) ?([a-z]+)(?: |(?=\d)|$)", re.ASCII)
+_ABBREVIATIONS: Final = {
+    "s": "second", "sec": "second", "m": "minute", "min": "minute", "h": "hour", "hr": "hour",
+    "d": "day", "w": "week", "mon": "month", "y": "year", "yr": "year", "ms": "millisecond",
+    "secs": "second", "mins": "minute", "hrs": "hour", "mons": "month", "yrs": "year",
+}  # fmt: skip
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-_COUNT: Final = re.compile(r"-?\d{1,9}", re.ASCII)
 _SIGNED_NUMBER: Final = re.compile(r"-?\d+(?:\.(\d+))?", re.ASCII)
 _DECIMAL: Final = re.compile(r"(?=.{2,19}$)\d*\.\d*", re.ASCII)
 _DOUBLE: Final = re.compile(r"\d+(?:\.\d*)?[eE][+-]?\d+", re.ASCII)
@@ -113,40 +119,23 @@ class Constant(Struct, frozen=True, order=True):
 NULL: Final = Constant("null", 0)
 
 
-def day_start(text: str) -> int | None:
-    """Convert an ISO date to microseconds since 1970. Return None if `text` is not a valid date."""
-    if not _DATE.fullmatch(text):
-        return None
+def instant(text: str, *, has_zone: bool = False) -> int | None:
+    """Convert the text of a date or timestamp to microseconds since 1970, or return None.
+
+    A time without an offset is in UTC, as all executors are. An offset other than zero is accepted
+    only for a type that `has_zone`.
+    """
     try:
-        return (date.fromisoformat(text).toordinal() - _EPOCH_DAY) * DAY_MICROSECONDS
+        if _ISO_TIME.fullmatch(text):
+            return instant_of(datetime.fromisoformat(text))
+        if (match := _TIME.fullmatch(text)) is None:
+            return 0 if text == "epoch" else None
+        year, _, *fields, fraction, hours, minutes = match.groups("0")
+        time = datetime(*map(int, (year, *fields, fraction.ljust(6, "0"))))  # type: ignore[arg-type] # noqa: DTZ001
     except ValueError:
         return None
-
-
-def instant(text: str) -> int | None:
-    """Convert an ISO date or timestamp to microseconds since 1970.
-
-    Return None if `text` is invalid or has a time zone.
-    """
-    if len(text) <= len("2000-01-01") or not _TIMESTAMP.fullmatch(text):
-        return day_start(text)
-    try:
-        return instant_of(datetime.fromisoformat(text))
-    except ValueError:
-        return None
-
-
-def _zoned_instant(text: str) -> int | None:
-    """Convert the text of a TIMESTAMP WITH TIME ZONE to microseconds since 1970, or return None.
-
-    If `text` has no offset, it is read as UTC. All executors run in UTC.
-    """
-    match = _OFFSET.fullmatch(text)
-    at = instant(match[1] if match else text)
-    if at is None or match is None or not match[2]:
-        return at
-    offset = (int(match[3]) * 60 + int(match[4] or 0)) * 60_000_000
-    return at - offset if match[2] == "+" else at + offset
+    offset = (60 * int(hours) + int(f"{hours[0]}{minutes}")) * 60 * SECOND
+    return instant_of(time) - offset if has_zone or not offset else None
 
 
 def is_in_calendar(at: int) -> bool:
@@ -393,7 +382,7 @@ def _operation_with_word(node: exp.Expr, operands: Sequence[exp.Expr]) -> _Opera
     if isinstance(node, exp.DateTrunc | exp.TimestampTrunc):
         word, operand = node.args["unit"], node.this
     else:
-        word, operand = operands[::-1] if function is _strptime else operands
+        word, operand = operands[::-1] if function in {_strptime, _strftime} else operands
         word, operand = (operand, word) if isinstance(node, exp.AtTimeZone) else (word, operand)
     is_word = isinstance(word, exp.Var) or (word.is_string and parameter_of(word) is None)
     return (partial(function, word.name), [operand]) if is_word else None
@@ -494,11 +483,8 @@ def _cast(to: exp.DataType) -> Callable[[Constant], Constant] | None:
 
 
 def _as_time(kind: str, value: Constant) -> Constant:
-    text = value.value
-    if isinstance(text, str):
-        at = _zoned_instant(text) if kind == TIMESTAMPTZ else instant(text)
-    else:
-        at = _of(TIMES, value)
+    text, has_zone = value.value, kind == TIMESTAMPTZ
+    at = instant(text, has_zone=has_zone) if isinstance(text, str) else _of(TIMES, value)
     return _time(kind, at - at % DAY_MICROSECONDS if kind == DATE and at is not None else at)
 
 
@@ -518,6 +504,8 @@ def _as_decimal(sizes: Sequence[str], value: Constant) -> Constant:
 
 
 def _as_text(value: Constant) -> Constant:
+    if value.kind == DATE:
+        return _strftime("%Y-%m-%d", value)
     return Constant("text", str(_of({*_STRINGS, "integer"}, value)))
 
 
@@ -538,10 +526,12 @@ def _interval_of(unit: str, amount: Constant) -> Constant:
     if amount.kind == "interval":
         return amount
     months = length = days = 0
-    words = _of(_STRINGS, amount).lower().split(" ")
-    for number, word in zip(words[::2], words[1::2], strict=True):
-        units = UNITS.get(word.removesuffix("s")) if _COUNT.fullmatch(number) else None
-        each, count = units or _unknown(), int(number)
+    pieces = _INTERVAL_PART.split(_of(_STRINGS, amount).lower())
+    if any(pieces[::3]) or len(pieces) == 1:
+        _unknown()
+    for number, word in zip(pieces[1::3], pieces[2::3], strict=True):
+        each = UNITS.get(_ABBREVIATIONS.get(word, word.removesuffix("s"))) or _unknown()
+        count = int(number)
         months, length = months + count * each[0], length + count * each[1]
         days += count * (each[1] // DAY_MICROSECONDS)
         _interval(months, length, days)  # DuckDB checks each step for an overflow
@@ -572,7 +562,7 @@ def _arithmetic(function: Callable[[Any, Any], Any], left: Constant, right: Cons
         narrow, wide = sorted((left.bits, right.bits))
         return _integer(function(left.value, right.value), narrow if narrow < 32 else wide)
     if "double" in (left.kind, right.kind):
-        return _double(function(float(_whole(left)), float(_whole(right))))
+        return _double(function(_to_double(left), _to_double(right)))
     return _decimal(function(Decimal(_of(_NUMBERS, left)), Decimal(_of(_NUMBERS, right))))
 
 
@@ -637,11 +627,25 @@ def _division(function: Callable[[int, int], int], left: Constant, right: Consta
     return _arithmetic(function, left, right) if is_natural else _unknown()
 
 
-def _concatenate(left: Constant, right: Constant) -> Constant:
-    return Constant("text", f"{_as_text(left).value}{_as_text(right).value}")
+def _divide(left: Constant, right: Constant) -> Constant:
+    return _double(_to_double(left) / _to_double(right))
 
 
-def _compare(function: Callable[[int, int], bool], left: Constant, right: Constant) -> Constant:
+def _to_double(number: Constant) -> float:
+    return float(number.value if number.kind == "double" else _whole(number))
+
+
+def _floor(number: Constant) -> Constant:
+    return _double(float(math.floor(_of({"double", "integer"}, number))))
+
+
+def _concatenate(*operands: Constant) -> Constant:
+    return Constant("text", "".join([f"{_as_text(one).value}" for one in operands]))
+
+
+def _compare(function: Callable[[Any, Any], bool], left: Constant, right: Constant) -> Constant:
+    if left.kind in _STRINGS:
+        return _boolean(function(left.value, _of(_STRINGS, right)))
     if left.kind in TIMES:
         return _boolean(function(int(left.value), _of(TIMES, right)))
     pair = _whole(left), _whole(right)
@@ -664,6 +668,8 @@ def _unified(options: Sequence[Constant]) -> list[Constant]:
     if kinds and kinds <= TIMES:
         kind = max(kinds, key=(DATE, TIMESTAMP, TIMESTAMPTZ).index)
         return [one if one is NULL else Constant(kind, one.value) for one in options]
+    if kinds == {"text"}:
+        return [*options]
     if kinds == _INTEGERS and min(bits) >= 32:
         return [one if one is NULL else _integer(int(one.value), max(bits)) for one in options]
     return _unknown()
@@ -673,7 +679,8 @@ def _case(*operands: Constant) -> Constant:
     """Compute a CASE. The operands are pairs of a condition and a result, and then the default."""
     *results, default = _unified([*operands[1::2], operands[-1]])
     truths = [one is not NULL and _of({"boolean"}, one) for one in operands[:-1:2]]
-    return next(compress(results, truths), default)
+    result = next(compress(results, truths), default)
+    return _unknown() if result is NULL else result  # NULL would lose the type of the CASE.
 
 
 def _choice(function: Callable[[list[Constant]], Constant], *operands: Constant) -> Constant:
@@ -745,6 +752,19 @@ def _last_day(time: Constant) -> Constant:
     return Constant(DATE, microseconds_of(last))
 
 
+def _strftime(pattern: str, time: Constant) -> Constant:
+    at = datetime_of(_of(TIMES, time))
+    is_known = at.year >= 1000 and all(code[:1] in _FIELD_WIDTHS for code in pattern.split("%")[1:])
+    return Constant("text", at.strftime(pattern)) if is_known and pattern.isascii() else _unknown()
+
+
+def _time_bucket(width: Constant, time: Constant) -> Constant:
+    """Compute `time_bucket` for a width that divides a day."""
+    length, at = _of({"interval"}, width), _of({TIMESTAMP, TIMESTAMPTZ}, time)
+    is_known = length > 0 and not width.months and not DAY_MICROSECONDS % length
+    return _time(time.kind, at - at % length) if is_known else _unknown()
+
+
 def _from_unix_time(kind: str, unit: int, kinds: Container[str], count: Constant) -> Constant:
     return _time(kind, _whole(count, unit)) if count.kind in kinds else _unknown()
 
@@ -793,6 +813,7 @@ _OPERATORS: Final[dict[tuple[type[exp.Expr], int], Callable[..., Constant]]] = {
     (exp.Add, 2): _add,
     (exp.Sub, 2): _subtract,
     (exp.Mul, 2): _multiply,
+    (exp.Div, 2): _divide,
     (exp.IntDiv, 2): partial(_division, operator.floordiv),
     (exp.Mod, 2): partial(_division, operator.mod),
     (exp.DPipe, 2): _concatenate,
@@ -827,7 +848,10 @@ _FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
     ("to_timestamp", 1): partial(_from_unix_time, TIMESTAMPTZ, SECOND, _NUMBERS),
     ("epoch_ms", 1): partial(_from_unix_time, TIMESTAMP, 1000, _INTEGERS),
     ("make_timestamp", 1): partial(_from_unix_time, TIMESTAMP, 1, _INTEGERS),
-    **{("time_bucket", count): _unknown for count in (2, 3)},
+    ("time_bucket", 2): _time_bucket,
+    ("time_bucket", 3): _unknown,
+    ("floor", 1): _floor,
+    **{("concat", count): _concatenate for count in range(2, 7)},
 }
 """The functions by name and number of arguments."""
 _WITH_WORD: Final[dict[str, Callable[[str, Constant], Constant]]] = {
@@ -835,6 +859,7 @@ _WITH_WORD: Final[dict[str, Callable[[str, Constant], Constant]]] = {
     **dict.fromkeys(["date_part", "datepart", "extract"], _date_part),
     **dict.fromkeys(["timezone", "attimezone"], _in_zone),
     **dict.fromkeys(["strptime", "try_strptime"], _strptime),
+    "strftime": _strftime,
 }
 
 
@@ -933,9 +958,9 @@ def _instants(kind: str, constants: Sequence[Constant]) -> list[Range] | None:
     for constant in constants:
         at: int | None = None
         if constant.kind == "string":
-            text = str(constant.value)
-            at = day_start(text) if kind in {"date", "truncated"} else instant(text)
-            at = _zoned_instant(text) if kind == "timestamptz" else at
+            at = instant(str(constant.value), has_zone=kind == TIMESTAMPTZ)
+            if at and at % DAY_MICROSECONDS and kind in {DATE, "truncated"}:
+                return None  # Whether DuckDB drops the time of day depends on the operand.
         elif constant.kind in TIMES:
             at = int(constant.value)
         if at is None:

@@ -26,10 +26,18 @@ LEAVES: Final = {
     "t": """TIMESTAMP '2024-02-29 23:30:00.25' | TIMESTAMPTZ '2024-03-31 00:30:00+02'
         TIMESTAMP '1900-01-01' | TIMESTAMPTZ '1500-01-31 10:00' | to_timestamp(1700000000.125)
         strptime('31.01.2024', '%d.%m.%Y') | try_strptime('20240230', '%Y%m%d')
-        strptime('2024-01-02 03:04:05.000006', '%Y-%m-%d %H:%M:%S.%f') | epoch_ms(1700000000123)""",
+        strptime('2024-01-02 03:04:05.000006', '%Y-%m-%d %H:%M:%S.%f') | epoch_ms(1700000000123)
+        TIMESTAMP '2024-4-5 1:02' | TIMESTAMP '2024/04/05T01:02:03.120000000Z' | TIMESTAMP 'epoch'
+        TIMESTAMPTZ '2024-04-05 01:02-0130' | TIMESTAMPTZ '2024-04-05 01:02:03 UTC'
+        TIMESTAMPTZ '2024-04-05 01:02:03-00:30' | TIMESTAMP '2024-04-05 01:02:03+02'
+        TIMESTAMPTZ '2024-04-05T01:02Z' | to_timestamp(1700000000123 / 1000.0)""",
     "i": """INTERVAL '134 days' | INTERVAL 3 MONTH | INTERVAL '-2' HOURS | INTERVAL '1.5 days'
         INTERVAL '1 month -1 day' | '2 Weeks'::INTERVAL | INTERVAL '+3 days' | INTERVAL '3 m'
-        INTERVAL '-1 year 25 hours' | INTERVAL 1.5 SECOND | INTERVAL '5' | INTERVAL '1 quarter'""",
+        INTERVAL '-1 year 25 hours' | INTERVAL 1.5 SECOND | INTERVAL '5' | INTERVAL '1 quarter'
+        INTERVAL '7d' | INTERVAL '1h30m' | INTERVAL '2 mons -3 hrs' | INTERVAL '5ms'
+        INTERVAL '1y2w' | INTERVAL '10s'
+        INTERVAL '1 ds' | INTERVAL '6 hours' | INTERVAL '5 min' | INTERVAL 1 DAY""",
+    "s": "'a' | 'B' | '' | '2024-01-31' | ' 10:00' | '7'",
     "b": "TRUE | FALSE",
 }  # fmt: skip
 RULES: Final = {
@@ -38,7 +46,9 @@ RULES: Final = {
         CAST({n} AS DECIMAL(18,0)) | ({d} - {d}) | year({t}) | extract(dow FROM {d}) | epoch({t})
         date_part('{u}', {t}) | isodow({t}) | quarter({d}) | epoch_us({t}) | least({n}, {n})
         CASE WHEN {b} THEN {n} ELSE {n} END | CAST(CAST({n} AS VARCHAR) AS DOUBLE)
-        round({n}) | CAST({n} AS DECIMAL(6, 2)) | epoch_us({i})""",
+        round({n}) | CAST({n} AS DECIMAL(6, 2)) | epoch_us({i}) | ({n} / {n}) | floor({n})""",
+    "s": """concat({s}, {n}) | ({s}||{d}) | strftime({t}, '%Y-%m-%d')
+        strftime({t}, '%Y-%m-01 %H:00') | strftime({d}, '%b %Y') | CAST({d} AS VARCHAR)""",
     "d": """({d} + {n}) | ({n} + {d}) | ({d} - {n}) | CAST({t} AS DATE) | date({t}) | last_day({t})
         make_date({n}, {n}, {n}) | make_date(2024, 2, {n}) | date_add({d}, {n})
         CASE WHEN {b} THEN {d} END | coalesce(NULL, {d}, {d}) | '2024-01-31 10:00'::DATE""",
@@ -47,11 +57,13 @@ RULES: Final = {
         timezone('UTC', {t}) | ({t} AT TIME ZONE 'utc') | timezone('Asia/Tokyo', {t})
         make_timestamp(2024, 1, 31, {n}, {n}, {n}) | make_timestamptz({n}, 2, 3, 4, 5, {n})
         make_timestamp({n}) | epoch_ms({n}) | if({b}, {t}, {d}) | greatest({t}, {t})
-        CASE WHEN {b} THEN {t} WHEN {b} THEN NULL ELSE {t} END | date_add({t}, {i})""",
+        CASE WHEN {b} THEN {t} WHEN {b} THEN NULL ELSE {t} END | date_add({t}, {i})
+        time_bucket({i}, {t}) | CAST({s} AS TIMESTAMP)""",
     "i": """({i} + {i}) | ({i} - {i}) | (- {i}) | ({n} * {i}) | ({i} * {n}) | INTERVAL ({n}) {u}
         to_{u}s({n}) | CAST({n}||' {u}s' AS INTERVAL)""",
     "b": """{n} < {n} | {t} >= {t} | {n} = {n} | ({b} AND {b}) | ({b} OR {b}) | (NOT {b})
-        {n} BETWEEN {n} AND {n} | isinf({t}) | isfinite({d}) | {t} IS NULL""",
+        {n} BETWEEN {n} AND {n} | isinf({t}) | isfinite({d}) | {t} IS NULL
+        {s} = {s} | {s} < {s}""",
 }  # fmt: skip
 UNITS: Final = [
     "microsecond",
@@ -133,8 +145,8 @@ def test_parts_of_an_interval_are_added_in_duckdbs_order(
 
 def test_random_expressions_have_duckdbs_value(engine: duckdb.DuckDBPyConnection) -> None:
     rng, known = random.Random(1), 0
-    for _ in range(400):
-        expression = _Generator(rng, rng.randint(1, 3))[rng.choice("nddttti")]
+    for _ in range(600):
+        expression = _Generator(rng, rng.randint(1, 3))[rng.choice("nddtttisb")]
         value, _ = evaluated(expression)
         if value is not None:
             known += 1
@@ -152,6 +164,8 @@ def test_random_expressions_have_duckdbs_value(engine: duckdb.DuckDBPyConnection
         ("DATE '1992-06-01' + CAST(3.0 AS DOUBLE) * INTERVAL '1 days' + to_days(4)", []),
         ("TIMESTAMP '1992-06-01 10:00:00'::DATE + '1 months -1 days'::INTERVAL", []),
         ("last_day(make_date(2024, 2, 3))", []),
+        ("to_timestamp(1700000000123 / 1000.0) - INTERVAL '7d'", []),
+        ("time_bucket(INTERVAL '5m', TIMESTAMP '2024-04-05T01:02:03.000Z')", []),
         ("to_timestamp(CAST('1700000000.0' AS DOUBLE))", []),
         ("CASE WHEN 30 > 0 AND 2024 BETWEEN 0 AND 9999 THEN make_date(2024, 1, 1) + 30 END", []),
         ("date_trunc('month', timezone('UTC', epoch_ms(1700000000000)))", ["'month'", "'UTC'"]),

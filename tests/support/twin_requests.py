@@ -48,6 +48,8 @@ _GRAMMAR: Final = {
         dpm SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t) s WHERE {hidden} > {label}
         d!  SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t WHERE fee > {count}) wrapped
         d!  WITH p AS (SELECT DATE '2000-01-01' AS {hidden}) SELECT count(*) AS n FROM {table} t, p WHERE day > {hidden}
+        dpm SELECT {measure} AS a FROM {table} t WHERE {filter} AND (1 = 1 OR {filter}) AND (0 = 1 OR {filter})
+        dpm SELECT {measure} AS a FROM (SELECT * FROM {table} t ORDER BY day) t WHERE {filter}
         dpm WITH b AS (SELECT * FROM visits t WHERE {period}) SELECT {stored} AS a FROM b UNION ALL SELECT {stored} FROM b
         d   SELECT {measure} FROM {table} t UNION ALL SELECT max(n) + 1 FROM shared ORDER BY max(n) + 1
         d   SELECT day, max({value}) AS v FROM spread t GROUP BY day

@@ -38,10 +38,13 @@ _ENDS: Final = f"(?!{NAME_CHARACTER})"
 _NUMBER: Final = rf"[0-9]++(?:\.[0-9]++)?+(?!\.){_ENDS}"
 _PARAMETER: Final = rf"{_STARTS}\$[0-9]++{_ENDS}"
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
-_FILTER: Final = re.compile(r"\b(?:where|on)\b(.*?)(?:\b(?:group|order)\sby\b|\Z)", re.DOTALL)
-_SUM_OF_COLUMN: Final = re.compile(
+_FILTER: Final = re.compile(
+    r"(?:where|on)(?<=\Wwhere|...\Won)\b((?:[^go]++|(?!(?:group|order)\sby\b).)*+)"
+)
+_COMPUTATION: Final = re.compile(
     r'(?<![\w:])(?<!\? )(?<!as )(?!and\b|between\b)\w++"?(?:::\w++| as \w++|\))*+ ?[-+]'
     r'|[-+] ?(?:\(|cast\()*+(?!date\b|interval\b)[\w."]++(?!\()'
+    r"|(?:\?|null)(?:::\w++| as \w++|\))*+ ?(?:=|<>|!=|i[sn]\b)"
 )
 
 
@@ -93,18 +96,19 @@ class Fingerprint(NamedTuple):
         """
         return any(map(" ".join(self.key[::2]).lower().__contains__, words))
 
-    def computes_in_filter(self, words: Iterable[str]) -> bool:
-        """Return whether a WHERE or ON clause seems to add to a column, or has one of `words`.
+    def computes_in_filter(self, words: Sequence[str]) -> bool:
+        """Return whether a filter seems to add to a column, test a constant or have one of `words`.
 
-        This is only an approximation, so it must not decide anything but an optimization.
+        The words, and intervals, also count in a subquery. This is only an approximation, so it
+        must not decide anything but an optimization.
         """
         code = "?".join(self.key[::2]).lower()
-        start = min(code.find("where") % (len(code) + 1), code.find("join") % (len(code) + 1))
-        code = code[start:]
-        if "+" not in code and "-" not in code and not any(map(code.__contains__, words)):
-            return False
-        code = " and ".join(_FILTER.findall(code))
-        return any(map(code.__contains__, words)) or _SUM_OF_COLUMN.search(code) is not None
+        if code.count("select") > 1 and any(map(code.__contains__, (*words, "interval", "to_"))):
+            return True
+        filters = " and ".join(_FILTER.findall(code))
+        return any(map(filters.__contains__, words)) or (
+            any(map(filters.__contains__, ("+", "-", "or"))) and bool(_COMPUTATION.search(filters))
+        )
 
 
 class Lexicon:

@@ -24,6 +24,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.bind.sources import OutputColumn
 from accel_dask.sql.compose import Sql, joined, plain, string
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
@@ -52,7 +53,7 @@ from accel_dask.sql.zone_rules import Zones
 
 _CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
 """Every name in `CLOCK_KINDS` contains one of these."""
-_FUNCTION_STEMS: Final = ("zone", "epoch", "diff", "strftime")
+_FUNCTION_STEMS: Final = ("zone", "epoch", "diff", "strftime", "char", "::text", " text)")
 """The same for the functions that `time_ranges` replaces."""
 _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
@@ -172,6 +173,8 @@ def clock_template(
     zones: Zones | None = None,
     routes: Sequence[DatasetRoute] = (),
     is_ordinary: Callable[[DatasetRoute, int], bool] = lambda *_: False,
+    *,
+    has_definitions: bool = False,
 ) -> ClockTemplate:
     """Compile the uses of the clock and of `zones` in `parsed`, a result of `parse_fingerprint`.
 
@@ -190,7 +193,7 @@ def clock_template(
     has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
     if not (called_names or in_conditions or has_functions):
         return ClockTemplate()
-    compiler = _Compiler(parsed, values)
+    compiler = _Compiler(parsed, values, has_definitions)
     best = compiler.template(None, [])
     variants: list[list[_Period]] = (
         [[]] if zones and any(map(conversion_of, compiler.calls)) else []
@@ -206,7 +209,8 @@ def clock_template(
 class _Compiler:
     """Compiles the templates of one statement."""
 
-    def __init__(self, parsed: ParsedQuery, values: Values) -> None:
+    def __init__(self, parsed: ParsedQuery, values: Values, has_definitions: bool) -> None:
+        self._has_definitions = has_definitions
         self._length = len(parsed.text)
         self._parsed = parameterized(unshared(parsed))
         self._now, self._later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
@@ -258,10 +262,11 @@ class _Compiler:
                 continue
             constants = [evaluator(one, with_clock=True, zones=zones) for one in others]
             found = all(one(self._now) for one in constants) and time_function(operand, inverter)
-            if not found:
+            # Whether a statement fails must not depend on the statistics of hidden rows.
+            if not found or (self._has_definitions and any(x.can_overflow for x in found.steps)):
                 continue
             key = names.bindings.find(found.column)
-            places = key[0].columns[key[1]].copy_of if key else ()
+            places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
             if found.is_total or (places and all(is_ordinary(routes[t], c) for t, c in places)):
                 column = plain(self._parsed.text[slice(*_span(found.column))])
                 terms = found.terms(comparison, operand, constants)
@@ -305,7 +310,10 @@ def _filters_rows(comparison: exp.Expr) -> bool:
     # The text of `x NOT BETWEEN a AND b` belongs to its NOT.
     has_text = span_of(comparison) not in (None, span_of(comparison.parent or comparison))
     is_plain = has_only(comparison, "this", "expression", "low", "high")
-    return isinstance(clause, exp.Where | exp.Join) and has_text and is_plain
+    is_pattern = isinstance(comparison, exp.Like) and (
+        isinstance(comparison.parent, exp.Escape) or comparison.expression.find(exp.Column)
+    )
+    return isinstance(clause, exp.Where | exp.Join) and has_text and is_plain and not is_pattern
 
 
 def _is_replaceable(node: exp.Expr) -> bool:

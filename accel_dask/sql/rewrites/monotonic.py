@@ -57,6 +57,8 @@ _NUMBER_KINDS: Final = {
 _NUMBERS: Final = frozenset([INTEGER, EXACT, DOUBLE])
 _MAX_DOUBLE_SECONDS: Final = 2**32
 """Up to this number of seconds, a double can tell two consecutive microseconds apart."""
+_MAX_DAYS: Final = 100_000
+"""Shifts of less than this many days cannot overflow, even if they are nested."""
 _END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
 ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLENNIUM)
 """The years 1000 to 2999, in which every operation is monotonic and has a result."""
@@ -75,6 +77,7 @@ class Step(NamedTuple):
     """Whether the inverse is also right for times outside `ORDINARY_TIMES`, such as infinity."""
     is_costly: bool = True
     """False for a cast or a truncation, which DuckDB and the planner see through."""
+    can_overflow: bool = False
 
 
 class Inverter:
@@ -233,7 +236,9 @@ class Inverter:
                 threshold = quotient * _provided(constant > 0, constant)
             return _before_double(threshold) if kind == DOUBLE else threshold
 
-        return Step(operand, inverse, is_decreasing) if is_supported else None
+        can_overflow = inner not in TIMES and operator not in {exp.Div, exp.IntDiv}
+        step = Step(operand, inverse, is_decreasing, can_overflow=can_overflow)
+        return step if is_supported else None
 
 
 def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
@@ -255,7 +260,7 @@ def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -
             threshold = unit * _before_round(threshold / unit, to_even=inner == DOUBLE)
         return _before_double(threshold) if kind == DOUBLE else threshold
 
-    return Step(operand, inverse)
+    return Step(operand, inverse, can_overflow=kind != DOUBLE)
 
 
 def _converts_exactly(inner: str, kind: str) -> bool:
@@ -287,8 +292,11 @@ def _provided(condition: object, value: Fraction) -> Fraction:
 def _shift(kind: str, constant: Constant | None) -> Fraction:
     """Return the microseconds by which a constant moves every time of `kind`."""
     if constant and (kind, constant.kind) == (DATE, INTEGER):
-        return Fraction(constant.value) * DAY_MICROSECONDS
-    return _provided(constant and not constant.months, _value(constant, {INTERVAL}))
+        days = Fraction(constant.value)
+        return _provided(abs(days) < _MAX_DAYS, days * DAY_MICROSECONDS)
+    length = _value(constant, {INTERVAL})
+    is_fixed = constant and not constant.months and abs(constant.days) < _MAX_DAYS
+    return _provided(is_fixed and abs(length) < _MAX_DAYS * DAY_MICROSECONDS, length)
 
 
 def _before_trunc(threshold: Fraction) -> Fraction:

@@ -3,7 +3,8 @@
 `SELECT sum(x) FROM (SELECT a * b AS x FROM t WHERE c) AS s` becomes
 `SELECT sum(s.a * s.b) FROM t AS s WHERE s.c`, which can read a rollup of `t`. This brings all
 columns of `t` into scope, including hidden ones, so every name must be known to keep its meaning.
-A subquery with `OFFSET 0`, the barrier of a row policy, is never pulled up.
+A subquery with `OFFSET 0`, the barrier of a row policy, is never pulled up. The ORDER BY of a
+subquery is removed first, if no aggregate depends on the order of the rows.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from accel_dask.sql.bind.nodes import clauses_of, has_only, opaque_part, unparen
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
-from accel_dask.sql.calls import calls_in
+from accel_dask.sql.calls import calls_in, is_aggregate, row_of
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
@@ -83,7 +84,33 @@ def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
             body = body_of(clause.this)
             if body is not None and (repeats or not _is_shared(body.parent, names.parsed)):
                 with suppress(Unsafe):
-                    yield _edits(select, clause.this, body, names)
+                    yield _unsorted(select, body, names) or _edits(select, clause.this, body, names)
+
+
+def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
+    """Return the edit that removes an ORDER BY of `body` on which `select` does not depend."""
+    for _ in range(_MAX_SUBQUERIES):
+        inner = body_of(body.args["from_"].this) if body.args.get("from_") else None
+        if body.args.get("order") or not inner or not projection_of(body, names, lambda _, n: n):
+            break
+        body = inner
+    order = body.args.get("order")
+    if order is None or not has_only(body, "expressions", "from_", "joins", "where", "order"):
+        return []
+    require(not isinstance(body.parent, exp.CTE) or _references(body.parent, names.parsed) == 1)
+    require(not order.find(exp.Placeholder, exp.Query, exp.AggFunc, exp.Window))
+    known = names.bindings.item_names
+    require(all(id(x) in known or names.bindings.find(x) for x in order.find_all(exp.Column)))
+    size = len(names.columns_of(body).columns)
+    require(all(0 < int(key.this.name) <= size for key in order.expressions if key.this.is_int))
+    require(all((row := row_of(x)) and row.ignores_order for x in select.walk() if is_aggregate(x)))
+    distinct = select.args.get("distinct")
+    require(not (distinct and distinct.args.get("on")) and not select.find(exp.Window))
+    require(select.args.get("order") or not clauses_of(select, "limit", "offset"))
+    require(not is_part_of_name(select))
+    (start, end), previous = required_span(body), clauses_of(body, "from_", "joins", "where")[-1]
+    text = SplicedText(names.parsed, numbered_marks(names.parsed))
+    return [Edit(start=start, end=end, replacement=text.cut(start, required_span(previous)[1]))]
 
 
 def _is_shared(owner: exp.Expr | None, parsed: ParsedQuery) -> bool:

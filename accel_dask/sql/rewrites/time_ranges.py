@@ -16,7 +16,9 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE,
     DAY_MICROSECONDS,
@@ -24,29 +26,33 @@ from accel_dask.sql.constants import (
     TIMES,
     Constant,
     Evaluator,
+    constant_of,
     instant_of,
     is_in_calendar,
     ranges_for,
-    rounded_up,
+    units_later,
 )
-from accel_dask.sql.rewrites.monotonic import EPSILON, INTERVAL, Inverter, Step, number_as
+from accel_dask.sql.rewrites.monotonic import EPSILON, INTERVAL, Inverse, Inverter, Step, number_as
 from accel_dask.sql.tree import Values
+from accel_dask.sql.types import VARCHAR
+from accel_dask.sql.zone_rules import ZoneRules
 
 Term = tuple[str, Constant]
 """An operator, and the time that it compares a column with."""
-_Numbers = Callable[[Sequence[Constant]], Sequence[int | Fraction]]
-"""Converts the constants of a comparison. It raises ValueError if it is not sure."""
+_Ranges = Sequence[tuple[int | Fraction, int | Fraction]]
+"""For each constant of a comparison, the first and the last value that equals it."""
 
-_LIMITS: Final[dict[type[exp.Expr], tuple[tuple[bool, int, Fraction], ...]]] = {
-    exp.GTE: ((True, 0, -EPSILON),),
-    exp.GT: ((True, 0, EPSILON),),
-    exp.LT: ((False, 0, -EPSILON),),
-    exp.LTE: ((False, 0, EPSILON),),
-    exp.EQ: ((True, 0, -EPSILON), (False, 0, EPSILON)),
-    exp.Between: ((True, 0, -EPSILON), (False, 1, EPSILON)),
+_LIMITS: Final[dict[type[exp.Expr], tuple[tuple[bool, int, bool], ...]]] = {
+    exp.GTE: ((True, 0, False),),
+    exp.GT: ((True, 0, True),),
+    exp.LT: ((False, 0, False),),
+    exp.LTE: ((False, 0, True),),
+    exp.EQ: ((True, 0, False), (False, 0, True)),
+    exp.Like: ((True, 0, False), (False, 0, True)),
+    exp.Between: ((True, 0, False), (False, 1, True)),
 }
 """The range that each comparison selects. A limit consists of whether it is the lower one, the
-index of a constant, and the distance of the threshold from that constant.
+index of a constant, and whether the limit lies after that constant or before it.
 """
 COMPARISONS: Final = tuple(_LIMITS)
 _MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
@@ -59,6 +65,16 @@ _MONTH: Final = 30 * DAY_MICROSECONDS
 """The length of a month in a comparison of intervals."""
 
 
+_ISO: Final = "%Y-%m-%d %H:%M:%S.%f"
+_ONE: Final = Constant("integer", 1, 32)
+
+
+class _Text(NamedTuple):
+    pattern: str
+    time: exp.Expr
+    guards: tuple[Step, ...] = ()
+
+
 class TimeFunction(NamedTuple):
     """A monotonic function of a time column."""
 
@@ -67,12 +83,14 @@ class TimeFunction(NamedTuple):
     """The kind of the column."""
     steps: Sequence[Step]
     """The operations, from the outside in."""
-    numbers: _Numbers
+    ranges: Callable[..., _Ranges]
+    """Converts the constants of a comparison. It raises ValueError if it is not sure."""
+    is_text: bool
 
     @property
     def is_total(self) -> bool:
         """Whether `terms` is also right if the column has times outside `ORDINARY_TIMES`."""
-        return all(step.is_total for step in self.steps)
+        return not self.is_text and all(step.is_total for step in self.steps)
 
     def terms(
         self, comparison: exp.Expr, operand: exp.Expr, constants: Sequence[Evaluator]
@@ -85,7 +103,8 @@ class TimeFunction(NamedTuple):
         limits = _LIMITS[kind if comparison.this is operand else _MIRRORED.get(kind, kind)]
         is_decreasing = sum(step.is_decreasing for step in self.steps) % 2 == 1
         inverses = [step.inverse for step in self.steps]
-        return partial(_terms, self.kind, self.numbers, inverses, is_decreasing, limits, constants)
+        ranges = partial(self.ranges, is_like=kind is exp.Like)
+        return partial(_terms, self.kind, ranges, inverses, is_decreasing, limits, constants)
 
 
 def time_function(node: exp.Expr, inverter: Inverter) -> TimeFunction | None:
@@ -93,46 +112,86 @@ def time_function(node: exp.Expr, inverter: Inverter) -> TimeFunction | None:
     columns = [*node.find_all(exp.Column)]
     if not columns or any(other != columns[0] for other in columns):
         return None
-    kind, outer = inverter.kind(node), list[Step]()
-    numbers: _Numbers = partial(_numbers, kind)
-    if not kind:
-        guard = (
-            inverter.guard(node) if isinstance(node := unparenthesized(node), exp.Case) else None
-        )
-        call = unparenthesized(guard.operand) if guard else node
-        is_format = isinstance(call, exp.TimeToStr) and has_only(call, "this", "format")
-        pattern = call.args["format"].name if is_format and call.args["format"].is_string else ""
-        if pattern not in ORDERED_FORMATS or inverter.kind(call.this) not in TIMES:
-            return None
-        formatting = Step(call.this, partial(_before_format, ORDERED_FORMATS[pattern]))
-        node, outer = call.this, [*filter(None, [guard]), formatting]
-        numbers = partial(_parsed_times, pattern)
-    inner = inverter.steps(node)
-    if inner is None or not any(step.is_costly for step in (*outer, *inner)):
+    text = None if (kind := inverter.kind(node)) else _text(node, inverter)
+    steps = inverter.steps(text.time if text else node)
+    if steps is None or not (text or any(step.is_costly for step in steps)):
         return None
-    column = unparenthesized(inner[-1].operand if inner else node)
+    column = unparenthesized(steps[-1].operand if steps else text.time if text else node)
     assert isinstance(column, exp.Column)
-    return TimeFunction(column, inverter.kind(column), (*outer, *inner), numbers)
+    ranges = partial(_times, text.pattern) if text else partial(_numbers, kind)
+    steps = [*text.guards, *steps] if text else steps
+    return TimeFunction(column, inverter.kind(column), steps, ranges, is_text=text is not None)
 
 
-def _before_format(unit: str, threshold: Fraction, _: Values) -> Fraction:
-    return rounded_up(math.ceil(threshold), unit) - EPSILON
+def filters_computed_time(names: Names) -> bool:
+    """Return whether a condition compares a `TimeFunction` that a subquery computes."""
+    inverter = Inverter(names, lambda _: ZoneRules((), ()))
+    columns = (one for one in names.parsed.find_all(exp.Column) if one.find_ancestor(*COMPARISONS))
+    keys = filter(None, map(names.bindings.find, columns))
+    outputs = filter(None, (source.columns.get(name) for source, name in keys))
+    computed = (one for output in outputs for one in output.expressions)
+    return any(time_function(one.unalias(), inverter) for one in computed)
 
 
-def _parsed_times(pattern: str, constants: Sequence[Constant]) -> list[int]:
-    times = [datetime.strptime(str(one.value), pattern) for one in constants]  # noqa: DTZ007
-    strings = [one.value for one in constants if one.kind in {"string", "text"}]
-    if [time.strftime(pattern) for time in times] != strings:
+def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
+    """Return the format and the time of an expression that writes a time as text, or its start."""
+    node = unparenthesized(node)
+    if isinstance(node, exp.Case):
+        guard = inverter.guard(node)
+        inner = _text(guard.operand, inverter) if guard else None
+        return inner._replace(guards=(guard, *inner.guards)) if guard and inner else None
+    if (length := _prefix_length(node)) is not None:
+        whole = _text(node.this, inverter)
+        prefixes = (one for one in ORDERED_FORMATS if whole and whole.pattern.startswith(one))
+        pattern = next((one for one in prefixes if len(one) + len("YY") == length), "")
+        return whole._replace(pattern=pattern) if whole and pattern else None
+    if isinstance(node, exp.TimeToStr) and has_only(node, "this", "format"):
+        pattern = node.args["format"].name if node.args["format"].is_string else ""
+    elif isinstance(node, exp.Cast) and declared_type(node.to) == VARCHAR:
+        pattern = "%Y-%m-%d" if inverter.kind(node.this) == DATE else _ISO
+    else:
+        return None
+    is_known = pattern == _ISO or pattern in ORDERED_FORMATS
+    return _Text(pattern, node.this) if is_known and inverter.kind(node.this) in TIMES else None
+
+
+def _prefix_length(node: exp.Expr) -> int | None:
+    """Return `n` for `left(x, n)` or `substring(x, 1, n)`."""
+    is_start = isinstance(node, exp.Substring) and constant_of(node.args["start"]) == _ONE
+    length = node.args.get("length" if is_start else "expression")
+    found = constant_of(length) if length and (is_start or isinstance(node, exp.Left)) else None
+    return int(found.value) if found and found.kind == "integer" else None
+
+
+def _times(pattern: str, constants: Sequence[Constant], is_like: bool) -> _Ranges:
+    """Return the times whose text in the format `pattern` equals or is LIKE each constant."""
+    ranges = []
+    for constant in constants:
+        text = str(constant.value) if constant.kind in {"string", "text"} else ""
+        is_prefix = is_like and text.endswith("%")
+        text = text[:-1] if is_prefix else text
+        (own,) = (
+            one
+            for one in ORDERED_FORMATS
+            if pattern.startswith(one) and len(one) + len("YY") == len(text)
+        )
+        time = datetime.strptime(text, own)  # noqa: DTZ007 - UTC
+        # A cast omits a fraction of zero, and adds an offset only for some types.
+        if time.strftime(own) != text or (pattern == _ISO and own.endswith("%S") and not is_prefix):
+            raise ValueError
+        start, units = instant_of(time), is_prefix or own == pattern
+        ranges.append((start, units_later(start, units, ORDERED_FORMATS[own]) - 1))
+    return ranges
+
+
+def _numbers(kind: str, constants: Sequence[Constant], is_like: bool) -> _Ranges:
+    times = ranges_for(kind, 0, constants) if kind in TIMES else ()
+    if is_like or times is None:
         raise ValueError
-    return [*map(instant_of, times)]
-
-
-def _numbers(kind: str, constants: Sequence[Constant]) -> Sequence[int | Fraction]:
-    if kind in TIMES:
-        if ranges := ranges_for(kind, 0, constants):
-            return [int(low) for low, _ in ranges]
-        raise ValueError
-    return [_length(one) if kind == INTERVAL else number_as(kind, one) for one in constants]
+    numbers: list[int | Fraction] = [int(at) for at, _ in times] or [
+        _length(one) if kind == INTERVAL else number_as(kind, one) for one in constants
+    ]
+    return [(number, number) for number in numbers]
 
 
 def _length(interval: Constant) -> int:
@@ -148,19 +207,20 @@ def _length(interval: Constant) -> int:
 
 def _terms(
     kind: str,
-    numbers: _Numbers,
-    inverses: Sequence[Callable[[Fraction, Values], Fraction]],
+    ranges: Callable[[Sequence[Constant]], _Ranges],
+    inverses: Sequence[Inverse],
     is_decreasing: bool,
-    limits: Sequence[tuple[bool, int, Fraction]],
+    limits: Sequence[tuple[bool, int, bool]],
     constants: Sequence[Evaluator],
     values: Values,
 ) -> list[Term] | None:
     known = [constant for evaluate in constants if (constant := evaluate(values))]
     terms = []
     try:
-        compared = numbers(known) if len(known) == len(constants) else ()
-        for is_lower, index, distance in limits if compared else ():
-            threshold = compared[index] + distance
+        compared = ranges(known) if len(known) == len(constants) else ()
+        for is_lower, index, is_after in limits if compared else ():
+            first, last = compared[index]
+            threshold = last + EPSILON if is_after else first - EPSILON
             for inverse in inverses:
                 threshold = inverse(threshold, values)
             at = math.ceil(threshold)

@@ -16,6 +16,8 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.sql.bind.resolve import bound, resolve
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.clock import (
     ClockTemplate,
@@ -24,7 +26,10 @@ from accel_dask.sql.rewrites.clock import (
     may_have_constants,
 )
 from accel_dask.sql.rewrites.monotonic import ORDINARY_TIMES
-from accel_dask.sql.types import without_enums
+from accel_dask.sql.rewrites.pull_up import pulled_up
+from accel_dask.sql.rewrites.simplify import Simplification, simplification
+from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.types import Type, without_enums
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
@@ -32,8 +37,8 @@ from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, Rules
 from flightsql_gateway.routing.pins import seen_by
 
 _NEVER: Final = dt.datetime.min  # noqa: DTZ901 - no statement reads it
-_TimeTypes = list[tuple[str, str, bool]]
-"""The name and type of each column that is or contains a time, and the result of `is_ordinary`."""
+_Columns = list[tuple[str, str, bool]]
+"""The name and type of each column, and whether it is a time column that `is_ordinary`."""
 
 
 def utc_now() -> dt.datetime:
@@ -67,8 +72,9 @@ class _Compiled(NamedTuple):
     template: ClockTemplate
     tables: tuple[str, ...]
     """The lowercase name of each table that the statement reads."""
-    types: Mapping[DatasetId, _TimeTypes]
-    """The time columns that the template was compiled for. Empty if a dataset was not loaded."""
+    types: Mapping[DatasetId, _Columns]
+    """The columns that the template was compiled for. Empty if a dataset was not loaded."""
+    simpler: Simplification | None = None
 
 
 def with_clock(
@@ -96,6 +102,13 @@ def with_clock(
         raise
     except QueryError:
         return query  # A later stage reports the error.
+    parsed = partial(statement.parsed, tenant, table.quota_of(tenant))
+    check = partial(_check, compiled.types, query.verify)
+    if compiled.simpler is not None and (simpler := compiled.simpler.fill(values)):
+        compose, merge = compiled.simpler.composed, partial(_merged, query, table)
+        source = Statement(simpler, lambda: compose(parsed(), values, merge))
+        query = query.with_statement(statement, source, verify=check)
+        return with_clock(query, planner, clock, zones, is_cancelled)
     if compiled.template.words and _may_read_column(compiled, tenant, table):
         return query
     now = query.now or (clock.read(query.arrived_at) if compiled.template.reads_clock else _NEVER)
@@ -108,16 +121,11 @@ def with_clock(
     template, sql = next((pair for pair in filled if pair[1]), (compiled.template, None))
     if sql is None:
         return query
-
-    def composed() -> str:
-        return template.composed(statement.parsed(tenant, table.quota_of(tenant)), values, now)
-
-    verify = partial(_check, compiled.types, query.verify) if template.uses_types else query.verify
     return query.with_statement(
         statement,
-        Statement(sql, composed),
+        Statement(sql, lambda: template.composed(parsed(), values, now)),
         reads_clock=query.reads_clock or template.reads_clock,
-        verify=verify,
+        verify=check if template.uses_types else query.verify,
     )
 
 
@@ -131,20 +139,32 @@ def _compiled(
 ) -> _Compiled:
     tenant, fingerprint = query.principal.tenant, statement.fingerprint
     cache = planner.caches[tenant]
-    known = cache.get(_Compiled, (), fingerprint)
+    known = cache.get(_Compiled, query.is_rewritten, fingerprint)
     if known is not None and known.types == _types(_routes(known.tables, tenant, table)):
         return known
     parsed = planner.statement(query, is_cancelled, statement)
     tables = tuple(folded(one.table) for one in parsed.tables)
     routes, size = _routes(tables, tenant, table), 4 * len(statement.text)
     try:
-        rules = zones.for_statement()
-        template = clock_template(parsed, fingerprint.literals, rules, routes, is_ordinary)
+        template = clock_template(
+            parsed, fingerprint.literals, zones.for_statement(), routes, is_ordinary,
+            has_definitions=query.is_rewritten,
+        )  # fmt: skip
     except RulesUnavailable:  # This template is not cached, so that a later statement tries again.
         return _Compiled(clock_template(parsed, fingerprint.literals), tables, {})
-    compiled = _Compiled(template, tables, _types(routes))
-    cache.put(compiled, (), fingerprint, parsed.fixed, size + 8192 * len(template.times))
+    merge, literals = partial(_merged, query, table), len(fingerprint.literals)
+    simpler = simplification(parsed, literals, routes, merge, has_definitions=query.is_rewritten)
+    compiled = _Compiled(template, tables, _types(routes), simpler)
+    size += 8192 * (len(template.times) + bool(simpler))
+    cache.put(compiled, query.is_rewritten, fingerprint, parsed.fixed, size)
     return compiled
+
+
+def _merged(query: Query, table: RoutingTable, parsed: ParsedQuery) -> Names | None:
+    tenant = query.principal.tenant
+    names = bound(parsed, resolve(parsed, tenant, table), has_definitions=query.is_rewritten)
+    merged = pulled_up(names, tenant, table.quota_of(tenant), table)
+    return None if merged is names else merged
 
 
 def _routes(tables: Sequence[str], tenant: TenantId, table: RoutingTable) -> list[DatasetRoute]:
@@ -152,15 +172,14 @@ def _routes(tables: Sequence[str], tenant: TenantId, table: RoutingTable) -> lis
     return routes if len(routes) == len(tables) else []
 
 
-def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _TimeTypes]:
-    return {route.dataset_id: route.derive(_time_types) for route in routes}
+def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _Columns]:
+    return {route.dataset_id: route.derive(_columns) for route in routes}
 
 
-def _time_types(route: DatasetRoute) -> _TimeTypes:
+def _columns(route: DatasetRoute) -> _Columns:
     return [
-        (column.name, kind, is_ordinary(route, index))
-        for index, column in enumerate(route.columns)
-        if "DATE" in (kind := without_enums(column.type)) or "TIME" in kind
+        (one.name, without_enums(one.type), Type.of(one.type).is_time and is_ordinary(route, index))
+        for index, one in enumerate(route.columns)
     ]
 
 
@@ -171,7 +190,7 @@ def is_ordinary(route: DatasetRoute, column: int) -> bool:
 
 
 def _check(
-    assumed: Mapping[DatasetId, _TimeTypes],
+    assumed: Mapping[DatasetId, _Columns],
     verify: Callable[[QueryPlan], None] | None,
     plan: QueryPlan,
 ) -> None:

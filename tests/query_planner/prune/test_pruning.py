@@ -242,7 +242,7 @@ def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: li
     [
         "day = ?",
         "day BETWEEN ? AND '2013-01-02'",
-        "day = '2013-1-2'",  # DuckDB parses this format, but pruning does not
+        "day = '2013 1 2'",  # DuckDB parses this format, but pruning does not
         "day = '2013-01-02 12:00:00'",  # DuckDB casts the string to a date
         "number = '5.4'",
         "price = '7.999'",

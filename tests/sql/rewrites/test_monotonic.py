@@ -64,6 +64,7 @@ FUNCTIONS = {
         ("number", "date_diff('{unit}', {x}, {time})"), ("number", "datediff('{unit}', {time}, {x})"),
         ("number", "(epoch_us({x}) * CAST(epoch_us({x}) BETWEEN 1000 AND 32536771199999999 AS BIGINT))"),
         ("text", "strftime({x}, '%Y-%m-%d')"), ("text", "strftime({x}, '%Y%m')"),
+        ("text", "CAST({x} AS VARCHAR)"), ("text", "strftime({x}, '%Y-%m-%d %H:%M:%S.%f')"),
         ("text", "strftime({x}, '%Y-%m-%d %H:%M:%S')"), ("text", "strftime({x}, '%d.%m.%Y')"),
     ],
     "interval": [
@@ -81,11 +82,16 @@ FUNCTIONS = {
         ("number", "coalesce({x}, CASE WHEN isinf({column}) THEN 0 END)"),
         ("number", "coalesce({x}, 0)"),
     ],
-    "text": [("text", "({x})")],
+    "text": [
+        ("text", "({x})"), ("text", "left({x}, 10)"), ("text", "left({x}, 7)"), ("text", "left({x}, 19)"),
+        ("text", "substring({x}, 1, 13)"), ("text", "substring({x}, 2, 4)"), ("text", "substr({x}, 1)"),
+        ("text", "CASE WHEN isfinite(nullif({column}, DATE '2026-04-01')) THEN {x} END"),
+    ],
 }  # fmt: skip
 CONDITIONS = [
     *(f"{{x}} {operator} {{a}}" for operator in ("<", "<=", "=", ">=", ">")),
-    "{a} < {x}", "{a} >= {x}", "{x} BETWEEN {a} AND {b}", "NOT ({x} > {a})",
+    "{a} < {x}", "{a} >= {x}", "{x} BETWEEN {a} AND {b}", "NOT ({x} > {a})", "{x} LIKE {a}",
+    "{x} NOT LIKE {a}",
 ]  # fmt: skip
 
 
@@ -95,10 +101,10 @@ def site() -> Iterator[Site]:
         yield site
 
 
-def rewritten(site: Site, sql: str) -> str:
+def rewritten(site: Site, sql: str, **flags: bool) -> str:
     fingerprint, context = DUCKDB.fingerprint(sql), site.context
     parsed = parse_fingerprint(sql, fingerprint, context.tenant, context.quota)
-    best = clock_template(parsed, fingerprint.literals, None, [site.route], is_ordinary)
+    best = clock_template(parsed, fingerprint.literals, None, [site.route], is_ordinary, **flags)
     filled = (template.fill(fingerprint.literals, NOW) for template in best.alternatives())
     return next(filter(None, filled), sql)
 
@@ -121,8 +127,8 @@ def literal_near(site: Site, x: str, rng: random.Random) -> str:
         return rng.choice([f"INTERVAL '{days} days {rest} seconds'", *INTERVALS])
     if "TIME" in kind or kind == "DATE":
         return rng.choice([f"CAST('{text}' AS {kind})", f"'{text}'", *TIMES[:2]])
-    if kind == "VARCHAR":
-        return f"'{rng.choice([text, text, text[:-1]])}'"
+    if kind == "VARCHAR" and text:
+        return f"'{text[: rng.choice([4, 7, 9, 10, 10, 16, 19, 30])]}{rng.choice(['', '', '%'])}'"
     whole = f"{text}".partition(".")[0]
     return rng.choice(
         [f"{text}", whole, whole, f"{whole}.5", f"{whole}e0", f"CAST({text} AS DOUBLE)"]
@@ -144,7 +150,7 @@ def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
         if (new := rewritten(site, sql)) != sql:
             replaced += 1
             assert site.oracle.sql(new).fetchall() == expected, (sql, new)
-    assert replaced > 50
+    assert replaced > 40
 
 
 @pytest.mark.parametrize("column", ["endless", "far"])
@@ -152,6 +158,12 @@ def test_column_with_extreme_times_keeps_its_condition(site: Site, column: str) 
     sql = "FROM events WHERE epoch({}) > 5 AND strftime({0}, '%Y') = '2026'".replace("{}", "{0}")
     assert rewritten(site, sql.format(column)) == sql.format(column)
     assert "epoch" not in rewritten(site, sql.format("ts"))
+
+
+def test_hidden_rows_cannot_decide_whether_a_statement_overflows(site: Site) -> None:
+    sql = "FROM events WHERE CAST(epoch_us(ts) AS SMALLINT) > 5"
+    assert rewritten(site, sql, has_definitions=True) == sql != rewritten(site, sql)
+    assert "epoch" not in rewritten(site, "FROM events WHERE epoch(ts) > 5", has_definitions=True)
 
 
 @pytest.fixture(scope="module")
@@ -178,6 +190,13 @@ def gateway() -> Iterator[PlanningGateway]:
         ("duckdb postgres", "date_part('epoch', started) * 1000 >= 1713500000000"),
         ("duckdb postgres", "extract(epoch FROM now() - started) / 3600 < 24"),
         ("duckdb postgres", "extract(day FROM now() - started) < 1"),
+        ("duckdb postgres", "left(started::text, 10) >= '2024-04-19'"),
+        ("duckdb postgres", "started::text >= '2024-04-19 10:30'"),
+        ("postgres", "to_char(started, 'YYYY-MM-DD') >= to_char(current_date - 1, 'YYYY-MM-DD')"),
+        ("mysql", "started LIKE '2024-04-19%' OR started LIKE '2024-04-20%'"),
+        ("duckdb postgres", "started >= '2024-04-19T10:30:00.000Z'"),
+        ("duckdb postgres", "started >= to_timestamp(1713500000123 / 1000.0)"),
+        ("duckdb postgres", "started >= now() - INTERVAL '24h'"),
         ("duckdb", "epoch_ms(started) >= 1713500000123"),
         ("duckdb", "date_diff('hour', started, now()) < 24"),
         ("mysql", "UNIX_TIMESTAMP(started) >= UNIX_TIMESTAMP(NOW()) - 86400"),

@@ -49,7 +49,7 @@ _COMPARISONS: Final = (
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With, exp.SetOperation)
 _CONNECTIVES: Final = (exp.And, exp.Or, exp.Not, exp.Paren)
-_CONDITIONS: Final = (*_COMPARISONS, *_CONNECTIVES, exp.Add, exp.Sub, exp.Neg, exp.Where)
+_CONDITIONS: Final = (*_COMPARISONS, *_CONNECTIVES, exp.Add, exp.Sub, exp.Neg, exp.Is, exp.Where)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 """The SELECT clauses in which literals can be replaced without parsing again.
 

@@ -1,0 +1,62 @@
+"""Chooses the rewrite that must precede `clock`, because it exposes a statement's period."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.sql.bind.resolve import bound
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.bind.unknown_columns import check_columns
+from accel_dask.sql.frontends.duckdb.parameters import parameterized, unshared
+from accel_dask.sql.rewrites.optional_filters import has_optional_filters, optional_filters
+from accel_dask.sql.rewrites.time_ranges import filters_computed_time
+from accel_dask.sql.subtrees import Subtree
+from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.tree import ParsedQuery, Values
+
+Merge = Callable[[ParsedQuery], Names | None]
+"""Binds a statement and pulls up its subqueries. It returns None if there are none to pull up."""
+
+
+class Simplification(NamedTuple):
+    """A compiled rewrite. It serves all values of the statement's parameters."""
+
+    fill: Callable[[Values], str | None]
+    """Returns the new statement, or None if the rewrite does not apply to the values."""
+    composed: Callable[[ParsedQuery, Values, Merge], str]
+    """Returns the same with its parts, given the tree with these values."""
+
+
+def simplification(
+    parsed: ParsedQuery,
+    literals: int,
+    routes: Sequence[DatasetRoute],
+    merge: Merge,
+    *,
+    has_definitions: bool,
+) -> Simplification | None:
+    """Compile the rewrite of a statement with this number of `literals`, if it needs one.
+
+    Raises:
+        QueryError: If the statement cannot be bound to `routes`, which has each table's route.
+    """
+    has_filters = has_optional_filters(parsed)
+    if not routes or not (has_filters or parsed.find_all(exp.Select)[1:]):
+        return None
+    names = bound(parsed, routes, has_definitions=has_definitions)
+    if has_filters:
+        if not has_definitions:  # An unknown name must be an error even in a filter that is off.
+            check_columns(names)
+        found = optional_filters(parameterized(unshared(parsed)), literals)
+        return Simplification(found.fill, lambda tree, values, _: found.composed(tree, values))
+    if filters_computed_time(names) and (merged := merge(parameterized(unshared(parsed)))):
+        return Simplification(SqlTemplate.parse(merged.parsed.text).fill, _merged)
+    return None
+
+
+def _merged(parsed: ParsedQuery, _: Values, merge: Merge) -> str:
+    return Subtree.of(merged.parsed) if (merged := merge(parsed)) else ""

@@ -1,0 +1,87 @@
+"""Optional filters, sorted subqueries and computed times cost no rollup, and change no result."""
+
+# ruff: noqa: E501 - one statement per line
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.errors import InvalidQuery
+
+COUNTS = "SELECT service, count(*) AS n FROM {} GROUP BY 1 ORDER BY 1"
+SINCE = "started >= '2024-04-19'"
+ALL = "duckdb postgres mysql"
+
+
+@pytest.fixture(scope="module")
+def gateway() -> Iterator[PlanningGateway]:
+    rollups = {"requests": ["hourly: date_trunc('hour', started), service; count(*)"]}
+    with planning_gateway(1, rollups) as gateway:
+        yield gateway
+
+
+def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[str, int]:
+    """Compare the result with DuckDB's, and return the rollup and the number of shards."""
+    plan = gateway.plan(sql, dialect)
+    assert gateway.world.run(plan).rows == gateway.world.expected(sql).rows, (dialect, sql)
+    return plan.datasets[-1].rollup, plan.datasets[-1].shards
+
+
+@pytest.mark.parametrize(
+    ("dialects", "source"),
+    [
+        (ALL, f"requests WHERE '2024-04-19' IS NULL OR {SINCE}"),
+        (ALL, f"requests WHERE (CAST('2024-04-19' AS DATE) IS NULL OR {SINCE}) AND (NULL IS NULL OR status = NULL)"),
+        (ALL, f"requests WHERE {SINCE} AND (status = -1 OR -1 = -1 OR visitor = 3)"),
+        ("duckdb postgres", f"requests WHERE {SINCE} AND ('All' = 'All' OR status = 1)"),
+        ("duckdb postgres", f"requests WHERE {SINCE} AND ('All' IN ('a', 'All') OR status IN (1))"),
+        (ALL, f"(SELECT * FROM requests WHERE 1 = 1 OR status = 1) t WHERE {SINCE}"),
+        (ALL, f"(SELECT * FROM (SELECT * FROM (SELECT * FROM requests) a WHERE {SINCE}) b) c"),
+        (ALL, f"(SELECT * FROM requests ORDER BY started DESC, visitor) t WHERE {SINCE}"),
+        (ALL, f"(SELECT * FROM (SELECT service, started FROM requests WHERE {SINCE} ORDER BY 2) a) b"),
+        (ALL, "(SELECT service, started + INTERVAL '2' HOUR AS started FROM requests) t WHERE started >= '2024-04-19 02:30'"),
+        ("duckdb postgres", "(SELECT *, extract(epoch FROM started) AS t FROM requests) t WHERE t > 1713500000"),
+        ("duckdb postgres", "(SELECT service, started AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Berlin' AS t FROM requests ORDER BY 2) t WHERE 1 = 0 OR t >= '2024-04-19 05:00'"),
+    ],
+)  # fmt: skip
+def test_reads_the_rollup_of_the_period(
+    gateway: PlanningGateway, dialects: str, source: str
+) -> None:
+    for dialect in dialects.split():
+        assert check(gateway, COUNTS.format(source), dialect) == ("hourly", 2), dialect
+
+
+@pytest.mark.parametrize("switch", ["'{}' = 'All'", "'All' IN ('x', '{}')", "'{}' <> 'b'"])
+def test_one_compilation_serves_both_states_of_a_filter(
+    gateway: PlanningGateway, switch: str
+) -> None:
+    for value, rollup in (("All", "hourly"), ("b", ""), ("All", "hourly")):
+        where = f"({switch.format(value)} OR status = 500 OR visitor = 1) AND service < 2"
+        assert check(gateway, COUNTS.format(f"requests WHERE {where}"))[0] == rollup
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(*) FROM requests WHERE NULL = 1 OR status = 500",
+        "SELECT count(*) FROM requests WHERE NOT (NULL = 1 OR status = 500)",
+        "SELECT count(*) FROM requests WHERE 'a' COLLATE NOCASE = 'A' OR status = 500",
+        "SELECT count(*) FROM requests WHERE 1 = '01' OR '1' = 1.0 OR status = 500",
+        "SELECT count(*) FILTER (WHERE 1 = 1 OR status = 500) FROM requests",
+        "SELECT first(visitor), list(status)[1] FROM (FROM requests ORDER BY started DESC) t",
+        "SELECT count(*), max(visitor) FROM (FROM requests ORDER BY visitor LIMIT 7) t",
+        "SELECT DISTINCT ON (service) visitor FROM (FROM requests ORDER BY started DESC) t ORDER BY service",
+    ],
+)  # fmt: skip
+def test_result_is_unchanged(gateway: PlanningGateway, sql: str) -> None:
+    check(gateway, sql)
+
+
+@pytest.mark.parametrize(
+    "source", ["requests WHERE 1 = 1 OR missing = 1", "(FROM requests ORDER BY missing) t"]
+)
+def test_unknown_column_is_still_an_error(gateway: PlanningGateway, source: str) -> None:
+    with pytest.raises(InvalidQuery, match="missing"):
+        gateway.plan(COUNTS.format(source))
