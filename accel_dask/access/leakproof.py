@@ -27,6 +27,7 @@ from accel_dask.sql.bind.sources import OutputColumn, Place
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
+    ORDERED_FORMATS,
     TIMES,
     Evaluator,
     calendar_day,
@@ -360,8 +361,9 @@ class Conditions:
         """Return whether the expression `node` reads a column and succeeds for every row."""
         match node:
             case exp.Column():
-                column = self._column(node)
-                return column is not None and bool(self._plain_type(column))
+                column = self._column(node) or OutputColumn()
+                computed = set(map(self._type, column.expressions))
+                return bool(self._plain_type(column)) or computed == {self._names.type_of(node)}
             case exp.Subquery() if isinstance(node.parent, exp.In):
                 columns = self._names.columns_of(node.unnest()).columns
                 return len(columns) == 1 and bool(self._plain_type(columns[0]))
@@ -376,6 +378,12 @@ class Conditions:
                 return all(
                     self.is_leakproof(one.this) for one in branches
                 ) and self._is_safe_choice([*(one.args["true"] for one in branches), default])
+            case exp.Add() | exp.Sub():
+                # Only a column can be shifted, because nested shifts would add up to an overflow.
+                column = self._column(node.this) or OutputColumn()
+                shift = self._evaluated(node.expression)
+                is_short = shift is not None and shift.kind == "shift" and shift.days <= _SHIFTS[0]
+                return is_short and self._plain_type(column) in _NATIVE_TIMES
             case _:
                 call = _safe_call(node)
                 return call is not None and self._type(call[0]) in call[1]
@@ -388,6 +396,8 @@ class Conditions:
         if len(kinds) > 1 or not values:
             return False
         if all(map(self._text, constants)) and kinds <= {VARCHAR}:
+            return True
+        if all(isinstance(one, exp.Boolean) for one in constants) and kinds <= {BOOLEAN}:
             return True
         kind = kinds.pop() if kinds else INTEGER
         are_small = all(_is_small(one.this if _is_integer_cast(one) else one) for one in constants)
@@ -491,6 +501,8 @@ class Conditions:
                 return given._replace(kind="time") if given and is_time else None
             case _ if is_clock_call(node, self._names):
                 return Constant("time")
+            case exp.Subquery() if has_only(node, "this") and has_only(node.this, "expressions"):
+                argument, days = node.this.expressions[0].unalias(), 0.0
             case exp.Add() | exp.Sub():
                 shift = self._evaluated(node.expression)
                 days = shift.days if shift is not None and shift.kind == "shift" else None
@@ -558,12 +570,16 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
     match node, arguments:
         case exp.Collate() | exp.Encode(), _:
             return node.this, [VARCHAR]
-        case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if folded(part.name) in _DAYS:
+        case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if _is_part(part):
             return time, [*_NATIVE_TIMES, _NANOSECONDS]
         case exp.DateTrunc() | exp.TimestampTrunc(), _ if len(arguments) == 2:
             return (node.this, _ALL_TIMES) if node.text("unit").lower() in _TRUNCATIONS else None
         case _, [part, time] if name in {"date_part", "datepart"}:
-            return (time, _NATIVE_TIMES) if part.is_string and folded(part.name) in _DAYS else None
+            return (time, _NATIVE_TIMES) if part.is_string and _is_part(part) else None
+        case exp.TimeToStr(), [time, pattern] if pattern.is_string:
+            return (time, _NATIVE_TIMES) if pattern.name in ORDERED_FORMATS else None
+        case exp.Div(), [number, exp.Literal(this="1e6")]:  # No parameter has an exponent.
+            return number, [DOUBLE]
         case (exp.AtTimeZone(), [time, zone]) | (exp.Anonymous(), [zone, time]) if name in {
             "",
             "timezone",
@@ -581,6 +597,10 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
             return (text, [VARCHAR]) if len(new.name.encode()) <= len(old.name.encode()) else None
         case _:
             return None
+
+
+def _is_part(name: exp.Expr) -> bool:
+    return folded(name.name) in {*_DAYS, "dow", "isodow", "doy", "epoch"}
 
 
 def _has_valid_escapes(node: exp.Escape) -> bool:

@@ -50,6 +50,10 @@ FAMILIES = {
             "extract(week FROM {})", "extract(hour FROM {})", "date({})",
             "date_part('hour', {})", "timezone('Asia/Tokyo', {})", "date_trunc('century', {})",
             "isinf({})", "TRY_CAST({}::VARCHAR AS DOUBLE)", "(year({}))::DECIMAL(7,0)",
+            "hour({})", "minute({})", "dayofweek({})", "isodow({})", "dayofyear({})", "epoch({})",
+            "extract(epoch FROM {})", "date_part('dow', {})", "date_part('epoch', {})",
+            "extract(doy FROM {})", "epoch_us({})::DOUBLE / 1e6", "strftime({}, '%Y-%m-%d %H')",
+            "({} + INTERVAL 10 YEAR)", "({} - INTERVAL '2 hours')", "({} - 4000)",
         ],
         [
             "1", "'0001-01-01'", "'2200-12-31T23:59:59.999999999+14:59'", "DATE '9999-12-31'",
