@@ -134,7 +134,7 @@ def instant(text: str, *, has_zone: bool = False) -> int | None:
         time = datetime(*map(int, (year, *fields, fraction.ljust(6, "0"))))  # type: ignore[arg-type] # noqa: DTZ001
     except ValueError:
         return None
-    offset = (60 * int(hours) + int(f"{hours[0]}{minutes}")) * 60 * SECOND
+    offset = (60 * int(hours) + (-1 if hours[0] == "-" else 1) * int(minutes)) * 60 * SECOND
     return instant_of(time) - offset if has_zone or not offset else None
 
 
@@ -754,14 +754,16 @@ def _last_day(time: Constant) -> Constant:
 
 def _strftime(pattern: str, time: Constant) -> Constant:
     at = datetime_of(_of(TIMES, time))
-    is_known = at.year >= 1000 and all(code[:1] in _FIELD_WIDTHS for code in pattern.split("%")[1:])
+    codes = {code[:1] for code in pattern.split("%")[1:]}
+    is_known = at.year >= 1000 and codes and codes <= _FIELD_WIDTHS.keys()
     return Constant("text", at.strftime(pattern)) if is_known and pattern.isascii() else _unknown()
 
 
 def _time_bucket(width: Constant, time: Constant) -> Constant:
     """Compute `time_bucket` for a width that divides a day."""
     length, at = _of({"interval"}, width), _of({TIMESTAMP, TIMESTAMPTZ}, time)
-    is_known = length > 0 and not width.months and not DAY_MICROSECONDS % length
+    is_plain = not width.months and width.days * DAY_MICROSECONDS in {0, length}
+    is_known = is_plain and length > 0 and not DAY_MICROSECONDS % length
     return _time(time.kind, at - at % length) if is_known else _unknown()
 
 

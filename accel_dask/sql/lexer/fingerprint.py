@@ -41,11 +41,14 @@ _ESCAPE: Final = re.compile(r"\\(.)|'(')")
 _FILTER: Final = re.compile(
     r"(?:where|on)(?<=\Wwhere|...\Won)\b((?:[^go]++|(?!(?:group|order)\sby\b).)*+)"
 )
+"""Matches the text from a WHERE or ON to the next GROUP BY or ORDER BY."""
+_CASTS: Final = r"(?:::\w++| as \w++|\)){0,8}+ ?"
 _COMPUTATION: Final = re.compile(
-    r'(?<![\w:])(?<!\? )(?<!as )(?!and\b|between\b)\w++"?(?:::\w++| as \w++|\))*+ ?[-+]'
-    r'|[-+] ?(?:\(|cast\()*+(?!date\b|interval\b)[\w."]++(?!\()'
-    r"|(?:\?|null)(?:::\w++| as \w++|\))*+ ?(?:=|<>|!=|i[sn]\b)"
+    rf'(?<![\w:])(?<!\? )(?<!as )(?!and\b|between\b)\w++"?{_CASTS}[-+]'
+    r'|[-+] ?(?:\(|cast\(){0,8}+(?!date\b|interval\b)[\w."]++(?!\()'
+    rf"|(?:\?|null){_CASTS}(?:=|<>|!=|i[sn]\b)"
 )
+"""Matches a column before a `+` or `-`, a column after one, or a literal (`?`) that is tested."""
 
 
 class LiteralType(StrEnum):
@@ -102,7 +105,7 @@ class Fingerprint(NamedTuple):
         The words, and intervals, also count in a subquery. This is only an approximation, so it
         must not decide anything but an optimization.
         """
-        code = "?".join(self.key[::2]).lower()
+        code = "?".join(self.key[::2])[:MAX_LENGTH].lower()
         if code.count("select") > 1 and any(map(code.__contains__, (*words, "interval", "to_"))):
             return True
         filters = " and ".join(_FILTER.findall(code))

@@ -10,12 +10,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from fractions import Fraction
-from functools import partial
+from functools import partial, reduce
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.sql import types
+from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import flat, has_only, unparenthesized
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
@@ -106,7 +107,8 @@ class Inverter:
             return self.guard(node)
         operands = [one for one in node.iter_expressions() if one.find(exp.Column)]
         if len(operands) == 2 and isinstance(node, exp.Add | exp.Mul):
-            return self._neutral(node)
+            step = self._without_years if isinstance(node, exp.Add) else self._without_range
+            return step(node) if self.kind(node) == self.kind(node.this) == INTEGER else None
         kind, inner = self.kind(node), self.kind(operands[0]) if len(operands) == 1 else ""
         if not (kind and inner):
             return None
@@ -122,19 +124,23 @@ class Inverter:
         return evaluator(node, with_clock=True, zones=self._zones)
 
     def guard(self, node: exp.Expr) -> Step | None:
-        """Return the step into an expression that has a special case only for infinite times."""
-        case = node if isinstance(node, exp.Case) else next(iter(node.expressions), node)
-        branches = case.args.get("ifs") or []
-        if len(branches) != 1 or not has_only(case, "ifs") or len(node.expressions) > 1:
+        """Return the step into an expression that has a special case only for infinite times.
+
+        The forms are `CASE WHEN isfinite(t) THEN y END` and `coalesce(y, CASE WHEN isinf(t) ...)`.
+        """
+        is_case = isinstance(node, exp.Case)
+        match [node] if is_case else node.expressions:
+            case [exp.Case(args={"ifs": [branch]}) as case] if has_only(case, "ifs"):
+                value = branch.args["true"] if is_case else node.this
+            case _:
+                return None
+        calls = flat(branch.this, exp.Or)
+        times = [time for call in calls for time in call.iter_expressions()]
+        names = {*map(called, calls)}
+        if names != {"isfinite" if is_case else "isinf"} or len(times) != len(calls):
             return None
-        (branch,) = branches
-        if case is node:
-            value, name, calls = branch.args["true"], "isfinite", [branch.this]
-        else:
-            value, name, calls = node.this, "isinf", flat(branch.this, exp.Or)
-        if {*map(called, calls)} != {name} or self.kind(value) != self.kind(node):
+        if self.kind(value) != self.kind(node):
             return None
-        times = [next(call.iter_expressions()) for call in calls]
         constants = [self._constant(one) for one in times if not self._is_finite(one)]
 
         def inverse(threshold: Fraction, values: Values) -> Fraction:
@@ -149,17 +155,32 @@ class Inverter:
         steps = self.steps(node)
         return steps is not None and all(step.is_total for step in steps)
 
-    def _neutral(self, node: exp.Expr) -> Step | None:
-        """Return the step into the left operand, if the right one does not move a threshold."""
+    def _without_years(self, node: exp.Expr) -> Step | None:
+        """Return the step into `y + year(a - b) * n`, as in PostgreSQL's epoch of an interval.
+
+        The difference of two times has no years.
+        """
         other = unparenthesized(node.expression)
-        if not self.kind(node) == self.kind(node.this) == INTEGER:
+        is_years = isinstance(other, exp.Mul) and other.expression.is_int
+        if not is_years or _part(other.this) != "year":
             return None
-        if isinstance(node, exp.Add):  # The difference of two times has no years.
-            part = other.this if isinstance(other, exp.Mul) and other.expression.is_int else None
-            operand = part.expressions[-1] if part and _part(part) == "year" else None
-            is_zero = operand and self.kind(operand) == INTERVAL and self.steps(operand)
-            return Step(node.this, lambda threshold, _: threshold) if is_zero else None
-        # `y * CAST(y BETWEEN low AND high AS BIGINT)` is `y`, except that low values become zero.
+        *_, interval = other.this.iter_expressions()
+        if self.kind(interval) != INTERVAL or not (steps := self.steps(interval)):
+            return None
+
+        def inverse(threshold: Fraction, values: Values) -> Fraction:
+            # This raises an error unless the interval's constants are known.
+            reduce(lambda at, step: step.inverse(at, values), steps, EPSILON)
+            return threshold
+
+        return Step(node.this, inverse)
+
+    def _without_range(self, node: exp.Expr) -> Step | None:
+        """Return the step into `y * CAST(y BETWEEN a AND b AS BIGINT)`, as in `UNIX_TIMESTAMP`.
+
+        This is `y`, except that the microseconds before `a` become zero.
+        """
+        other = unparenthesized(node.expression)
         test = other.this if type(other) is exp.Cast else other
         if not (isinstance(test, exp.Between) and has_only(test, "this", "low", "high")):
             return None
@@ -171,9 +192,8 @@ class Inverter:
             first, last = _value(low(values), {INTEGER}), _value(high(values), {INTEGER})
             return _provided(0 <= first < threshold and last >= _END_OF_MILLENNIUM, threshold)
 
-        is_time = self.kind(test.this.expressions[0]) in TIMES
-        is_column = isinstance(test.this.expressions[0], exp.Column)
-        return Step(node.this, inverse) if is_time and is_column else None
+        is_column = [*map(type, test.this.expressions)] == [exp.Column]
+        return Step(node.this, inverse) if is_column else None
 
     def _conversion(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
         """Return the step for a function from times to times."""
@@ -246,12 +266,12 @@ def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -
     is_floor = isinstance(node, exp.Floor) and has_only(node, "this")
     if not is_floor and not (type(node) is exp.Cast and _is_cast(node)):
         return None
-    places = () if is_floor else node.args["to"].expressions[1:]
+    to = types.BIGINT if is_floor else declared_type(node.args["to"])
     if kind != INTEGER and not _converts_exactly(inner, kind):
         return None
-    if kind == EXACT and not (is_floor or places):
+    if not to.name or (kind == EXACT and not to.scale <= to.precision <= types.MAX_DIGITS):
         return None
-    unit = Fraction(1, 10 ** int(places[0].name) if places else 1)
+    unit = Fraction(1, 10**to.scale)
 
     def inverse(threshold: Fraction, _: Values) -> Fraction:
         if is_floor:

@@ -7,16 +7,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.sql.bind.nodes import conjuncts_of, flat, has_only
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.constants import evaluator, is_constant, list_evaluator
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, span_of
+
+_NOT_REMOVABLE: Final = (
+    exp.Columns, exp.Dot, exp.Lambda, exp.Placeholder, exp.Query, exp.Star, exp.Window,
+)  # fmt: skip
 
 
 class _Filter(NamedTuple):
@@ -58,6 +64,12 @@ def has_optional_filters(parsed: ParsedQuery) -> bool:
     return next(_filters(parsed), None) is not None
 
 
+def are_resolved(names: Names) -> bool:
+    """Return whether all columns in the optional filters exist, so that no error is removed."""
+    columns = (one for node in _filters(names.parsed) for one in node.find_all(exp.Column))
+    return all(map(names.bindings.find, columns))
+
+
 def optional_filters(parsed: ParsedQuery, literals: int) -> OptionalFilters:
     """Compile a result of `parameterized` for a statement with this number of `literals`."""
     nodes = [*_filters(parsed)]
@@ -77,10 +89,14 @@ def _filters(parsed: ParsedQuery) -> Iterator[exp.Expr]:
         if not isinstance(select, exp.Select) or not _is_source(select):
             continue
         for node in conjuncts_of(where.this):
-            # Removing a table or a placeholder would change what the statement reads or takes.
-            is_removable = isinstance(node, exp.Or) and not node.find(exp.Query, exp.Placeholder)
+            is_removable = isinstance(node, exp.Or) and not any(map(_has_effect, node.walk()))
             if is_removable and all(_operands(node)) and all(map(span_of, flat(node, exp.Or))):
                 yield node
+
+
+def _has_effect(node: exp.Expr) -> bool:
+    """Return whether removing `node` could change the tables or parameters, or hide an error."""
+    return isinstance(node, _NOT_REMOVABLE) or is_aggregate(node)
 
 
 def _is_source(node: exp.Expr) -> bool:

@@ -9,7 +9,7 @@ subquery is removed first, if no aggregate depends on the order of the rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -24,9 +24,10 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.nodes import clauses_of, has_only, opaque_part, unparenthesized
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.bind.sources import Source
+from accel_dask.sql.bind.sources import Member, Source
 from accel_dask.sql.calls import calls_in, is_aggregate, row_of
 from accel_dask.sql.compose import Sql, identifier
+from accel_dask.sql.constants import is_constant
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
@@ -36,6 +37,7 @@ from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.rewrites.inlining import (
     CLAUSES,
+    Projection,
     body_of,
     can_replace,
     outer_sort_keys,
@@ -44,6 +46,7 @@ from accel_dask.sql.rewrites.inlining import (
     where_offset,
 )
 from accel_dask.sql.tree import Edit, ParsedQuery, names_function, span_of
+from accel_dask.sql.types import Kind
 
 _MAX_SUBQUERIES: Final = 6
 """The most subqueries that are pulled up in one statement, which is bound again after each."""
@@ -84,33 +87,74 @@ def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
             body = body_of(clause.this)
             if body is not None and (repeats or not _is_shared(body.parent, names.parsed)):
                 with suppress(Unsafe):
-                    yield _unsorted(select, body, names) or _edits(select, clause.this, body, names)
+                    yield (
+                        _hoisted(select, body, names)
+                        or _unsorted(select, body, names)
+                        or _edits(select, clause.this, body, names)
+                    )
+
+
+def _hoisted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
+    """Return the edits that move the WITH clause of the subquery `body` to `select`."""
+    clause, outer = body.args.get("with_"), select.args.get("with_")
+    if clause is None or not isinstance(body.parent, exp.Subquery):
+        return []
+    parsed, own = names.parsed, {folded(cte.alias) for cte in clause.expressions}
+    text, inside = SplicedText(parsed, numbered_marks(parsed)), {*map(id, body.walk())}
+    others = (one for one in parsed.find_all(exp.Table, exp.CTE) if id(one) not in inside)
+    require(own.isdisjoint(folded(one.name or one.alias) for one in others))
+    require(not clause.recursive and not (outer and outer.recursive) and names.is_closed(body))
+    require(not isinstance(select.parent, exp.SetOperation) and not is_part_of_name(select))
+    (start, end), at, first = required_span(clause), text.start_of(select), text.start_of(body)
+    if at is None or first is None:
+        raise Unsafe
+    moved = Sql("{} ", text.cut(start, end))
+    if outer is not None:
+        at = required_span(outer)[1]
+        moved = Sql(", {}", text.cut(required_span(clause.expressions[0])[0], end))
+    return [Edit(start=at, end=at, replacement=moved), Edit(start=start, end=first, replacement="")]
 
 
 def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
-    """Return the edit that removes an ORDER BY of `body` on which `select` does not depend."""
-    for _ in range(_MAX_SUBQUERIES):
-        inner = body_of(body.args["from_"].this) if body.args.get("from_") else None
-        if body.args.get("order") or not inner or not projection_of(body, names, lambda _, n: n):
+    """Return the edit that removes an ORDER BY of `body` on which `select` does not depend.
+
+    The ORDER BY can also belong to a subquery that `body` only filters and projects.
+    """
+    bodies = [body]
+    while not body.args.get("order") and len(bodies) < _MAX_SUBQUERIES:
+        is_wrapper = projection_of(body, names, lambda _, name: name) is not None
+        if not is_wrapper or (inner := body_of(body.args["from_"].this)) is None:
             break
-        body = inner
+        bodies.append(body := inner)
     order = body.args.get("order")
     if order is None or not has_only(body, "expressions", "from_", "joins", "where", "order"):
         return []
-    require(not isinstance(body.parent, exp.CTE) or _references(body.parent, names.parsed) == 1)
-    require(not order.find(exp.Placeholder, exp.Query, exp.AggFunc, exp.Window))
-    known = names.bindings.item_names
-    require(all(id(x) in known or names.bindings.find(x) for x in order.find_all(exp.Column)))
-    size = len(names.columns_of(body).columns)
-    require(all(0 < int(key.this.name) <= size for key in order.expressions if key.this.is_int))
-    require(all((row := row_of(x)) and row.ignores_order for x in select.walk() if is_aggregate(x)))
-    distinct = select.args.get("distinct")
-    require(not (distinct and distinct.args.get("on")) and not select.find(exp.Window))
-    require(select.args.get("order") or not clauses_of(select, "limit", "offset"))
-    require(not is_part_of_name(select))
-    (start, end), previous = required_span(body), clauses_of(body, "from_", "joins", "where")[-1]
-    text = SplicedText(names.parsed, numbered_marks(names.parsed))
-    return [Edit(start=start, end=end, replacement=text.cut(start, required_span(previous)[1]))]
+    ctes = (one.parent for one in bodies if isinstance(one.parent, exp.CTE))
+    require(all(_references(cte, names.parsed) == 1 for cte in ctes))
+    require(all(_is_valid_key(key.this, body, names) for key in order.expressions))
+    require(_ignores_order(select) and not is_part_of_name(select))
+    text, (start, end) = (
+        SplicedText(names.parsed, numbered_marks(names.parsed)),
+        required_span(body),
+    )
+    last = max(required_span(one)[1] for one in body.iter_expressions() if one is not order)
+    return [Edit(start=start, end=end, replacement=text.cut(start, last))]
+
+
+def _is_valid_key(key: exp.Expr, body: exp.Select, names: Names) -> bool:
+    """Return whether a sort key is a known column, so that removing it has no other effect."""
+    if isinstance(key, exp.Literal):
+        return key.is_int and 0 < int(key.name) <= len(names.columns_of(body).columns)
+    return id(key) in names.bindings.item_names or names.bindings.find(key) is not None
+
+
+def _ignores_order(select: exp.Select) -> bool:
+    """Return whether an aggregating SELECT has the same rows for every order of its input."""
+    distinct, aggregates = select.args.get("distinct"), filter(is_aggregate, select.walk())
+    takes_first = clauses_of(select, "limit", "offset") and not select.args.get("order")
+    if takes_first or (distinct and distinct.args.get("on")) or select.find(exp.Window):
+        return False
+    return all((row := row_of(call)) and row.ignores_order for call in aggregates)
 
 
 def _is_shared(owner: exp.Expr | None, parsed: ParsedQuery) -> bool:
@@ -152,7 +196,8 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     require(any(member.source is source and member.is_certain for member in scope.members))
     require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
     require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
-    require(not (is_join and joins) and not any(join.args.get("method") for join in joins))
+    require(not any(join.args.get("method") for join in joins))
+    require(not (is_join and joins) or _can_start_joins(node, body, scope.members, names))
     require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
     # Dropping an unused item would drop its parameter.
     require(not any(item.find(exp.Placeholder) for item in body.expressions))
@@ -169,11 +214,7 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     found = projection_of(body, names, value_of)
     if found is None or len(found.values) != len(source.output.columns):
         raise Unsafe
-    values = {
-        name: value
-        for index, (name, value) in enumerate(zip(source.output.names, found.values, strict=True))
-        if index not in found.constants  # A constant would be a position in GROUP BY.
-    }
+    values = dict(_values(found, source, select, names))
     changed = {*source.columns, *(name for one in inputs for name in one.columns)}
     if is_join:
         changed.update(one.name for one in inputs)
@@ -209,6 +250,33 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         *where_edits(select, found.conditions, text),
     ]
     return [*edits, *_removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
+
+
+def _values(
+    found: Projection, source: Source, select: exp.Select, names: Names
+) -> Iterator[tuple[str, str]]:
+    """Yield the name and the SQL of each column of `source` that `select` can compute itself."""
+    group, is_outermost = select.args.get("group"), not names.bindings.scopes[id(select)].outer
+    for index, (column, value) in enumerate(zip(source.output.columns, found.values, strict=True)):
+        if index not in found.constants:
+            yield column.name, value
+        # GROUP BY ALL skips constants, and an aggregate of constants can belong to an outer query.
+        elif is_outermost and not (group and group.args.get("all")):
+            constant = column.expressions[0]
+            # Without the cast, a literal would adapt its type, or be a position in GROUP BY.
+            kind = names.type_of(constant)
+            if is_constant(constant.unalias()) and kind.name and kind.kind is not Kind.ENUM:
+                yield column.name, Sql("CAST({} AS {})", value, kind.name)
+
+
+def _can_start_joins(
+    node: exp.Expr, body: exp.Select, members: Sequence[Member], names: Names
+) -> bool:
+    """Return whether the joins of `body` can precede those of the SELECT that reads `node`."""
+    inner = {source.name for source in SelectScope(body, names).sources}
+    has_conditions = all(join.args.get("on") for join in body.args["joins"])
+    is_distinct = inner.isdisjoint(member.source.name for member in members[1:])
+    return isinstance(node.parent, exp.From) and has_conditions and is_distinct
 
 
 def _column_edits(

@@ -10,9 +10,12 @@ from sqlglot import exp
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, unshared
-from accel_dask.sql.rewrites.optional_filters import has_optional_filters, optional_filters
+from accel_dask.sql.rewrites.optional_filters import (
+    are_resolved,
+    has_optional_filters,
+    optional_filters,
+)
 from accel_dask.sql.rewrites.time_ranges import filters_computed_time
 from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.templates import SqlTemplate
@@ -48,9 +51,7 @@ def simplification(
     if not routes or not (has_filters or parsed.find_all(exp.Select)[1:]):
         return None
     names = bound(parsed, routes, has_definitions=has_definitions)
-    if has_filters:
-        if not has_definitions:  # An unknown name must be an error even in a filter that is off.
-            check_columns(names)
+    if has_filters and are_resolved(names):
         found = optional_filters(parameterized(unshared(parsed)), literals)
         return Simplification(found.fill, lambda tree, values, _: found.composed(tree, values))
     if filters_computed_time(names) and (merged := merge(parameterized(unshared(parsed)))):

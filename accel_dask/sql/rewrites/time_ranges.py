@@ -42,18 +42,26 @@ Term = tuple[str, Constant]
 _Ranges = Sequence[tuple[int | Fraction, int | Fraction]]
 """For each constant of a comparison, the first and the last value that equals it."""
 
-_LIMITS: Final[dict[type[exp.Expr], tuple[tuple[bool, int, bool], ...]]] = {
-    exp.GTE: ((True, 0, False),),
-    exp.GT: ((True, 0, True),),
-    exp.LT: ((False, 0, False),),
-    exp.LTE: ((False, 0, True),),
-    exp.EQ: ((True, 0, False), (False, 0, True)),
-    exp.Like: ((True, 0, False), (False, 0, True)),
-    exp.Between: ((True, 0, False), (False, 1, True)),
+
+class _Limit(NamedTuple):
+    """One end of the range that a comparison selects."""
+
+    is_lower: bool
+    is_after: bool
+    """Whether the limit lies after its constant, as for `>` and `<=`, rather than before it."""
+    constant: int = 0
+
+
+_FROM, _THROUGH = _Limit(is_lower=True, is_after=False), _Limit(is_lower=False, is_after=True)
+_LIMITS: Final[dict[type[exp.Expr], tuple[_Limit, ...]]] = {
+    exp.GTE: (_FROM,),
+    exp.GT: (_Limit(is_lower=True, is_after=True),),
+    exp.LT: (_Limit(is_lower=False, is_after=False),),
+    exp.LTE: (_THROUGH,),
+    exp.EQ: (_FROM, _THROUGH),
+    exp.Like: (_FROM, _THROUGH),
+    exp.Between: (_FROM, _THROUGH._replace(constant=1)),
 }
-"""The range that each comparison selects. A limit consists of whether it is the lower one, the
-index of a constant, and whether the limit lies after that constant or before it.
-"""
 COMPARISONS: Final = tuple(_LIMITS)
 _MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
     exp.GTE: exp.LTE,
@@ -142,8 +150,7 @@ def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
         return inner._replace(guards=(guard, *inner.guards)) if guard and inner else None
     if (length := _prefix_length(node)) is not None:
         whole = _text(node.this, inverter)
-        prefixes = (one for one in ORDERED_FORMATS if whole and whole.pattern.startswith(one))
-        pattern = next((one for one in prefixes if len(one) + len("YY") == length), "")
+        pattern = _prefix_format(whole.pattern, length) if whole else ""
         return whole._replace(pattern=pattern) if whole and pattern else None
     if isinstance(node, exp.TimeToStr) and has_only(node, "this", "format"):
         pattern = node.args["format"].name if node.args["format"].is_string else ""
@@ -155,9 +162,16 @@ def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
     return _Text(pattern, node.this) if is_known and inverter.kind(node.this) in TIMES else None
 
 
+def _prefix_format(pattern: str, length: int) -> str:
+    """Return the format of the first `length` characters that `pattern` writes, or ''."""
+    prefix = pattern[: length - len("YY")]  # %Y writes four characters, and the other fields two.
+    return prefix if prefix in ORDERED_FORMATS and len(prefix) + len("YY") == length else ""
+
+
 def _prefix_length(node: exp.Expr) -> int | None:
     """Return `n` for `left(x, n)` or `substring(x, 1, n)`."""
-    is_start = isinstance(node, exp.Substring) and constant_of(node.args["start"]) == _ONE
+    start = node.args.get("start") if isinstance(node, exp.Substring) else None
+    is_start = start is not None and constant_of(start) == _ONE
     length = node.args.get("length" if is_start else "expression")
     found = constant_of(length) if length and (is_start or isinstance(node, exp.Left)) else None
     return int(found.value) if found and found.kind == "integer" else None
@@ -170,17 +184,16 @@ def _times(pattern: str, constants: Sequence[Constant], is_like: bool) -> _Range
         text = str(constant.value) if constant.kind in {"string", "text"} else ""
         is_prefix = is_like and text.endswith("%")
         text = text[:-1] if is_prefix else text
-        (own,) = (
-            one
-            for one in ORDERED_FORMATS
-            if pattern.startswith(one) and len(one) + len("YY") == len(text)
-        )
+        own = _prefix_format(pattern, len(text))
         time = datetime.strptime(text, own)  # noqa: DTZ007 - UTC
         # A cast omits a fraction of zero, and adds an offset only for some types.
-        if time.strftime(own) != text or (pattern == _ISO and own.endswith("%S") and not is_prefix):
+        is_ambiguous = pattern == _ISO and own.endswith("%S") and not is_prefix
+        if not own or time.strftime(own) != text or is_ambiguous:
             raise ValueError
-        start, units = instant_of(time), is_prefix or own == pattern
-        ranges.append((start, units_later(start, units, ORDERED_FORMATS[own]) - 1))
+        # No text equals a shorter constant, and every text that starts with it is greater.
+        start, can_match = instant_of(time), is_prefix or own == pattern
+        end = units_later(start, 1, ORDERED_FORMATS[own]) if can_match else start
+        ranges.append((start, end - 1))
     return ranges
 
 
@@ -210,7 +223,7 @@ def _terms(
     ranges: Callable[[Sequence[Constant]], _Ranges],
     inverses: Sequence[Inverse],
     is_decreasing: bool,
-    limits: Sequence[tuple[bool, int, bool]],
+    limits: Sequence[_Limit],
     constants: Sequence[Evaluator],
     values: Values,
 ) -> list[Term] | None:
@@ -218,7 +231,7 @@ def _terms(
     terms = []
     try:
         compared = ranges(known) if len(known) == len(constants) else ()
-        for is_lower, index, is_after in limits if compared else ():
+        for is_lower, is_after, index in limits if compared else ():
             first, last = compared[index]
             threshold = last + EPSILON if is_after else first - EPSILON
             for inverse in inverses:

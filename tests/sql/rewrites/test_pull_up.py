@@ -28,6 +28,7 @@ TABLES = {
 GRAMMAR = {
     "statement": (
         "SELECT {tail0} FROM {source} {tail1}",
+        "WITH {cte} AS (SELECT 7 a, 1 b, 2 c, 1 d) SELECT {tail0} FROM {source} {tail1}",
         "WITH w AS ({inner}) SELECT {tail0} FROM w s {join} {tail1}",
         "WITH t AS ({inner}), u AS (SELECT 7 a, 1 d) SELECT {tail0} FROM t s {join} {tail1}",
         "WITH v AS (SELECT * FROM t), w AS (SELECT {items} FROM v) SELECT {tail0} FROM w s {tail1}",
@@ -38,15 +39,23 @@ GRAMMAR = {
         "({inner}) s {join}", "({inner}) s", "({inner})", "({inner}) s(b, a)",
         "u JOIN ({inner}) s ON u.d = s.b", "u LEFT JOIN ({inner}) s ON u.d = s.b",
     ),
-    "join": ("", "", "JOIN u USING (a)", "LEFT JOIN u ON s.b = d", "RIGHT JOIN u ON s.b = d"),
+    "cte": ("t", "u", "v", "v"),
+    "join": (
+        "", "", "JOIN u v ON s.b = v.d", "JOIN t ON s.b = t.hidden", "JOIN u USING (a)",
+        "LEFT JOIN u ON s.b = d", "RIGHT JOIN u ON s.b = d",
+    ),
     "inner": (
         "SELECT {items} FROM t", "SELECT {items} FROM t WHERE c > 1 OR b = 2",
+        "SELECT {items} FROM t ORDER BY hidden DESC, 1",
+        "WITH {cte} AS (SELECT * FROM t WHERE c > 0) SELECT {items} FROM {cte}",
+        "SELECT t.a, b, d AS c FROM t JOIN u ON t.c = u.a",
+        "SELECT t.a, b, d AS c FROM t LEFT JOIN u v ON t.c = v.a WHERE hidden > 1",
         "SELECT {items} FROM t LEFT JOIN u USING (a) WHERE c <> 2",
         "SELECT {items} FROM (SELECT a, c AS b, b AS c FROM t WHERE hidden > 3) q",
     ),
     "items": (
         "*", "a, b, c", "b AS a, a AS b, c", "a + c AS b, a AS A, 2 AS c", "a, coalesce(b, 9) AS b",
-        "a, b, -a AS c, c AS d", "a, b, a AS c",
+        "a, b, -a AS c, c AS d", "a, b, a AS c", "1 AS a, 1.5 AS b, c", "a, 2 AS b, NULL::INT AS c",
     ),
     "x": ("a", "b", "a", "b", "c", "s.a", "s.b", "B", "(b)", "a - b", "{rare}"),
     "rare": (

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import duckdb
 import pytest
 from planning_gateway import PlanningGateway, planning_gateway
 
@@ -26,7 +27,7 @@ def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[
     """Compare the result with DuckDB's, and return the rollup and the number of shards."""
     plan = gateway.plan(sql, dialect)
     assert gateway.world.run(plan).rows == gateway.world.expected(sql).rows, (dialect, sql)
-    return plan.datasets[-1].rollup, plan.datasets[-1].shards
+    return next(((used.rollup, used.shards) for used in plan.datasets), ("", 0))
 
 
 @pytest.mark.parametrize(
@@ -39,6 +40,8 @@ def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[
         ("duckdb postgres", f"requests WHERE {SINCE} AND ('All' IN ('a', 'All') OR status IN (1))"),
         (ALL, f"(SELECT * FROM requests WHERE 1 = 1 OR status = 1) t WHERE {SINCE}"),
         (ALL, f"(SELECT * FROM (SELECT * FROM (SELECT * FROM requests) a WHERE {SINCE}) b) c"),
+        (ALL, f"(WITH a AS (SELECT * FROM requests) SELECT * FROM a) t WHERE {SINCE}"),
+        (ALL, f"(SELECT *, 'x' AS label FROM requests) t WHERE {SINCE} AND label = 'x'"),
         (ALL, f"(SELECT * FROM requests ORDER BY started DESC, visitor) t WHERE {SINCE}"),
         (ALL, f"(SELECT * FROM (SELECT service, started FROM requests WHERE {SINCE} ORDER BY 2) a) b"),
         (ALL, "(SELECT service, started + INTERVAL '2' HOUR AS started FROM requests) t WHERE started >= '2024-04-19 02:30'"),
@@ -51,6 +54,19 @@ def test_reads_the_rollup_of_the_period(
 ) -> None:
     for dialect in dialects.split():
         assert check(gateway, COUNTS.format(source), dialect) == ("hourly", 2), dialect
+
+
+@pytest.mark.parametrize("dialect", ALL.split())
+def test_periods_inside_aggregates_are_parameters(gateway: PlanningGateway, dialect: str) -> None:
+    recent = "count(CASE WHEN started >= {} THEN 1 END) AS recent"
+    sql = (
+        f"SELECT service, {recent}, count(*) AS n FROM requests WHERE {SINCE} GROUP BY 1 ORDER BY 1"
+    )
+    statements = [sql.format(f"TIMESTAMP '2024-04-20 0{hour}:30:00'") for hour in (1, 2)]
+    assert [check(gateway, one, dialect) for one in statements] == [("hourly", 2)] * 2
+    assert len({id(gateway.plan(one, dialect).statement) for one in statements}) == 1
+    plan = gateway.plan(sql.format("now() - INTERVAL '90' MINUTE"), dialect)
+    assert (plan.datasets[0].rollup, plan.not_repeatable) == ("hourly", "")
 
 
 @pytest.mark.parametrize("switch", ["'{}' = 'All'", "'All' IN ('x', '{}')", "'{}' <> 'b'"])
@@ -71,6 +87,12 @@ def test_one_compilation_serves_both_states_of_a_filter(
         "SELECT count(*) FROM requests WHERE 1 = '01' OR '1' = 1.0 OR status = 500",
         "SELECT count(*) FILTER (WHERE 1 = 1 OR status = 500) FROM requests",
         "SELECT first(visitor), list(status)[1] FROM (FROM requests ORDER BY started DESC) t",
+        "SELECT sum(status) FROM (FROM requests SELECT service AS status ORDER BY 1) t",
+        "SELECT count(*) FROM (SELECT 1 AS a ORDER BY 1) t",
+        "SELECT count(*) FROM (SELECT started FROM requests ORDER BY unnest([1, 2])) t",
+        "WITH a AS (FROM (FROM requests ORDER BY started DESC) x) SELECT first(visitor) FROM a UNION ALL SELECT count(*) FROM (SELECT * FROM a) y",
+        "SELECT count(*) FROM sales WHERE extract(month FROM sold) + extract(year FROM sold) * 100 = 202403",
+        "SELECT count(*) FROM requests WHERE epoch_us(started) + date_part('year', started - NULL::TIMESTAMP) * 5 > 0",
         "SELECT count(*), max(visitor) FROM (FROM requests ORDER BY visitor LIMIT 7) t",
         "SELECT DISTINCT ON (service) visitor FROM (FROM requests ORDER BY started DESC) t ORDER BY service",
     ],
@@ -85,3 +107,22 @@ def test_result_is_unchanged(gateway: PlanningGateway, sql: str) -> None:
 def test_unknown_column_is_still_an_error(gateway: PlanningGateway, source: str) -> None:
     with pytest.raises(InvalidQuery, match="missing"):
         gateway.plan(COUNTS.format(source))
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "1 = 1 OR missing.lower() = 'a'",
+        "1 = 1 OR list_filter([1], lambda x: x = missing) = [1]",
+        "1 = 1 OR count(*) > 1",
+        "1 = 1 OR product = 1",
+        "epoch_us(started)::DECIMAL(38, 50) > 0",
+        "substring(started::TEXT) = '2024-04-19'",
+        "CASE WHEN isfinite() THEN epoch(started) END > 5",
+    ],
+)
+def test_invalid_condition_is_still_an_error(gateway: PlanningGateway, condition: str) -> None:
+    with pytest.raises((InvalidQuery, duckdb.Error)):
+        gateway.world.run(
+            gateway.plan(f"SELECT count(*) FROM requests, sales, products WHERE {condition}")
+        )

@@ -19,11 +19,20 @@ from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.tenant import Quota
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Composed
-from accel_dask.sql.constants import is_constant, is_whole_string, operands_of
+from accel_dask.sql.constants import (
+    CLOCK_KINDS,
+    DATE_TYPES,
+    TIME_TYPES,
+    is_constant,
+    is_whole_string,
+    operands_of,
+)
 from accel_dask.sql.frontends.duckdb.assemble import copied
 from accel_dask.sql.frontends.duckdb.checks import nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
@@ -55,6 +64,7 @@ _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
+_TIMES: Final = DATE_TYPES | TIME_TYPES
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
 
 
@@ -212,9 +222,31 @@ def is_value(node: exp.Expr) -> bool:
             select = node.parent.parent
             is_select = isinstance(select, exp.Select) and not _may_be_key(comparison, select)
             return is_select and _is_in_condition(node.parent.parent, has_condition=True)
+        if _is_time(operand) and (select := _aggregating_select(comparison)):
+            return _is_in_condition(select, has_condition=True)
         return _is_in_condition(comparison, has_condition=True)
     is_typed = isinstance(node.parent, exp.Cast) and operands_of(node.parent) is not None
     return _is_in_condition(node.parent if is_typed else node, has_condition=False)
+
+
+def _is_time(constant: exp.Expr) -> bool:
+    """Return whether a constant expression has a typed time or the clock in it."""
+    return any(
+        called(node) in CLOCK_KINDS or (isinstance(node, exp.DataType) and node.this in _TIMES)
+        for node in constant.walk()
+    )
+
+
+def _aggregating_select(comparison: exp.Expr) -> exp.Select | None:
+    """Return the SELECT in whose named result column an aggregate evaluates `comparison`.
+
+    Such a comparison often selects one of several periods, as in `sum(x) FILTER (WHERE day > ...)`.
+    """
+    node, is_aggregated = comparison, False
+    while (parent := node.parent) is not None and not isinstance(parent, exp.Select | exp.Window):
+        node, is_aggregated = parent, is_aggregated or is_aggregate(parent)
+    is_item = node.arg_key == "expressions" and is_aggregated and not is_part_of_name(comparison)
+    return parent if is_item and isinstance(parent, exp.Select) else None
 
 
 def _largest_constant(node: exp.Expr) -> exp.Expr:
