@@ -50,17 +50,18 @@ class SharedScan(Struct, frozen=True):
 
 
 def is_worth_sharing(tiles: Sequence[Tile], run: Run) -> bool:
-    """Return whether statistics predict that one scan is cheaper than a scan for each tile."""
+    """Return whether statistics predict that the last tile should join the scan of the others."""
     if len(tiles) > _MAX_TILES or len({name for tile in tiles for name in tile.keys}) > _MAX_KEYS:
         return False
     rows = max(scan.route.shards[_largest_shard(scan)].rows or 0 for scan in run.scans)
     if rows <= _FEW_GROUPS:
         return True
-    columns = [tile.template.key_columns for tile in tiles]
+    *others, added = [tile.template.key_columns for tile in tiles]
+    if not added or added in others:
+        return True
     limit = max(_FEW_GROUPS, min(rows / _ROWS_PER_GROUP, _MAX_GROUPS))
     # The groups of each single tile are sent to the gateway.
-    are_small = all(_groups(own, run) <= _FEW_GROUPS for own in columns)
-    return are_small and _groups(frozenset[KeyColumn]().union(*columns), run) <= limit
+    return _groups(added, run) <= _FEW_GROUPS and _groups(added.union(*others), run) <= limit
 
 
 def _largest_shard(scan: Scan) -> int:
