@@ -362,8 +362,7 @@ class Conditions:
         match node:
             case exp.Column():
                 column = self._column(node) or OutputColumn()
-                computed = set(map(self._type, column.expressions))
-                return bool(self._plain_type(column)) or computed == {self._names.type_of(node)}
+                return bool(self._plain_type(column)) or self._is_computed_safely(node, column)
             case exp.Subquery() if isinstance(node.parent, exp.In):
                 columns = self._names.columns_of(node.unnest()).columns
                 return len(columns) == 1 and bool(self._plain_type(columns[0]))
@@ -387,6 +386,12 @@ class Conditions:
             case _:
                 call = _safe_call(node)
                 return call is not None and self._type(call[0]) in call[1]
+
+    def _is_computed_safely(self, node: exp.Expr, column: OutputColumn) -> bool:
+        """Return whether a subquery computes `column` without a failure and without growing it."""
+        parts = (part for expression in column.expressions for part in expression.walk())
+        kinds = set(map(self._type, column.expressions))
+        return kinds == {self._names.type_of(node)} and SORT_KEY not in map(called, parts)
 
     def _is_safe_choice(self, results: Sequence[exp.Expr | None]) -> bool:
         """Return whether the `results` of a COALESCE or CASE need no cast that could fail."""

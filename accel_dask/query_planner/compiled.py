@@ -13,7 +13,9 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
+
+from sqlglot import exp
 
 from accel_dask.errors import LimitExceeded
 from accel_dask.model.datasets.dataset import ColdPolicy
@@ -42,7 +44,7 @@ from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.query_planner.query_limits import check_scan_limits, limited_series
 from accel_dask.query_planner.repeatable import why_not_repeatable
 from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
-from accel_dask.query_planner.rollup.stored import may_compute
+from accel_dask.query_planner.rollup.stored import may_compute, stores_periods
 from accel_dask.query_planner.rollup.variants import Variant, Variants
 from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.sharing.tiles import TileCompiler
@@ -52,9 +54,11 @@ from accel_dask.sql.bind.resolve import parameter_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
+from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.frontends.duckdb.checks import check_complexity
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
+from accel_dask.sql.tree import parameter_of
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
@@ -73,7 +77,7 @@ def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If one of its datasets has no epoch that is ready.
     """
-    names = bound_statement(statement, context)
+    names = bound_statement(statement, context, stores_periods)
     repeated = with_ctes_repeated(names, context)
     return CompiledQuery(names, None if repeated is names else CompiledQuery(repeated))
 
@@ -130,6 +134,10 @@ class CompiledQuery:
         self._first_tables = [numbers[0] for numbers in tables.values()]
         self._tables_by_dataset = [tables[dataset] for dataset in sorted(tables)]
         self._parameters = parameter_types(names) if names.parsed.marks else ()
+        values = (
+            one for one in names.parsed.find_all(exp.Literal) if parameter_of(one) is not None
+        )
+        self._aggregates_values = any(map(is_in_aggregate, values))
         self._not_repeatable = why_not_repeatable(names.parsed, partial(may_read, names))
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
@@ -160,15 +168,15 @@ class CompiledQuery:
         parsed, routing = self.names.parsed, context.routing
         if parsed.joins or parsed.set_operations:
             check_complexity(parsed.joins, parsed.set_operations, context.quota)
-        routes = tuple(map(routing.routes_of(context.tenant).by_name.get, self._table_names))
+        routes: Any = tuple(map(routing.routes_of(context.tenant).by_name.get, self._table_names))
         if routing.alike or not all(routes):
             resolve(parsed, context.tenant, routing)  # It raises the error, if there is one.
         columns = [*map(_COLUMNS, routes)]
-        if columns != self._columns:
+        if columns != self._columns or (self._aggregates_values and stores_periods(routes)):
             return None
         # A new epoch has new objects for equal columns, and identical objects compare faster.
         self._columns = columns
-        return routes  # type: ignore[return-value]
+        return routes  # type: ignore[no-any-return]
 
     def scans(
         self, routes: Sequence[DatasetRoute], arguments: Arguments, context: PlanContext

@@ -40,6 +40,14 @@ def is_aggregate(node: exp.Expr) -> bool:
     return called(function_of(node) if isinstance(node, _WRAPPERS) else node) in _AGGREGATES
 
 
+def is_in_aggregate(node: exp.Expr) -> bool:
+    """Return whether `node` is in an argument or the FILTER of an aggregate of its SELECT."""
+    while (parent := node.parent) is not None and not isinstance(parent, exp.Select):
+        if is_aggregate(node := parent):
+            return True
+    return False
+
+
 def without_filter(call: exp.Expr) -> exp.Expr:
     return call.this if isinstance(call, exp.Filter) else call
 

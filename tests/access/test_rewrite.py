@@ -400,11 +400,17 @@ LEAKPROOF = [
     "customer IN (SELECT customer FROM customers WHERE name = 'c1')",
     "true GROUP BY region HAVING sum(code::INTEGER) > 5",
     "id = ?",
+    "dayofweek(day) IN (1, 2) AND epoch(day) > 5 AND strftime(day, '%Y-%m') = '2026-01'",
+    "day + INTERVAL 2 HOUR > (SELECT DATE '2026-01-01') AND CASE WHEN id = 1 THEN false END",
+    "customer IN (SELECT customer FROM (SELECT *, lower(name) AS n FROM customers) WHERE n = 'a')",
     "CASE WHEN isfinite(day) THEN NULL ELSE TRY_CAST(day::VARCHAR AS DOUBLE) END > 0",
     "(year(day))::DECIMAL(9, 0) = 2026 AND octet_length((encode(code))) = strlen(code)",
     "extract(day FROM day) = 1 AND day::TIMESTAMP > DATE '2026-01-01' ORDER BY day DESC NULLS LAST",
 ]
 MAY_FAIL = [
+    "day + 1 + 1 > DATE '2026-01-01'",
+    "day + 1000000 > DATE '2026-01-01'",
+    "day > (SELECT DATE '2026-02-30')",
     "icu_sort_key(icu_sort_key(code, 'en'), 'en') = 'x'",
     "code::INTEGER = 5",
     "code = 5",
@@ -471,6 +477,7 @@ def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None
     "statement",
     [
         "SELECT 1 FROM (SELECT code::INTEGER AS n FROM orders) WHERE n = 1",
+        "FROM (SELECT icu_sort_key(code, 'en') AS k FROM orders) WHERE k = 'a'",
         "SELECT code::INTEGER AS n FROM orders WHERE n = 1",
         "SELECT 1 FROM orders JOIN customers ON code = customers.customer",
         "SELECT 1 FROM orders JOIN (SELECT customer AS code FROM customers) c USING (code)",

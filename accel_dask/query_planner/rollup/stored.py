@@ -9,11 +9,13 @@ from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.attributes import attribute_of, joins_of
 from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.measures.syntax import Expression
 from accel_dask.model.datasets.rollup import RollupTable, rollup_key, rollup_table
 from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
+from accel_dask.sql.types import BOOLEAN
 
 _MAX_VALUE_BYTES: Final = 16
 _table = lru_cache(maxsize=1000)(rollup_table)
@@ -58,6 +60,8 @@ class Rollups(NamedTuple):
     """The indexes of the dataset's columns that some rollup truncates to a time grain."""
     inputs: frozenset[str]
     """The names of the columns from which some rollup computes a dimension."""
+    has_periods: bool
+    """Whether some measure or dimension compares a time with a constant."""
 
 
 def rollups_of(route: DatasetRoute) -> Rollups:
@@ -65,9 +69,22 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     files = tuple(_files(route, number) for number in range(len(route.rollups)))
     truncated = {c.name for one in files for found, c in one.table.dimensions if found.grain}
     columns = tuple(n for n, column in enumerate(route.columns) if column.name in truncated)
-    nodes = (node for one in files for _, node in one.table.computed)
+    nodes = [node for one in files for _, node in one.table.computed]
     inputs = frozenset(column.value for node in nodes for column in node.columns)
-    return Rollups(files, tuple(one.key for one in files), columns, inputs)
+    nodes += filter(None, (found.argument for one in files for found, _ in one.table.measures))
+    has_periods = any(is_period(part) for node in nodes for part in node.walk())
+    return Rollups(files, tuple(one.key for one in files), columns, inputs, has_periods)
+
+
+def is_period(node: Expression) -> bool:
+    """Return whether `node` compares a time with a constant."""
+    has_time = any(operand.type.is_time for operand in node.operands)
+    return node.type == BOOLEAN and has_time and not all(one.columns for one in node.operands)
+
+
+def stores_periods(routes: Sequence[DatasetRoute]) -> bool:
+    """Return whether matching a rollup can need the value of a time inside an aggregate."""
+    return any(route.rollups and route.derive(rollups_of).has_periods for route in routes)
 
 
 def may_compute(route: DatasetRoute, columns: Sequence[str]) -> bool:

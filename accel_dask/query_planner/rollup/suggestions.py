@@ -37,13 +37,14 @@ from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
+from accel_dask.query_planner.rollup.stored import is_period
 from accel_dask.sql.bind.nodes import bare, clauses_of, own_select
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.types import BOOLEAN, Kind, Type
+from accel_dask.sql.types import Kind, Type
 
 
 class TableRequirement(NamedTuple):
@@ -184,7 +185,7 @@ class _AnyRollup(Fact):
         if measure.function == SKETCH:  # Unlike other measures, a sketch adds rows to a rollup.
             return None
         node = measure.argument
-        if node is not None and (not node.columns or any(map(_is_period, node.walk()))):
+        if node is not None and (not node.columns or any(map(is_period, node.walk()))):
             return None
         return measure.column
 
@@ -207,12 +208,6 @@ def _is_spread(route: DatasetRoute) -> bool:
     shards = {Attachment(route.dataset_id.name, route.epoch, one.shard_id) for one in route.shards}
     executors = [one for one in route.executors if not one.is_cold]
     return len(executors) > 1 and not any(shards <= one.attachments for one in executors)
-
-
-def _is_period(node: Expression) -> bool:
-    """Return whether `node` compares a time with a constant."""
-    has_time = any(operand.type.is_time for operand in node.operands)
-    return node.type == BOOLEAN and has_time and not all(one.columns for one in node.operands)
 
 
 class _Requirements(RollupMatch):
@@ -274,7 +269,7 @@ class _Requirements(RollupMatch):
 
     def _check_use(self, column: exp.Column, fact: Fact) -> None:
         node = self.computed.best_around(column)
-        if node is None or any(map(_is_period, node.walk())) or self._is_cheap(node, column):
+        if node is None or any(map(is_period, node.walk())) or self._is_cheap(node, column):
             super()._check_use(column, fact)
         else:
             self._expressions[node.key] = node

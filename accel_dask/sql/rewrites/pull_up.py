@@ -21,10 +21,10 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.bind.nodes import clauses_of, has_only, opaque_part, unparenthesized
+from accel_dask.sql.bind.nodes import bare, clauses_of, has_only, opaque_part, unparenthesized
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.bind.sources import Member, Source
+from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.calls import calls_in, is_aggregate, row_of
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.constants import is_constant
@@ -133,6 +133,7 @@ def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
     require(all(_references(cte, names.parsed) == 1 for cte in ctes))
     require(all(_is_valid_key(key.this, body, names) for key in order.expressions))
     require(_ignores_order(select) and not is_part_of_name(select))
+    require(not any(map(calls_in, body.expressions)))
     text, (start, end) = (
         SplicedText(names.parsed, numbered_marks(names.parsed)),
         required_span(body),
@@ -197,7 +198,7 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
     require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
     require(not any(join.args.get("method") for join in joins))
-    require(not (is_join and joins) or _can_start_joins(node, body, scope.members, names))
+    require(not (is_join and joins) or _can_start_joins(select, node, body, names))
     require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
     # Dropping an unused item would drop its parameter.
     require(not any(item.find(exp.Placeholder) for item in body.expressions))
@@ -256,26 +257,44 @@ def _values(
     found: Projection, source: Source, select: exp.Select, names: Names
 ) -> Iterator[tuple[str, str]]:
     """Yield the name and the SQL of each column of `source` that `select` can compute itself."""
-    group, is_outermost = select.args.get("group"), not names.bindings.scopes[id(select)].outer
     for index, (column, value) in enumerate(zip(source.output.columns, found.values, strict=True)):
         if index not in found.constants:
             yield column.name, value
-        # GROUP BY ALL skips constants, and an aggregate of constants can belong to an outer query.
-        elif is_outermost and not (group and group.args.get("all")):
-            constant = column.expressions[0]
+            continue
+        constant, key = column.expressions[0], (source, column.name)
+        kind, columns = names.type_of(constant), select.find_all(exp.Column)
+        uses = [node for node in columns if names.bindings.find(node) == key]
+        is_plain = is_constant(constant.unalias()) and kind.name and kind.kind is not Kind.ENUM
+        if is_plain and all(_takes_constant(node, uses, select, names) for node in uses):
             # Without the cast, a literal would adapt its type, or be a position in GROUP BY.
-            kind = names.type_of(constant)
-            if is_constant(constant.unalias()) and kind.name and kind.kind is not Kind.ENUM:
-                yield column.name, Sql("CAST({} AS {})", value, kind.name)
+            yield column.name, Sql("CAST({} AS {})", value, kind.name)
 
 
-def _can_start_joins(
-    node: exp.Expr, body: exp.Select, members: Sequence[Member], names: Names
+def _takes_constant(
+    column: exp.Column, uses: Sequence[exp.Column], select: exp.Select, names: Names
 ) -> bool:
-    """Return whether the joins of `body` can precede those of the SELECT that reads `node`."""
+    """Return whether DuckDB treats a constant in place of `column`, one of `uses`, as the column.
+
+    Many functions have other rules for a constant argument, and a constant needs no GROUP BY.
+    """
+    if names.bindings.scopes[id(select)].outer:  # An aggregate could move to the outer query.
+        return False
+    if isinstance(column.parent, exp.Predicate) and column.find_ancestor(exp.Where):
+        return not column.find_ancestor(exp.Filter)
+    if isinstance(column.parent, exp.Count | exp.Max | exp.Min | exp.Sum):
+        return column.arg_key == "this" and not column.find_ancestor(exp.Window)
+    keys = [key for group in clauses_of(select, "group") for key in group.expressions]
+    items = [bare(item) for item in select.expressions]
+    grouped = [items[int(k.name) - 1 :][:1] if k.is_int else [k] for k in keys]
+    is_grouped = any(key is use for one in grouped for key in one for use in uses)
+    return is_grouped and any(column is node for node in (*keys, *items))
+
+
+def _can_start_joins(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -> bool:
+    """Return whether the joins of `body`, the source `node`, can precede those of `select`."""
     inner = {source.name for source in SelectScope(body, names).sources}
     has_conditions = all(join.args.get("on") for join in body.args["joins"])
-    is_distinct = inner.isdisjoint(member.source.name for member in members[1:])
+    is_distinct = inner.isdisjoint(source.name for source in SelectScope(select, names).sources[1:])
     return isinstance(node.parent, exp.From) and has_conditions and is_distinct
 
 

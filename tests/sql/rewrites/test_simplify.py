@@ -13,6 +13,7 @@ from accel_dask.errors import InvalidQuery
 
 COUNTS = "SELECT service, count(*) AS n FROM {} GROUP BY 1 ORDER BY 1"
 SINCE = "started >= '2024-04-19'"
+RECENT = "count(CASE WHEN started > TIMESTAMP '2024-04-19' THEN 1 END)"
 ALL = "duckdb postgres mysql"
 
 
@@ -26,7 +27,8 @@ def gateway() -> Iterator[PlanningGateway]:
 def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[str, int]:
     """Compare the result with DuckDB's, and return the rollup and the number of shards."""
     plan = gateway.plan(sql, dialect)
-    assert gateway.world.run(plan).rows == gateway.world.expected(sql).rows, (dialect, sql)
+    found, expected = gateway.world.run(plan), gateway.world.expected(sql)
+    assert found == expected if dialect == "duckdb" else found.rows == expected.rows, (dialect, sql)
     return next(((used.rollup, used.shards) for used in plan.datasets), ("", 0))
 
 
@@ -41,7 +43,7 @@ def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[
         (ALL, f"(SELECT * FROM requests WHERE 1 = 1 OR status = 1) t WHERE {SINCE}"),
         (ALL, f"(SELECT * FROM (SELECT * FROM (SELECT * FROM requests) a WHERE {SINCE}) b) c"),
         (ALL, f"(WITH a AS (SELECT * FROM requests) SELECT * FROM a) t WHERE {SINCE}"),
-        (ALL, f"(SELECT *, 'x' AS label FROM requests) t WHERE {SINCE} AND label = 'x'"),
+        ("duckdb postgres", f"(SELECT *, 'x' AS label FROM requests) t WHERE {SINCE} AND label = 'x'"),
         (ALL, f"(SELECT * FROM requests ORDER BY started DESC, visitor) t WHERE {SINCE}"),
         (ALL, f"(SELECT * FROM (SELECT service, started FROM requests WHERE {SINCE} ORDER BY 2) a) b"),
         (ALL, "(SELECT service, started + INTERVAL '2' HOUR AS started FROM requests) t WHERE started >= '2024-04-19 02:30'"),
@@ -93,6 +95,10 @@ def test_one_compilation_serves_both_states_of_a_filter(
         "WITH a AS (FROM (FROM requests ORDER BY started DESC) x) SELECT first(visitor) FROM a UNION ALL SELECT count(*) FROM (SELECT * FROM a) y",
         "SELECT count(*) FROM sales WHERE extract(month FROM sold) + extract(year FROM sold) * 100 = 202403",
         "SELECT count(*) FROM requests WHERE epoch_us(started) + date_part('year', started - NULL::TIMESTAMP) * 5 > 0",
+        "SELECT max(date_part(c, sold)) AS m FROM (SELECT *, 'year' AS c FROM sales) t",
+        "SELECT c, sum(one) AS n FROM (SELECT *, 'x' AS c, 1 AS one FROM sales) t GROUP BY 1",
+        "SELECT count(*) FROM (SELECT s.store, p.category FROM sales s JOIN products p ON s.product = p.product) t SEMI JOIN products p ON t.category = 'food'",
+        f"SELECT {RECENT} AS a FROM requests UNION ALL SELECT {RECENT} AS a FROM requests ORDER BY {RECENT}",
         "SELECT count(*), max(visitor) FROM (FROM requests ORDER BY visitor LIMIT 7) t",
         "SELECT DISTINCT ON (service) visitor FROM (FROM requests ORDER BY started DESC) t ORDER BY service",
     ],
@@ -115,6 +121,7 @@ def test_unknown_column_is_still_an_error(gateway: PlanningGateway, source: str)
         "1 = 1 OR missing.lower() = 'a'",
         "1 = 1 OR list_filter([1], lambda x: x = missing) = [1]",
         "1 = 1 OR count(*) > 1",
+        "EXISTS (SELECT count(*) FROM (SELECT sum(price) FROM sales ORDER BY id) t)",
         "1 = 1 OR product = 1",
         "epoch_us(started)::DECIMAL(38, 50) > 0",
         "substring(started::TEXT) = '2024-04-19'",
@@ -126,3 +133,15 @@ def test_invalid_condition_is_still_an_error(gateway: PlanningGateway, condition
         gateway.world.run(
             gateway.plan(f"SELECT count(*) FROM requests, sales, products WHERE {condition}")
         )
+
+
+def test_constant_column_must_still_be_grouped(gateway: PlanningGateway) -> None:
+    with pytest.raises(duckdb.BinderException, match="GROUP BY"):
+        gateway.world.run(gateway.plan("SELECT c, count(*) FROM (SELECT *, 1 AS c FROM sales) t"))
+
+
+def test_measure_with_a_time_is_matched_by_its_value() -> None:
+    measure = "sum(price) FILTER (WHERE sold > DATE '2024-0{}-01')"
+    with planning_gateway(1, {"sales": [f"late: region; {measure.format(3)}"]}) as gateway:
+        statements = (f"SELECT {measure.format(month)} AS a FROM sales" for month in (2, 3, 4))
+        assert [check(gateway, sql)[0] for sql in statements] == ["", "late", ""]

@@ -19,7 +19,7 @@ from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.compose import Composed
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
@@ -242,11 +242,15 @@ def _aggregating_select(comparison: exp.Expr) -> exp.Select | None:
 
     Such a comparison often selects one of several periods, as in `sum(x) FILTER (WHERE day > ...)`.
     """
-    node, is_aggregated = comparison, False
-    while (parent := node.parent) is not None and not isinstance(parent, exp.Select | exp.Window):
-        node, is_aggregated = parent, is_aggregated or is_aggregate(parent)
-    is_item = node.arg_key == "expressions" and is_aggregated and not is_part_of_name(comparison)
-    return parent if is_item and isinstance(parent, exp.Select) else None
+    item = comparison.find_ancestor(exp.Alias, exp.Window, exp.Select)
+    select = item.parent if isinstance(item, exp.Alias) and is_in_aggregate(comparison) else None
+    if not isinstance(select, exp.Select) or is_part_of_name(comparison):
+        return None
+    # The ORDER BY of a set operation must repeat a result column exactly.
+    outer = select.find_ancestor(exp.SetOperation, exp.Subquery)
+    while outer and not outer.args.get("order"):
+        outer = outer.find_ancestor(exp.SetOperation, exp.Subquery)
+    return None if outer else select
 
 
 def _largest_constant(node: exp.Expr) -> exp.Expr:
