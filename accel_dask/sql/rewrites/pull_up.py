@@ -194,7 +194,9 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     bindings, text = names.bindings, SplicedText(names.parsed, numbered_marks(names.parsed))
     scope, source = bindings.scopes[id(select)], bindings.sources[id(node)]
     joins, is_join = clauses_of(select, "joins"), bool(body.args.get("joins"))
-    require(any(member.source is source and member.is_certain for member in scope.members))
+    is_optional = not any(one.source is source and one.is_certain for one in scope.members)
+    on = _left_join_condition(node) if is_optional else None
+    require(not is_optional or (on and not is_join))
     require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
     require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
     require(not any(join.args.get("method") for join in joins))
@@ -216,6 +218,8 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     if found is None or len(found.values) != len(source.output.columns):
         raise Unsafe
     values = dict(_values(found, source, select, names))
+    if is_optional:  # An expression might not be NULL in a row that the join has added.
+        values = {name: value for name, value in values.items() if source.columns[name].copy_of}
     changed = {*source.columns, *(name for one in inputs for name in one.columns)}
     if is_join:
         changed.update(one.name for one in inputs)
@@ -248,9 +252,23 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     sql = found.source if is_join else Sql("{} AS {}", table, identifier(alias))
     edits += [
         Edit(start=start, end=end, replacement=sql),
-        *where_edits(select, found.conditions, text),
+        *(_on_edits(on, found.conditions) if on else where_edits(select, found.conditions, text)),
     ]
     return [*edits, *_removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
+
+
+def _left_join_condition(node: exp.Expr) -> exp.Expr | None:
+    """Return the condition of the LEFT JOIN whose right side is the source `node`, if any."""
+    join = node.parent
+    is_left = isinstance(join, exp.Join) and join.side == "LEFT" and join.kind in {"", "OUTER"}
+    return join.args.get("on") if join and is_left else None
+
+
+def _on_edits(on: exp.Expr, conditions: Sequence[str]) -> Iterator[Edit]:
+    start, end = required_span(on)
+    for condition in conditions:
+        yield Edit(start=start, end=start, replacement=Sql("{} AND (", condition))
+        yield Edit(start=end, end=end, replacement=")")
 
 
 def _values(

@@ -38,6 +38,8 @@ GRAMMAR = {
     "source": (
         "({inner}) s {join}", "({inner}) s", "({inner})", "({inner}) s(b, a)",
         "u JOIN ({inner}) s ON u.d = s.b", "u LEFT JOIN ({inner}) s ON u.d = s.b",
+        "u LEFT JOIN ({inner}) s ON s.b = d OR s.a = 1", "u FULL JOIN ({inner}) s ON u.d = s.b",
+        "u LEFT JOIN ({inner}) s ON s.b = d RIGHT JOIN u v ON v.a = s.a",
     ),
     "cte": ("t", "u", "v", "v"),
     "join": (

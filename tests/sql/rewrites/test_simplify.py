@@ -145,3 +145,12 @@ def test_measure_with_a_time_is_matched_by_its_value() -> None:
     with planning_gateway(1, {"sales": [f"late: region; {measure.format(3)}"]}) as gateway:
         statements = (f"SELECT {measure.format(month)} AS a FROM sales" for month in (2, 3, 4))
         assert [check(gateway, sql)[0] for sql in statements] == ["", "late", ""]
+
+
+@pytest.mark.parametrize("dialect", ALL.split())
+def test_right_side_of_a_left_join_reads_a_rollup(gateway: PlanningGateway, dialect: str) -> None:
+    joined = f"products LEFT JOIN (SELECT * FROM requests WHERE {SINCE}) r ON service = product"
+    sql = f"SELECT product, count(service) AS n FROM {joined} GROUP BY 1 ORDER BY 1"
+    plan = gateway.plan(sql, dialect)
+    assert gateway.world.run(plan).rows == gateway.world.expected(sql).rows
+    assert ("hourly", 2) in [(used.rollup, used.shards) for used in plan.datasets]
