@@ -197,14 +197,17 @@ class Conditions:
         self._trusts_constants = trusts_constants
         self._on_groups: dict[int, bool] = {}
 
-    def are_all_leakproof(self) -> bool:
+    def are_all_leakproof(self, query: exp.Expr | None = None) -> bool:
         """Return whether every expression that could run before a filter is leakproof.
+
+        If `query` is given, only the expressions inside that subquery are checked.
 
         Select lists, grouping keys and sort keys are not checked, because they normally run after
         the filters. Such an expression can run earlier if a condition refers to it. In that case,
         the condition itself does not count as leakproof, so the result is False anyway.
         """
-        nodes = (node for node in self._names.parsed.nodes if type(node) not in _ALWAYS_ALLOWED)
+        inside = self._names.parsed.nodes if query is None else query.walk()
+        nodes = (node for node in inside if type(node) not in _ALWAYS_ALLOWED)
         return self._bindings.is_complete and all(map(self._allows, nodes))
 
     def _allows(self, node: exp.Expr) -> bool:  # noqa: PLR0911
@@ -472,9 +475,12 @@ class Conditions:
                 return self._constant(node.this)
             case exp.Collate() | exp.Lower() | exp.Upper():
                 return self._text(node.this)
-            case exp.Replace() | exp.Anonymous() if self._names.type_of(node) == VARCHAR:
-                call = _safe_call(node)
-                return self._text(call[0]) if call is not None else None
+            case exp.DPipe() | exp.Concat() | exp.Replace() | exp.Anonymous() if (
+                self._names.type_of(node) == VARCHAR
+            ):
+                is_joined, call = isinstance(node, exp.DPipe | exp.Concat), _safe_call(node)
+                parts = [*node.iter_expressions()] if is_joined else [call[0]] if call else []
+                return Constant("text") if parts and all(map(self._text, parts)) else None
             case exp.Cast() if has_only(node, "this", "to"):
                 return self._cast(node)
             case _:
@@ -549,7 +555,7 @@ def _is_safe_cast(cast: exp.Cast, source: Type) -> bool:
     """Return whether `cast` succeeds for every value of its operand, whose type is `source`."""
     target, is_integer = declared_type(cast.to), source.name in INTEGERS
     if target == VARCHAR:
-        return source.kind in {Kind.TEXT, Kind.ENUM} or source in _NATIVE_TIMES
+        return is_integer or source.kind in {Kind.TEXT, Kind.ENUM} or source in _NATIVE_TIMES
     if source in _ALL_TIMES:
         return target in _NATIVE_TIMES
     if target == DOUBLE:

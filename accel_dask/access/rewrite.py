@@ -8,6 +8,9 @@ Each table name is replaced in one of three ways. The first that applies is used
 3. If the table has hidden rows and the statement is not leakproof, the subquery ends in `OFFSET 0`.
    DuckDB moves nothing across this *barrier*, so the user's expressions see only visible rows.
 
+If the table is in a leakproof subquery that aggregates, that subquery gets the barrier instead. The
+table can then be merged into it, and read a rollup.
+
 The casts that keep the order of ENUM values are added here too, because the planner would also see
 the ENUM types of hidden columns.
 """
@@ -27,7 +30,7 @@ from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge
 from accel_dask.access.relations import Relation, column_value, names_of
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import conjuncts_of
+from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
 from accel_dask.sql.bind.unknown_columns import check_columns
@@ -180,12 +183,14 @@ class _Rewriter:
         edits: list[Edit] = []
         renaming: list[Edit] = []
         conditions: dict[int, list[str]] = defaultdict(list)
-        has_barrier = False
+        has_barrier, barriers = False, set[int]()
         for table in self._tables:
-            needs_barrier = table.relation.hides_rows and not (
-                is_leakproof and self._has_safe_aggregates(table.relation)
-            )
-            has_barrier |= needs_barrier
+            needs_barrier = table.relation.hides_rows
+            if needs_barrier and self._has_safe_aggregates(table.relation):
+                end = None if is_leakproof else self._end_of_leakproof_subquery(table)
+                needs_barrier = not is_leakproof and end is None
+                barriers.update(filter(None, [end]))
+            has_barrier |= needs_barrier or bool(barriers)
             merged = None if needs_barrier else merge(table, self._text)
             if merged is None:
                 edits.append(table_edit(table.reference, self._subquery(table, needs_barrier)))
@@ -199,6 +204,7 @@ class _Rewriter:
         edits += (*renaming, *name_preserving_edits(self._parsed, changes))
         for select in self._parsed.find_all(exp.Select):
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
+        edits += (Edit(start=end, end=end, replacement=" OFFSET 0") for end in barriers)
         edits, literals = [*self._text.edits, *edits], set(map(id, self._literals))
         sql = plain(SplicedText(self._parsed, edits).all())
         parts = SplicedText(self._parsed, [one for one in edits if id(one) not in literals]).all()
@@ -207,6 +213,22 @@ class _Rewriter:
         assumptions = tuple(self._conditions.assumptions.values())
         lists_labels = bool(self._casts.types) or any(t.relation.lists_labels for t in self._tables)
         return Rewritten(sql, has_barrier, fixed, assumptions, lists_labels, parts)
+
+    def _end_of_leakproof_subquery(self, table: Table) -> int | None:
+        """Return the offset at which a barrier can end the subquery that aggregates `table`."""
+        select = table.select
+        if select is None or not select.args.get("group") or clauses_of(select, "limit", "offset"):
+            return None
+        owner, span = select.parent, self._text.span(select)
+        is_source = isinstance(owner, exp.Subquery) and isinstance(
+            owner.parent, exp.From | exp.Join
+        )
+        if span is None or not (is_source or isinstance(owner, exp.CTE)):
+            return None
+        # The conditions of a CTE are outside of `select`, but could be moved into it.
+        reads_datasets = all(id(one) in self._names.scans for one in select.find_all(exp.Table))
+        is_closed = reads_datasets and self._names.is_closed(select)
+        return span[1] if is_closed and self._conditions.are_all_leakproof(select) else None
 
     def _has_safe_aggregates(self, relation: Relation) -> bool:
         """Return whether the statement's aggregates are safe to run on hidden rows of `relation`.

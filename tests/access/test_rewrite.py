@@ -400,6 +400,7 @@ LEAKPROOF = [
     "customer IN (SELECT customer FROM customers WHERE name = 'c1')",
     "true GROUP BY region HAVING sum(code::INTEGER) > 5",
     "id = ?",
+    "code LIKE '%' || 'a' || '%' AND id::VARCHAR = concat('1', lower('A'))",
     "dayofweek(day) IN (1, 2) AND epoch(day) > 5 AND strftime(day, '%Y-%m') = '2026-01'",
     "day + INTERVAL 2 HOUR > (SELECT DATE '2026-01-01') AND CASE WHEN id = 1 THEN false END",
     "customer IN (SELECT customer FROM (SELECT *, lower(name) AS n FROM customers) WHERE n = 'a')",
@@ -488,6 +489,22 @@ def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None
 def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) -> None:
     schema = schema_for(on_orders(where=EU), Grant(table="renamed"))
     assert "OFFSET 0" in rewritten(statement, schema)
+
+
+@pytest.mark.parametrize(
+    ("inner", "is_grouped_first"),
+    [
+        ("SELECT code, count(*) AS n FROM orders WHERE id > 1 GROUP BY code ORDER BY n", True),
+        ("SELECT code, count(*) AS n FROM orders WHERE code::INT > 1 GROUP BY code", False),
+        ("SELECT code, count(*) AS n FROM orders GROUP BY code HAVING code::INT > 1", False),
+        ("SELECT code, count(*) AS n FROM orders JOIN c USING (customer) GROUP BY code", False),
+    ],
+)
+def test_barrier_follows_a_leakproof_aggregation(inner: str, is_grouped_first: bool) -> None:
+    sql = f"WITH c AS (FROM customers) FROM ({inner}) s WHERE code::INTEGER = 1"
+    _, _, rest = rewritten(sql, schema_for(on_orders(where=EU))).partition("OFFSET 0")
+    assert rest
+    assert ("GROUP BY" not in rest) is is_grouped_first
 
 
 def test_deep_or_repetitive_condition_is_classified() -> None:

@@ -50,6 +50,7 @@ _GRAMMAR: Final = {
         d!  WITH p AS (SELECT DATE '2000-01-01' AS {hidden}) SELECT count(*) AS n FROM {table} t, p WHERE day > {hidden}
         dpm SELECT {measure} AS a FROM {table} t WHERE {filter} AND (1 = 1 OR {filter}) AND (0 = 1 OR {filter})
         dpm SELECT {measure} AS a FROM (SELECT * FROM {table} t ORDER BY day) t WHERE {filter}
+        dpm SELECT k, a FROM (SELECT {key} AS k, {measure} AS a FROM {table} t WHERE {period} GROUP BY 1) s WHERE abs(length(concat(k, 'x'))) > 0
         dpm WITH b AS (SELECT * FROM visits t WHERE {period}) SELECT {stored} AS a FROM b UNION ALL SELECT {stored} FROM b
         d   SELECT {measure} FROM {table} t UNION ALL SELECT max(n) + 1 FROM shared ORDER BY max(n) + 1
         d   SELECT day, max({value}) AS v FROM spread t GROUP BY day
