@@ -58,8 +58,10 @@ _NUMBER_KINDS: Final = {
 _NUMBERS: Final = frozenset([INTEGER, EXACT, DOUBLE])
 _MAX_DOUBLE_SECONDS: Final = 2**32
 """Up to this number of seconds, a double can tell two consecutive microseconds apart."""
-_MAX_DAYS: Final = 100_000
-"""Shifts of less than this many days cannot overflow, even if they are nested."""
+_MAX_STEPS, _MAX_DAYS = 32, 100_000
+"""This many shifts of less than this many days cannot overflow."""
+_MAX_FACTORS, _MAX_FACTOR = 3, 10**12
+"""This many multiplications or divisions of up to this size leave `EPSILON` negligible."""
 _END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
 ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLENNIUM)
 """The years 1000 to 2999, in which every operation is monotonic and has a result."""
@@ -94,9 +96,11 @@ class Inverter:
 
     def steps(self, node: exp.Expr) -> list[Step] | None:
         """Return the steps from `node` to a column, or None unless all of them are monotonic."""
-        steps = []
+        steps, factors = list[Step](), 0
         while not isinstance(node := unparenthesized(node), exp.Column):
-            if (step := self._step(node)) is None:
+            factors += isinstance(node, exp.Mul | exp.Div | exp.IntDiv)
+            is_short = len(steps) < _MAX_STEPS and factors <= _MAX_FACTORS
+            if not is_short or (step := self._step(node)) is None:
                 return None
             steps.append(step)
             node = step.operand
@@ -249,11 +253,13 @@ class Inverter:
                 threshold *= DAY_MICROSECONDS
             if is_sum:
                 threshold = constant - threshold if is_decreasing else threshold - sign * constant
+            elif not 1 / _MAX_FACTOR <= constant <= _MAX_FACTOR:
+                raise ValueError
             elif operator is exp.Mul:
-                threshold /= _provided(constant > 0, constant)
+                threshold /= constant
             else:
                 quotient = _before_trunc(threshold) if operator is exp.IntDiv else threshold
-                threshold = quotient * _provided(constant > 0, constant)
+                threshold = quotient * constant
             return _before_double(threshold) if kind == DOUBLE else threshold
 
         can_overflow = inner not in TIMES and operator not in {exp.Div, exp.IntDiv}

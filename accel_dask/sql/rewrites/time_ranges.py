@@ -71,8 +71,6 @@ _MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
 }
 _MONTH: Final = 30 * DAY_MICROSECONDS
 """The length of a month in a comparison of intervals."""
-
-
 _ISO: Final = "%Y-%m-%d %H:%M:%S.%f"
 _ONE: Final = Constant("integer", 1, 32)
 

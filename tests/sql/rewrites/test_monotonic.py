@@ -153,6 +153,12 @@ def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
     assert replaced > 40
 
 
+@pytest.mark.parametrize("scaled", ["/ 1e85", "* 1e-85", "/ 1e12" * 7])
+def test_extreme_factors_select_the_same_rows(site: Site, scaled: str) -> None:
+    sql = f"SELECT count(*) FROM events WHERE epoch_us(ts) {scaled} > 0"
+    assert site.oracle.sql(rewritten(site, sql)).fetchall() == site.oracle.sql(sql).fetchall()
+
+
 @pytest.mark.parametrize("column", ["endless", "far"])
 def test_column_with_extreme_times_keeps_its_condition(site: Site, column: str) -> None:
     sql = "FROM events WHERE epoch({}) > 5 AND strftime({0}, '%Y') = '2026'".replace("{}", "{0}")
