@@ -108,10 +108,12 @@ class Fingerprint(NamedTuple):
         code = "?".join(self.key[::2])[:MAX_LENGTH].lower()
         if code.count("select") > 1 and any(map(code.__contains__, (*words, "interval", "to_"))):
             return True
+        # The patterns are slow, and most statements have no hint after their FROM.
+        filters, hints = code.partition("from")[2], ("+", "-", " or ", "\nor ", " or\n", *words)
+        if not any(map(filters.__contains__, hints)):
+            return False
         filters = " and ".join(_FILTER.findall(code))
-        return any(map(filters.__contains__, words)) or (
-            any(map(filters.__contains__, ("+", "-", "or"))) and bool(_COMPUTATION.search(filters))
-        )
+        return any(map(filters.__contains__, words)) or _COMPUTATION.search(filters) is not None
 
 
 class Lexicon:
