@@ -16,6 +16,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.rollup.stored import may_compute
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
@@ -184,7 +185,13 @@ def _columns(route: DatasetRoute) -> _Columns:
 
 
 def is_ordinary(route: DatasetRoute, column: int) -> bool:
-    """Return whether statistics show that a time column has only `ORDINARY_TIMES`."""
+    """Return whether statistics show that a time column has only `ORDINARY_TIMES`.
+
+    Return False if a rollup has a dimension that is computed from the column, because such a rollup
+    can serve a condition on that expression, but not a range of the column.
+    """
+    if may_compute(route, [route.columns[column].name]):
+        return False
     bounds = value_range(route, column, range(len(route.shards)))
     return bounds is not None and all(at in ORDINARY_TIMES for at in bounds)
 

@@ -218,3 +218,10 @@ def test_period_prunes_and_reads_a_rollup(
         sql = f"SELECT service, count(*) AS n FROM requests WHERE {condition} GROUP BY service"
         (used,) = gateway.plan(sql, dialect).datasets
         assert (used.rollup, used.shards) == ("hourly", 2), dialect
+
+
+def test_expression_that_is_a_dimension_keeps_its_rollup() -> None:
+    days = "date_diff('day', TIMESTAMP '2024-04-01', started)"
+    with planning_gateway(1, {"requests": [f"days: {days}; count(*)"]}) as gateway:
+        (used,) = gateway.plan(f"SELECT count(*) AS n FROM requests WHERE {days} = 18").datasets
+    assert used.rollup == "days"
