@@ -42,11 +42,11 @@ from accel_dask.sql.tree import LEAVES, Values, called
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
-    DATE,
     DOUBLE,
     INTEGER,
     INTEGERS,
     MAX_DIGITS,
+    NATIVE_TIMES,
     TIMESTAMP,
     TIMESTAMPTZ,
     UNKNOWN,
@@ -87,9 +87,7 @@ _COMPARISONS: Final = (
 _MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
 _ALWAYS_ALLOWED: Final = LEAVES | {exp.Alias, exp.Paren, exp.Cast, exp.DataType, exp.Ordered}
 _NANOSECONDS: Final = Type.of("TIMESTAMP_NS")
-_NATIVE_TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
-"""The types that date functions accept directly. Other types need a cast, which could overflow."""
-_TIMES: Final = frozenset([*_NATIVE_TIMES, Type.of("TIMESTAMP_S"), Type.of("TIMESTAMP_MS")])
+_TIMES: Final = frozenset([*NATIVE_TIMES, Type.of("TIMESTAMP_S"), Type.of("TIMESTAMP_MS")])
 _ALL_TIMES: Final = _TIMES | {_NANOSECONDS}
 _NUMBER: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,18}))?")
 _ISO: Final = re.compile(
@@ -385,7 +383,7 @@ class Conditions:
                 column = self._column(node.this) or OutputColumn()
                 shift = self._evaluated(node.expression)
                 is_short = shift is not None and shift.kind == "shift" and shift.days <= _SHIFTS[0]
-                return is_short and self._plain_type(column) in _NATIVE_TIMES
+                return is_short and self._plain_type(column) in NATIVE_TIMES
             case _:
                 call = _safe_call(node)
                 return call is not None and self._type(call[0]) in call[1]
@@ -494,7 +492,7 @@ class Conditions:
         constant, target = self._constant(node.this), declared_type(node.to)
         if constant is None:
             return None
-        if target in _NATIVE_TIMES:
+        if target in NATIVE_TIMES:
             return constant._replace(kind="time") if constant.kind in {"iso", "time"} else None
         if target == VARCHAR:
             return self._text(node.this)
@@ -555,9 +553,9 @@ def _is_safe_cast(cast: exp.Cast, source: Type) -> bool:
     """Return whether `cast` succeeds for every value of its operand, whose type is `source`."""
     target, is_integer = declared_type(cast.to), source.name in INTEGERS
     if target == VARCHAR:
-        return is_integer or source.kind in {Kind.TEXT, Kind.ENUM} or source in _NATIVE_TIMES
+        return is_integer or source.kind in {Kind.TEXT, Kind.ENUM} or source in NATIVE_TIMES
     if source in _ALL_TIMES:
-        return target in _NATIVE_TIMES
+        return target in NATIVE_TIMES
     if target == DOUBLE:
         is_tried = source == VARCHAR and isinstance(cast, exp.TryCast)
         return is_tried or is_integer or source.kind in {Kind.DECIMAL, Kind.FLOAT}
@@ -582,13 +580,13 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
         case exp.Collate() | exp.Encode(), _:
             return node.this, [VARCHAR]
         case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if _is_part(part):
-            return time, [*_NATIVE_TIMES, _NANOSECONDS]
+            return time, [*NATIVE_TIMES, _NANOSECONDS]
         case exp.DateTrunc() | exp.TimestampTrunc(), _ if len(arguments) == 2:
             return (node.this, _ALL_TIMES) if node.text("unit").lower() in _TRUNCATIONS else None
         case _, [part, time] if name in {"date_part", "datepart"}:
-            return (time, _NATIVE_TIMES) if part.is_string and _is_part(part) else None
+            return (time, NATIVE_TIMES) if part.is_string and _is_part(part) else None
         case exp.TimeToStr(), [time, pattern] if pattern.is_string:
-            return (time, _NATIVE_TIMES) if pattern.name in ORDERED_FORMATS else None
+            return (time, NATIVE_TIMES) if pattern.name in ORDERED_FORMATS else None
         case exp.Div(), [number, exp.Literal(this="1e6")]:  # No parameter has an exponent.
             return number, [DOUBLE]
         case (exp.AtTimeZone(), [time, zone]) | (exp.Anonymous(), [zone, time]) if name in {

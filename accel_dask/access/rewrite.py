@@ -190,7 +190,7 @@ class _Rewriter:
                 end = None if is_leakproof else self._end_of_leakproof_subquery(table)
                 needs_barrier = not is_leakproof and end is None
                 barriers.update(filter(None, [end]))
-            has_barrier |= needs_barrier or bool(barriers)
+            has_barrier |= needs_barrier
             merged = None if needs_barrier else merge(table, self._text)
             if merged is None:
                 edits.append(table_edit(table.reference, self._subquery(table, needs_barrier)))
@@ -205,6 +205,7 @@ class _Rewriter:
         for select in self._parsed.find_all(exp.Select):
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
         edits += (Edit(start=end, end=end, replacement=" OFFSET 0") for end in barriers)
+        has_barrier |= bool(barriers)
         edits, literals = [*self._text.edits, *edits], set(map(id, self._literals))
         sql = plain(SplicedText(self._parsed, edits).all())
         parts = SplicedText(self._parsed, [one for one in edits if id(one) not in literals]).all()

@@ -13,7 +13,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from sqlglot import exp
 
@@ -168,15 +168,16 @@ class CompiledQuery:
         parsed, routing = self.names.parsed, context.routing
         if parsed.joins or parsed.set_operations:
             check_complexity(parsed.joins, parsed.set_operations, context.quota)
-        routes: Any = tuple(map(routing.routes_of(context.tenant).by_name.get, self._table_names))
-        if routing.alike or not all(routes):
+        found = tuple(map(routing.routes_of(context.tenant).by_name.get, self._table_names))
+        if routing.alike or not all(found):
             resolve(parsed, context.tenant, routing)  # It raises the error, if there is one.
+        routes: tuple[DatasetRoute, ...] = found  # type: ignore[assignment]
         columns = [*map(_COLUMNS, routes)]
         if columns != self._columns or (self._aggregates_values and stores_periods(routes)):
             return None
         # A new epoch has new objects for equal columns, and identical objects compare faster.
         self._columns = columns
-        return routes  # type: ignore[no-any-return]
+        return routes
 
     def scans(
         self, routes: Sequence[DatasetRoute], arguments: Arguments, context: PlanContext

@@ -186,6 +186,8 @@ VARCHAR: Final = Type("VARCHAR", Kind.TEXT)
 DATE: Final = Type("DATE", Kind.DATE, 32)
 TIMESTAMP: Final = Type("TIMESTAMP", Kind.TIMESTAMP, 64)
 TIMESTAMPTZ: Final = Type("TIMESTAMP WITH TIME ZONE", Kind.TIMESTAMPTZ, 64)
+NATIVE_TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
+"""The types that date functions accept directly. Other types need a cast, which could overflow."""
 TIME: Final = Type("TIME", Kind.OTHER, 64)
 TIMETZ: Final = Type("TIME WITH TIME ZONE", Kind.OTHER, 64)
 INTERVAL: Final = Type("INTERVAL", Kind.OTHER, 128)

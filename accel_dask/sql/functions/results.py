@@ -74,9 +74,6 @@ def unnested(arguments: Sequence[Type]) -> Type:
     return element(arguments) if len(arguments) == 1 else types.UNKNOWN
 
 
-_PLAIN_TIMES: Final = frozenset([types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ])
-
-
 def operator(sign: str) -> Rule:
     """Return the rule of the binary operator `sign`, which is `+`, `-`, `*`, `/`, `//` or `%`."""
 
@@ -98,9 +95,9 @@ def _time_arithmetic(sign: str, left: Type, right: Type) -> Type:
         return left
     if left == types.DATE and right.is_number:
         return left
-    if left in _PLAIN_TIMES and right == types.INTERVAL:
+    if left in types.NATIVE_TIMES and right == types.INTERVAL:
         return types.TIMESTAMP if left == types.DATE else left
-    if left.is_time and (left == right or {left, right} <= _PLAIN_TIMES):
+    if left.is_time and (left == right or {left, right}.issubset(types.NATIVE_TIMES)):
         return types.BIGINT if left == right == types.DATE else types.INTERVAL
     return types.UNKNOWN
 
@@ -182,7 +179,7 @@ def truncated(arguments: Sequence[Type]) -> Type:
 def bucket(arguments: Sequence[Type]) -> Type:
     """Return the type of `time_bucket`."""
     times = {one for one in arguments if one != types.INTERVAL}
-    is_same = len(times) == 1 and times <= {types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ}
+    is_same = len(times) == 1 and times.issubset(types.NATIVE_TIMES)
     return times.pop() if is_same else types.UNKNOWN
 
 

@@ -197,12 +197,16 @@ def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText
     """Return the edits that add `conditions` to the WHERE clause of `select`."""
     if not conditions:
         return []
-    span, added = where_offset(select, text), joined(" AND ", conditions)
+    span = where_offset(select, text)
     assert span is not None
     start, end = span
-    if start == end:
-        return [Edit(start=end, end=end, replacement=Sql(" WHERE {} ", added))]
-    return [
-        Edit(start=start, end=start, replacement=Sql(" {} AND (", added)),
-        Edit(start=end, end=end, replacement=")"),
-    ]
+    if start < end:
+        return conjunct_edits(span, conditions)
+    return [Edit(start=end, end=end, replacement=Sql(" WHERE {} ", joined(" AND ", conditions)))]
+
+
+def conjunct_edits(span: tuple[int, int], conditions: Sequence[str]) -> list[Edit]:
+    """Return the edits that put `conditions` before the condition with the given `span`."""
+    start, end = span
+    before = Edit(start=start, end=start, replacement=Sql(" {} AND (", joined(" AND ", conditions)))
+    return [before, Edit(start=end, end=end, replacement=")")] if conditions else []

@@ -44,8 +44,8 @@ class OptionalFilters(NamedTuple):
         if (skipped := self._skipped(values)) is None:
             return None
         pairs = zip(self.filters, skipped, strict=True)
-        texts = ["true" if is_skipped else one.rest.fill(values) for one, is_skipped in pairs]
-        return self.sql.fill([*values, *texts])
+        conditions = ["true" if is_skipped else one.rest.fill(values) for one, is_skipped in pairs]
+        return self.sql.fill([*values, *conditions])
 
     def composed(self, parsed: ParsedQuery, values: Values) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""

@@ -40,6 +40,7 @@ from accel_dask.sql.rewrites.inlining import (
     Projection,
     body_of,
     can_replace,
+    conjunct_edits,
     outer_sort_keys,
     projection_of,
     where_edits,
@@ -250,10 +251,12 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         table = Sql("({})", text.cut(*required_span(first.this)))
     start, end = required_span(node)
     sql = found.source if is_join else Sql("{} AS {}", table, identifier(alias))
-    edits += [
-        Edit(start=start, end=end, replacement=sql),
-        *(_on_edits(on, found.conditions) if on else where_edits(select, found.conditions, text)),
-    ]
+    edits.append(Edit(start=start, end=end, replacement=sql))
+    edits += (
+        conjunct_edits(required_span(on), found.conditions)
+        if on
+        else where_edits(select, found.conditions, text)
+    )
     return [*edits, *_removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
 
 
@@ -262,13 +265,6 @@ def _left_join_condition(node: exp.Expr) -> exp.Expr | None:
     join = node.parent
     is_left = isinstance(join, exp.Join) and join.side == "LEFT" and join.kind in {"", "OUTER"}
     return join.args.get("on") if join and is_left else None
-
-
-def _on_edits(on: exp.Expr, conditions: Sequence[str]) -> Iterator[Edit]:
-    start, end = required_span(on)
-    for condition in conditions:
-        yield Edit(start=start, end=start, replacement=Sql("{} AND (", condition))
-        yield Edit(start=end, end=end, replacement=")")
 
 
 def _values(

@@ -222,7 +222,7 @@ def is_value(node: exp.Expr) -> bool:
             select = node.parent.parent
             is_select = isinstance(select, exp.Select) and not _may_be_key(comparison, select)
             return is_select and _is_in_condition(node.parent.parent, has_condition=True)
-        if _is_time(operand) and (select := _aggregating_select(comparison)):
+        if (select := _aggregating_select(comparison)) and _is_time(operand):
             return _is_in_condition(select, has_condition=True)
         return _is_in_condition(comparison, has_condition=True)
     is_typed = isinstance(node.parent, exp.Cast) and operands_of(node.parent) is not None
