@@ -133,7 +133,8 @@ class CompiledQuery:
             tables.setdefault(one.dataset_id, []).append(number)
         self._first_tables = [numbers[0] for numbers in tables.values()]
         self._tables_by_dataset = [tables[dataset] for dataset in sorted(tables)]
-        self._parameters = parameter_types(names) if names.parsed.marks else ()
+        self.parameters: Final = parameter_types(names) if names.parsed.marks else ()
+        """See `QueryPlan.parameters`."""
         values = (
             one for one in names.parsed.find_all(exp.Literal) if parameter_of(one) is not None
         )
@@ -178,6 +179,10 @@ class CompiledQuery:
         # A new epoch has new objects for equal columns, and identical objects compare faster.
         self._columns = columns
         return routes
+
+    def has_columns_of(self, routes: Sequence[DatasetRoute]) -> bool:
+        """Return whether the statement was compiled for the columns of a plan's `routes`."""
+        return [*map(_COLUMNS, routes)] == [self._columns[table] for table in self._first_tables]
 
     def scans(
         self, routes: Sequence[DatasetRoute], arguments: Arguments, context: PlanContext
@@ -264,7 +269,7 @@ class CompiledQuery:
             ),
             fragments=(fragment,),
             limits=context.quota,
-            parameters=self._parameters,
+            parameters=self.parameters,
             verdict=verdict,
             reasons=Notes(reasons),
             routes=tuple(map(routes.__getitem__, self._first_tables)),

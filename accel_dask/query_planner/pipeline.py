@@ -61,6 +61,21 @@ def plan_query(
     return query.plan(statement.text, arguments, routes, context, compile_lock)
 
 
+def compiled_tile(
+    statement: Statement, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
+) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]]:
+    """Return the same as `compiled`, but the compilation can lack the statement's filters.
+
+    Raises:
+        QueryError, NotResident: See `compiled`.
+    """
+    return (
+        _cached(statement.fingerprint, context, cache)
+        or _in_parts(statement, context, cache, compile_lock)
+        or compiled(statement, context, cache, compile_lock)
+    )[:2]
+
+
 def _in_parts(
     statement: Statement, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...], Arguments] | None:

@@ -32,7 +32,6 @@ from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import BoundedCache, CacheBudget, StatementCache
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import ParsedQuery
@@ -42,7 +41,7 @@ from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained, joins_others
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.options import DEFAULTS
-from flightsql_gateway.pipeline.requests.query import Authorization, Query
+from flightsql_gateway.pipeline.requests.query import Authorization, ColumnCheck, Query
 from flightsql_gateway.routing.pins import Pins, Wanted, seen_by
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -467,8 +466,8 @@ def _kind_of(kind: pa.DataType) -> str:
 def _check_unchanged(
     assumed: Mapping[str, tuple[Column, ...] | None],
     relations: Sequence[Relation],
-    verify: Callable[[QueryPlan], None] | None,
-    plan: QueryPlan,
+    verify: ColumnCheck | None,
+    routes: Sequence[DatasetRoute],
     *,
     lists_labels: bool,
 ) -> None:
@@ -477,7 +476,7 @@ def _check_unchanged(
     New labels of an ENUM count as a change only if the statement lists the old labels in a cast.
     """
     named = {name for one in relations for name in (*one.datasets, *one.mappings)}
-    for route in plan.routes:
+    for route in routes:
         if route.dataset_id.name not in named:
             raise InvariantViolated(
                 "A query reads a dataset that was not authorized. This is a bug."
@@ -488,7 +487,7 @@ def _check_unchanged(
         ):
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")
     if verify is not None:
-        verify(replace(plan, routes=tuple(relation.route for relation in relations)))
+        verify([relation.route for relation in relations])
 
 
 def _signature(columns: Sequence[Column], has_labels: bool) -> list[tuple[str, str, bool]]:

@@ -1,18 +1,19 @@
-"""Validates a query and determines the schema of its result without computing any rows."""
+"""Determines the schema of a query's result without computing any rows."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
-from functools import partial
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 import pyarrow as pa
 from msgspec import structs
 
-from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
-from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.errors import LimitExceeded, RoutingError, UnsupportedQuery
+from accel_dask.query_planner.compiled import CompiledQuery
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
-from flightsql_gateway.pipeline.fallback.request import fallback_request
-from flightsql_gateway.pipeline.local import evaluate_locally, explained
+from flightsql_gateway.pipeline.local import evaluate_locally
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import QueryResult
@@ -20,8 +21,16 @@ from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 
 
+class Description(NamedTuple):
+    """The result columns of a statement, and the types of its parameters."""
+
+    schema: pa.Schema
+    parameters: tuple[str, ...]
+    """See `QueryPlan.parameters`."""
+
+
 class Descriptions:
-    """Validates queries and determines the schemas of their results. Thread-safe."""
+    """Determines the schemas of queries' results. Thread-safe."""
 
     def __init__(
         self,
@@ -34,76 +43,34 @@ class Descriptions:
         self._results = results
         self._advice = advice
         self._run = run
+        self._schemas = WeakKeyDictionary[CompiledQuery, pa.Schema]()
 
-    def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
-        """Validate `query` without running it, and return its plan.
+    def describe(self, query: Query, is_cancelled: Callable[[], bool]) -> Description:
+        """Describe `query`. A parameter without a value is taken to be NULL.
 
-        Return None if the query is valid but has no plan, for example because it reads the catalog
-        or needs a fallback engine.
-
-        Raises:
-            QueryError: If the gate rejects the query, or the query names an unknown table.
-            NotResident: If one of the query's datasets has never been loaded.
-        """
-        table = self._planner.routing.current()
-        if flavor_of(query) is not None:
-            return None
-        if query.principal.is_restricted and query.authorization is None:
-            return None  # It is a constant statement, which the gateway evaluates itself.
-        statement = explained(query.sql)
-        if statement is not None:
-            query = structs.replace(query, sql=statement)
-        try:
-            return self._planner.plan(query, is_cancelled=is_cancelled)
-        except (RoutingError, LimitExceeded, UnsupportedQuery):
-            pass  # The query may still run on a fallback engine or a starting executor.
-        try:
-            self._planner.check(query, is_cancelled)
-        except NotResident as error:
-            if statement is not None or not fallback_request(
-                query, table, error, partial(self._planner.statement, is_cancelled=is_cancelled)
-            ):
-                raise
-        return None
-
-    def describe(
-        self, query: Query, is_cancelled: Callable[[], bool]
-    ) -> tuple[QueryPlan, pa.Schema]:
-        """Return the plan of `query` and the schema of its result.
-
-        If the query has no parameter values, each parameter is taken to be NULL. In that case, the
-        schema is cached. Two queries share a cached schema if they read the same epochs and differ
-        only in their literals.
+        The schema is kept with the query's compilation, so it serves all of the tile's filters and
+        values, in every epoch that has the same columns. An error that depends on those is reported
+        when the query runs, at the latest.
 
         Raises:
-            AccelError: In the same cases as `Pipeline.run`.
+            AccelError: See `Pipeline.run`.
         """
-        quota = self._planner.routing.current().quota_of(query.principal.tenant)
-        local = evaluate_locally(
-            query, quota, self._planner, self._results, self._advice, is_cancelled
-        )
+        planner, compiled = self._planner, None
+        quota = planner.routing.current().quota_of(query.principal.tenant)
+        local = evaluate_locally(query, quota, planner, self._results, self._advice, is_cancelled)
         if local is not None:
-            return local.plan, local.schema
-        plan = self.check(query, is_cancelled)
-        cache = self._planner.caches[query.principal.tenant]
-        fingerprint = query.statement().fingerprint
-        is_cacheable = plan is not None and not query.parameters
-        if plan is not None and is_cacheable:
-            schema = cache.get(pa.Schema, _data_of(query, plan), fingerprint)
-            if schema is not None:
-                return plan, schema
-        with self._run(structs.replace(query, describe_only=True), is_cancelled) as result:
+            return Description(local.schema, local.plan.parameters)
+        if not query.parameters and flavor_of(query) is None:
+            # After these errors, the query may still run on a fallback engine.
+            with suppress(RoutingError, LimitExceeded, UnsupportedQuery):
+                compiled = planner.tile(query, is_cancelled)
+        if compiled is not None and (schema := self._schemas.get(compiled)) is not None:
+            return Description(schema, compiled.parameters)
+        is_unbound = compiled is not None and bool(compiled.parameters)
+        described = structs.replace(query, describe_only=True, is_unbound=is_unbound)
+        with self._run(described, is_cancelled) as result:
             for _ in result.batches():
                 pass
-        if is_cacheable:
-            fixed = self._planner.check(query, is_cancelled).names.parsed.fixed
-            cache.put(
-                result.schema, _data_of(query, result.plan), fingerprint, fixed, len(query.sql)
-            )
-        return result.plan, result.schema
-
-
-def _data_of(query: Query, plan: QueryPlan) -> Hashable:
-    return query.is_rewritten, *[
-        (used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets
-    ]
+        if compiled and not result.record.fallback and compiled.has_columns_of(result.plan.routes):
+            self._schemas[compiled] = result.schema
+        return Description(result.schema, result.plan.parameters)

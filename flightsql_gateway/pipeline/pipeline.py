@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
-import pyarrow as pa
 from msgspec import structs
 
 from accel_dask.errors import (
@@ -38,7 +37,7 @@ from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
 from flightsql_gateway.pipeline.catalog.system_tables import SystemTables
 from flightsql_gateway.pipeline.constant_statements import local_plan
-from flightsql_gateway.pipeline.describe import Descriptions
+from flightsql_gateway.pipeline.describe import Description, Descriptions
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
@@ -281,23 +280,10 @@ class Pipeline:
                 QueryRecord(query, self._parts.observations).finish(error)
             raise
 
-    def check(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> None:
-        """Check everything that can be checked without running the statement.
-
-        Raises:
-            QueryError: If the statement is invalid or names an unknown table.
-            NotResident: If one of its datasets has never been loaded.
-        """
-        with self.prepared(request, is_cancelled) as query:
-            self._descriptions.check(query, is_cancelled)
-
     def describe(
         self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]
-    ) -> tuple[QueryPlan, pa.Schema]:
-        """Return the plan of a statement and the schema of its result.
-
-        This method raises the same errors as `run`.
-        """
+    ) -> Description:
+        """Return the schema of a statement's result; see `Descriptions.describe`."""
         with self.prepared(request, is_cancelled) as query:
             return self._descriptions.describe(query, is_cancelled)
 

@@ -20,7 +20,13 @@ from accel_dask.errors import (
 )
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.compiled import CompiledQuery
-from accel_dask.query_planner.pipeline import compiled, plan_query, result_lineage, shards_to_read
+from accel_dask.query_planner.pipeline import (
+    compiled,
+    compiled_tile,
+    plan_query,
+    result_lineage,
+    shards_to_read,
+)
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage
 from accel_dask.sql.bind.scans import Scan
@@ -46,6 +52,10 @@ _NO_LIMITS: Final[Mapping[str, Any]] = {
 
 def _never() -> bool:
     return False
+
+
+def _without_limits(context: PlanContext) -> PlanContext:
+    return replace(context, quota=replace(context.quota, **_NO_LIMITS))
 
 
 class Planner:
@@ -118,6 +128,8 @@ class Planner:
             table or self.routing.current(), tenant, query.options.pins, transaction
         )
         context = self._authorized_context(query, table, avoid)
+        if query.is_unbound:
+            context = _without_limits(context)
         try:
             plan = plan_query(
                 query.statement(), context, self.caches[tenant], self._lock(query, is_cancelled)
@@ -131,7 +143,7 @@ class Planner:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
         if query.is_protected and query.verify is not None:
-            query.verify(plan)  # Otherwise an error could quote a column that has just been added.
+            query.verify(plan.routes)  # Otherwise an error could quote a new, hidden column.
         if wanted:
             check_wanted(plan, wanted)
         if transaction is not None and not transaction.pin(plan, table, apart=wanted):
@@ -152,7 +164,7 @@ class Planner:
             AccelError: If the query cannot be planned.
         """
         context = self._pinned_context(query)
-        lifted = replace(context, quota=replace(context.quota, **_NO_LIMITS))
+        lifted = _without_limits(context)
         cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
         return replace(plan_query(query.statement(), lifted, cache, lock), limits=context.quota)
 
@@ -191,6 +203,15 @@ class Planner:
         context = self._pinned_context(query)
         cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
         return compiled(query.statement(), context, cache, lock)[0]
+
+    def tile(self, query: Query, is_cancelled: Callable[[], bool]) -> CompiledQuery:
+        """Return a compilation with the result columns of `query`; see `check`."""
+        context = self._pinned_context(query)
+        cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
+        tile, routes = compiled_tile(query.statement(), context, cache, lock)
+        if query.verify is not None:
+            query.verify(routes)
+        return tile
 
     def statement(
         self, query: Query, is_cancelled: Callable[[], bool], statement: Statement | None = None

@@ -157,7 +157,7 @@ class RunningQuery:
         """
         self.record.stream = stream
         if self.query.verify is not None:
-            self.query.verify(stream.plan)
+            self.query.verify(stream.plan.routes)
         return QueryResult(
             stream,
             self.scope,

@@ -346,6 +346,7 @@ def test_every_module_that_edits_sql_is_listed() -> None:
         "frontends/duckdb/policies",
         "frontends/duckdb/source",
         "printers/duckdb",
+        "rewrites/bound_values",  # It reads nothing but the request, before authorization.
     }
 
 

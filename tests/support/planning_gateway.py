@@ -71,11 +71,16 @@ class PlanningGateway:
     app: GatewayApp
     world: SpreadWorld
 
-    def plan(self, sql: str, dialect: str = "duckdb", user: Principal = ADMIN) -> QueryPlan:
-        """Translate, authorize and plan a statement, as the gateway does before it runs one."""
+    def plan(
+        self, sql: str, dialect: str = "duckdb", user: Principal = ADMIN, **fields: Any
+    ) -> QueryPlan:
+        """Translate, authorize and plan a statement, as the gateway does before it runs one.
+
+        `fields` are those of `Request`.
+        """
         readings = (NOW + dt.timedelta(seconds=seconds) for seconds in count())
         self.app.pipeline.translation.now = lambda: next(readings)
-        request = Request(principal=user, dialect=_dialect(dialect, user), text=sql)
+        request = Request(principal=user, dialect=_dialect(dialect, user), text=sql, **fields)
         with self.app.pipeline.prepared(request, lambda: False) as query:
             return self.app.pipeline.planner.plan(query)
 

@@ -25,9 +25,11 @@ from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.inference import Inference, declared_type
 from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
+from accel_dask.sql.frontends.duckdb.parameters import marker_edits
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders
-from accel_dask.sql.tree import Edit, ParsedQuery, called
+from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
 from accel_dask.sql.types import DATE, NULL, TIMESTAMP, TIMESTAMPTZ, TIMETZ, UNKNOWN, Kind, Type
 
 _OTHER: Final = Type("", Kind.OTHER)
@@ -87,8 +89,8 @@ class _Conversion(NamedTuple):
     start: int
     end: int
     template: str
-    operand: str = ""
-    """The SQL that `{1}` stands for."""
+    operand: tuple[int, int]
+    """The range of the original text that `{1}` stands for."""
 
 
 def _has_zone(kind: Type) -> bool:
@@ -121,20 +123,52 @@ def not_in_zone(what: str, zone: str) -> UnsupportedQuery:
     )
 
 
-def in_zone(
+class ZoneTemplate(NamedTuple):
+    """The result of `in_zone` for all statements with equal `fixed` literals and `moments`."""
+
+    sql: SqlTemplate
+    fixed: tuple[int, ...]
+
+
+def moments(literals: Values) -> tuple[bool | None, ...]:
+    """Return whether each literal is a local time or has an offset, or None if it is no time."""
+    return tuple([_is_local(one[1:-1]) for one in literals])
+
+
+def _is_local(text: str) -> bool | None:
+    moment = _MOMENT.fullmatch(text)
+    return None if moment is None else moment[1] is None
+
+
+def zone_template(
     parsed: ParsedQuery, zone: str, columns: Sequence[Column], parameters: Sequence[Type]
+) -> ZoneTemplate:
+    """Compile `in_zone` for a result of `parse_fingerprint`. It raises the same errors."""
+    # The rewrite reads the amount and the unit of an interval.
+    fixed = [one.number for one in parsed.literals if isinstance(one.node.parent, exp.Interval)]
+    markers = marker_edits(one for one in parsed.literals if one.number not in fixed)
+    sql = in_zone(parsed, zone, columns, parameters, markers)
+    return ZoneTemplate(SqlTemplate.parse(sql), (*parsed.fixed, *fixed))
+
+
+def in_zone(
+    parsed: ParsedQuery,
+    zone: str,
+    columns: Sequence[Column],
+    parameters: Sequence[Type],
+    markers: Sequence[Edit] = (),
 ) -> str:
     """Rewrite `parsed` so that running it in UTC gives the same result as running it in `zone`.
 
     `columns` are the columns of all tables that the statement reads. `parameters` has the type of
-    each parameter, and is empty if no values are bound.
+    each parameter, and is empty if no values are bound. `markers` replace literals in the result.
 
     Raises:
         UnsupportedQuery: If the statement uses an instant in a way that cannot be rewritten.
     """
     kinds = {*parameters, *(Type.of(column.type) for column in columns)}
     if not any(map(_has_zone, kinds)) and not _may_use_zone(parsed):
-        return SplicedText(parsed, ()).all()
+        return SplicedText(parsed, markers).all()
     try:
         conversions = _Rewrite(parsed, zone, columns, parameters).conversions()
     except RecursionError as error:
@@ -142,9 +176,10 @@ def in_zone(
     changes = [Edit(start=one.start, end=one.end, replacement="") for one in conversions]
     check_field_names(parsed, changes)
     aliases = [edit for edit in parsed.edits if edit.alias]
-    text = SplicedText(parsed, [*aliases, *name_preserving_edits(parsed, changes)])
+    text = SplicedText(parsed, [*markers, *aliases, *name_preserving_edits(parsed, changes)])
+    original = SplicedText(parsed, markers)
     for start, end, template, operand in conversions:
-        sql = Sql(template, text.cut(start, end), operand, zone=string(zone))
+        sql = Sql(template, text.cut(start, end), original.cut(*operand), zone=string(zone))
         text.edits[:] = [edit for edit in text.edits if not start <= edit.start < end]
         text.edits.append(Edit(start=start, end=end, replacement=sql))
     return text.all()
@@ -282,7 +317,7 @@ class _Rewrite(Inference):
         ):
             raise self._refusal(node)
         if kind == TIMESTAMPTZ and value.is_string and self._is_local_string(value):
-            self._wrap(node, "timezone({zone}, CAST({1} AS TIMESTAMP))", string(value.name))
+            self._wrap(node, "timezone({zone}, CAST({1} AS TIMESTAMP))", value)
         elif kind == TIMESTAMPTZ:
             self._to_instant(value)
         elif kind.is_time and self.of(value) == TIMESTAMPTZ:
@@ -346,8 +381,7 @@ class _Rewrite(Inference):
             self._wrap(node)
         elif unit in CLOCK_UNITS and isinstance(node.this, exp.Column):
             # A local minute can occur twice. For these units, DuckDB keeps the value's offset.
-            column = self._text.cut(*self._span(node.this))
-            self._wrap(node, "({1} - (timezone({zone}, {1}) - {0}))", column)
+            self._wrap(node, "({1} - (timezone({zone}, {1}) - {0}))", node.this)
         else:
             raise self._refusal(node)
 
@@ -360,15 +394,18 @@ class _Rewrite(Inference):
             raise self._refusal(node.parent or node)
 
     def _is_local_string(self, node: exp.Expr) -> bool:
-        moment = _MOMENT.fullmatch(node.name)
-        if moment is None:
+        if (is_local := _is_local(node.name)) is None:
             raise self._refusal(node)
-        return moment[1] is None
+        return is_local
 
-    def _wrap(self, node: exp.Expr, template: str = _CONVERTED, operand: str = "") -> None:
+    def _wrap(
+        self, node: exp.Expr, template: str = _CONVERTED, operand: exp.Expr | None = None
+    ) -> None:
         while isinstance(node, exp.Paren):
             node = node.this
-        self._conversions.append(_Conversion(*self._span(node), template, operand))
+        self._conversions.append(
+            _Conversion(*self._span(node), template, self._span(operand or node))
+        )
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         span = self._text.span(node)

@@ -14,10 +14,12 @@ from accel_dask.access.relations import Relation
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
+
+ColumnCheck = Callable[[Sequence[DatasetRoute]], None]
+"""Raises an AccelError if the routes of a plan have other columns than an earlier stage saw."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,11 @@ class Query(Struct, frozen=True, kw_only=True):
     parameter_count: int = 0
     options: Options = DEFAULTS
     describe_only: bool = False
+    is_unbound: bool = False
+    """Whether the query is described before its parameters have values.
+
+    The limits on scans do not apply then, because the values can still exclude shards.
+    """
     transaction: Transaction | None = None
     catalog: CatalogFlavor | None = None
     """The system catalog on which the statement runs.
@@ -76,11 +83,7 @@ class Query(Struct, frozen=True, kw_only=True):
     """
     constants: pa.RecordBatch | None = None
     """The result of a constant query, if it was already computed during translation."""
-    verify: Callable[[QueryPlan], None] | None = None
-    """A function that checks the plan for column changes since the statement was translated.
-
-    It raises an AccelError if the columns of a dataset have changed.
-    """
+    verify: ColumnCheck | None = None
     reads_clock: bool = False
     """Whether a second translation of the same request could produce a different query.
 

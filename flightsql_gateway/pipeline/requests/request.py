@@ -11,13 +11,12 @@ from msgspec import Struct
 
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import CacheBudget
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
-from flightsql_gateway.pipeline.requests.query import CatalogFlavor
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor, ColumnCheck
 from flightsql_gateway.routing.transactions import Transaction
 
 D_co = TypeVar("D_co", covariant=True)
@@ -57,7 +56,7 @@ class Translation(Struct, Generic[D_co], frozen=True):
     """The description of the result columns in the client's dialect."""
     catalog: CatalogFlavor | None = None
     constants: pa.RecordBatch | None = None
-    verify: Callable[[QueryPlan], None] | None = None
+    verify: ColumnCheck | None = None
     reads_clock: bool = False
     """See `Query.reads_clock`."""
     explain: str = ""

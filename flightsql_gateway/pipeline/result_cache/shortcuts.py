@@ -103,9 +103,19 @@ class Shortcut:
             receipt = partial(self._observe, comment)
             self._observations.add(self._principal, receipt, comment + self._text)
 
+    def record_own_hit(self, seconds: float, comment: str) -> Receipt:
+        """Count a cache hit like `record_hit`, but return a receipt that covers only this hit."""
+        self.entry.hits += 1
+        receipt = self._receipt_of(comment, 1, seconds, time.time())
+        self._observations.add(self._principal, lambda: receipt, comment + self._text)
+        return receipt
+
     def _observe(self, comment: str) -> Receipt:
         with self._lock:
-            count, seconds, last_at = self._pending.pop(comment)
+            hits = self._pending.pop(comment)
+        return self._receipt_of(comment, *hits)
+
+    def _receipt_of(self, comment: str, count: int, seconds: float, last_at: float) -> Receipt:
         self._observations.heat.read(self._reads, count)
         return structs.replace(
             self._receipt,

@@ -14,7 +14,6 @@ from accel_dask.errors import QueryCancelled, QueryError, StaleEpoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.stored import may_compute
 from accel_dask.sql.bind.resolve import bound, resolve
@@ -33,7 +32,7 @@ from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import Type, without_enums
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
-from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.query import ColumnCheck, Query
 from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, RulesUnavailable
 from flightsql_gateway.routing.pins import seen_by
 
@@ -198,13 +197,13 @@ def is_ordinary(route: DatasetRoute, column: int) -> bool:
 
 def _check(
     assumed: Mapping[DatasetId, _Columns],
-    verify: Callable[[QueryPlan], None] | None,
-    plan: QueryPlan,
+    verify: ColumnCheck | None,
+    routes: Sequence[DatasetRoute],
 ) -> None:
-    if any(assumed.get(dataset, types) != types for dataset, types in _types(plan.routes).items()):
+    if any(assumed.get(dataset, types) != types for dataset, types in _types(routes).items()):
         raise StaleEpoch("The columns of a table have just changed. Run the query again.")
     if verify is not None:
-        verify(plan)
+        verify(routes)
 
 
 def _may_read_column(compiled: _Compiled, tenant: TenantId, table: RoutingTable) -> bool:

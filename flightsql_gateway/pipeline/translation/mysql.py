@@ -17,7 +17,6 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.query_planner.distribute.summaries import SUMMARY_COLUMNS
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.mysql.column_types import sql_type
 from accel_dask.sql.frontends.mysql.information_schema import (
@@ -218,9 +217,9 @@ class Tables:
             )
         return _CATALOG if self._reads_metadata or not self._routes else None
 
-    def check_unchanged(self, plan: QueryPlan) -> None:
+    def check_unchanged(self, routes: Sequence[DatasetRoute]) -> None:
         """Raise StaleEpoch if a dataset's columns have changed since the translation."""
-        for route in plan.routes:
+        for route in routes:
             before = self._read.get(route.dataset_id, route)
             if route.table == before.table and route.columns != before.columns:
                 raise StaleEpoch(

@@ -12,8 +12,8 @@ from msgspec import structs
 from accel_dask.errors import EpochRetired, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.distribute.summaries import SUMMARY_COLUMNS
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.contents import catalog_setup
 from accel_dask.sql.frontends.postgres.settings import Settings
@@ -96,10 +96,12 @@ def _columns_of(context: TranslationContext, name: str) -> Sequence[Column]:
 
 
 def _check_unchanged(
-    context: TranslationContext, assumed: Mapping[str, Sequence[Column]], plan: QueryPlan
+    context: TranslationContext,
+    assumed: Mapping[str, Sequence[Column]],
+    routes: Sequence[DatasetRoute],
 ) -> None:
     """Raise EpochRetired if a dataset's columns have changed since the translation."""
-    planned = {route.dataset_id.name: route.columns for route in plan.routes}
+    planned = {route.dataset_id.name: route.columns for route in routes}
     for name, columns in assumed.items():
         current = planned.get(name) or _columns_of(context, name)
         if current is not columns and _signature(current) != _signature(columns):

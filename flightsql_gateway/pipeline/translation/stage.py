@@ -18,6 +18,7 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
 from flightsql_gateway.pipeline.translation.clock import Clock, utc_now
+from flightsql_gateway.pipeline.translation.values import with_values
 from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones
 from flightsql_gateway.pipeline.translation.zones import with_zone
 from flightsql_gateway.routing.cache import RoutingCache
@@ -92,6 +93,8 @@ class TranslationStage:
             dialect=request.dialect.name,
             translate_ms=(time.monotonic() - started) * 1000,
         )
+        if query.parameters:
+            query = with_values(query, self._planner, is_cancelled)
         if request.time_zone != "UTC":
             query = with_zone(query, request.time_zone, self._planner, context, is_cancelled)
         return query, translation.description

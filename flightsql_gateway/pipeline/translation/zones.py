@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
 import pyarrow as pa
 
 from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql import types
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.tokens import tokens
-from accel_dask.sql.rewrites.session_zone import ZONE_FUNCTIONS, in_zone, not_in_zone
+from accel_dask.sql.rewrites.session_zone import (
+    ZONE_FUNCTIONS,
+    ZoneTemplate,
+    in_zone,
+    moments,
+    not_in_zone,
+    zone_template,
+)
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained
@@ -22,6 +30,13 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import TranslationContext
 
 _ZONE_WORDS = ZONE_FUNCTIONS | {"current_setting", "timestamptz", "timetz", "zone"}
+
+
+class _Compiled(NamedTuple):
+    template: ZoneTemplate
+    tables: list[str]
+    columns: list[Column]
+    """The visible columns of `tables` that the template was compiled for."""
 
 
 def with_zone(
@@ -47,20 +62,31 @@ def with_zone(
                 "A catalog query that involves timestamps or time zone settings", zone
             )
         return query
-    statement = query.statement(explained(query.sql))
-    parsed = planner.statement(query, is_cancelled, statement)
-    names = sorted({table.table for table in parsed.tables})
-    columns = _columns(names, context)
-    with context.compile_lock:
-        sql = in_zone(parsed, zone, columns, parameters)
+    tenant, statement = query.principal.tenant, query.statement(explained(query.sql))
+    cache, fingerprint = planner.caches[tenant], statement.fingerprint
+    inputs = zone, query.principal.roles, moments(fingerprint.literals), *parameters
+    known = cache.get(_Compiled, inputs, fingerprint)
+    if known is None or known.columns != _columns(known.tables, context):
+        parsed = planner.statement(query, is_cancelled, statement)
+        names = sorted({table.table for table in parsed.tables})
+        columns = _columns(names, context)
+        with context.compile_lock:
+            known = _Compiled(zone_template(parsed, zone, columns, parameters), names, columns)
+        size = 4 * len(statement.text) + 8 * len(columns)
+        cache.put(known, inputs, fingerprint, known.template.fixed, size)
+    template, names, columns = known
+    tree = partial(statement.parsed, tenant, planner.routing.current().quota_of(tenant))
+    source = Statement(
+        template.sql.fill(fingerprint.literals), lambda: in_zone(tree(), zone, columns, parameters)
+    )
 
-    def verify(_: QueryPlan) -> None:
+    def verify(_routes: object) -> None:
         if [(c.name, c.type) for c in _columns(names, context)] != [
             (c.name, c.type) for c in columns
         ]:
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")
 
-    return query.with_statement(statement, Statement(sql), verify=verify)
+    return query.with_statement(statement, source, verify=verify)
 
 
 def _columns(names: list[str], context: TranslationContext) -> list[Column]:

@@ -15,7 +15,6 @@ import pyarrow as pa
 from pyarrow import flight
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
-from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.lexer.placeholders import parameter_names
 from accel_dask.wire.arrow_types import arrow_type
 from flightsql_gateway.protocols.flight_sql import messages
@@ -38,23 +37,23 @@ def create(body: bytes, call: FlightCall) -> bytes:
         "ActionCreatePreparedStatementResult", is_update=call.is_command(command.query)
     )
     if not result.is_update:
-        plan, schema_ = describe(handle, call)
-        result.dataset_schema = schema_.serialize().to_pybytes()
-        if plan.parameters:
-            parameters = _parameter_schema(plan, parameter_names(handle.sql))
+        schema, kinds = describe(handle, call)
+        result.dataset_schema = schema.serialize().to_pybytes()
+        if kinds:
+            parameters = _parameter_schema(kinds, parameter_names(handle.sql))
             result.parameter_schema = parameters.serialize().to_pybytes()
             handle = replace(handle, name=uuid.uuid4().hex)
     result.prepared_statement_handle = issue(handle, call.handle_keys[0])
     return messages.wrap(result)
 
 
-def _parameter_schema(plan: QueryPlan, names: list[str]) -> pa.Schema:
+def _parameter_schema(kinds: tuple[str, ...], names: list[str]) -> pa.Schema:
     """Return the schema of the parameters.
 
     A parameter that is compared with a column has the column's type. Any other parameter is
     declared as a string, and DuckDB casts it as needed.
     """
-    types = [arrow_type(kind) if kind else pa.string() for kind in plan.parameters]
+    types = [arrow_type(kind) if kind else pa.string() for kind in kinds]
     return pa.schema(zip(names or map(str, range(len(types))), types, strict=True))
 
 

@@ -14,6 +14,7 @@ from pyarrow import flight
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import encode
 from accel_dask.query_planner.plan import FragmentKind
+from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.flight_sql import handshake
 from flightsql_gateway.protocols.flight_sql.refusals import refusal
@@ -38,7 +39,7 @@ def stream_of(result: QueryResult, context: flight.ServerCallContext) -> flight.
     """Return a Flight stream of `result`. The caller must close `result` when the call ends."""
     batches = _first_batches(result)
     if batches and batches[-1] is None:  # The result is complete, so Arrow sends it without Python.
-        _send_receipt(result, context)
+        send_receipt(result.summary, context)
         return flight.RecordBatchStream(pa.Table.from_batches(batches[:-1], result.schema))
     return flight.GeneratorStream(result.schema, _batches(result, context, batches))
 
@@ -72,13 +73,13 @@ def _batches(
     except Exception as error:  # noqa: BLE001 - a traceback must never reach a client
         raised = logged_refusal(error, context)
     else:
-        _send_receipt(result, context)
+        send_receipt(result.summary, context)
         return
     raise raised
 
 
-def _send_receipt(result: QueryResult, context: flight.ServerCallContext) -> None:
-    summary = result.summary
+def send_receipt(summary: Receipt | None, context: flight.ServerCallContext) -> None:
+    """Send the short receipt of a finished query in the call's trailer."""
     if summary is not None:
         # Trailers must be small and contain only ASCII.
         if len(summary.parts) > _TRAILER_PARTS:

@@ -43,7 +43,7 @@ from flightsql_gateway.protocols.flight_sql.metadata import (
     get_xdbc_type_info,
 )
 from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
-from flightsql_gateway.protocols.flight_sql.responses import logged_refusal, stream_of
+from flightsql_gateway.protocols.flight_sql.responses import logged_refusal
 from flightsql_gateway.protocols.flight_sql.shared_port import TEMPORARY_HOST, share_port
 from flightsql_gateway.uploads.service import Caller
 
@@ -305,11 +305,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
                 "GetFlightInfo returns."
             )
         call.check_zone_is_kept(handle.sql)
-        result = statement_query.run(handle, call)
-        # Close the result when the call ends. Waiting for the generator to be collected is not
-        # enough, because an exception's frames can keep it alive after the call.
-        context.get_middleware(handshake.MIDDLEWARE).on_end = result.close
-        return stream_of(result, context)
+        return statement_query.run(handle, call, context)
 
     def _put(
         self,
@@ -428,7 +424,7 @@ def _query_info(
         # two benefits. The driver's `execute` raises the query's errors, and the query does not
         # fail if a refresh changes a column between GetFlightInfo and DoGet.
         return _info(descriptor, ticket, None)
-    return _info(descriptor, ticket, statement_query.describe(handle, call)[1])
+    return _info(descriptor, ticket, statement_query.describe(handle, call).schema)
 
 
 def _no_rows() -> flight.FlightDataStream:

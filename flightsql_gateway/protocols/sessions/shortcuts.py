@@ -5,13 +5,17 @@ from __future__ import annotations
 import hashlib
 import re
 import time
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from accel_dask.model.routing import RoutingTable
+from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.result_cache.shortcuts import Shortcut, is_repeatable
 from flightsql_gateway.protocols.sessions.session import Session
+
+_T = TypeVar("_T")
 
 _STREAK: Final = 3
 _COMMENT: Final = re.compile(rb"(?:/\* [ -)+-~]{0,1000}(?<!/)\*/|-- [ -~]{0,1000}\n)[ \n]{0,8}")
@@ -65,6 +69,22 @@ class Shortcuts:
 
         `request` is None if the client sent a request that cannot have a stored response.
         """
+        found = self._find(request, state, table, Shortcut.record_hit)
+        return found and found[0]
+
+    def find_with_receipt(
+        self, request: RequestKey | None, state: object, table: RoutingTable
+    ) -> tuple[Shortcut, Receipt] | None:
+        """Return the same as `find`, together with a receipt that covers only this hit."""
+        return self._find(request, state, table, Shortcut.record_own_hit)
+
+    def _find(
+        self,
+        request: RequestKey | None,
+        state: object,
+        table: RoutingTable,
+        record: Callable[[Shortcut, float, str], _T],
+    ) -> tuple[Shortcut, _T] | None:
         streak, self._streak = self._streak, 0
         if request is None or not self._results.is_enabled:
             return None
@@ -76,8 +96,7 @@ class Shortcuts:
             return None
         self._streak = streak + 1
         self._compile_locks.mark_active(self._principal.tenant)
-        shortcut.record_hit(time.monotonic() - started, comment)
-        return shortcut
+        return shortcut, record(shortcut, time.monotonic() - started, comment)
 
     def add(
         self,

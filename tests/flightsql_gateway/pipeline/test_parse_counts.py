@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import gc
+import io
 import itertools
 from collections.abc import Iterator
 from contextlib import suppress
@@ -104,6 +106,32 @@ def test_statement_is_parsed_at_most_once(
         assert [alias in text for text in parsed] == [True], parsed
         plan(2, 13)
         assert not parsed
+
+
+@pytest.mark.parametrize("role", USERS)
+def test_bound_values_and_a_time_zone_add_no_parse(
+    gateway: PlanningGateway, parsed: list[str], role: str
+) -> None:
+    def plan(alias: str, day: int) -> None:
+        conditions = f"sold >= ? AND store IN (?, {day}) AND sold < current_date - {day}"
+        table = "eastern" if role == "view" else "sales"
+        row, sink = pa.record_batch({"a": [dt.date(2024, 2, day)], "b": [day]}), io.BytesIO()
+        with pa.ipc.new_stream(sink, row.schema) as writer:
+            writer.write(row)
+        parsed.clear()
+        gateway.plan(
+            TILE.format(alias=alias, table=table, conditions=conditions),
+            user=USERS[role],
+            parameters=sink.getvalue(),
+            parameter_count=2,
+            time_zone="Asia/Tokyo",
+        )
+
+    plan(f"first_bound_{role}", 11)
+    plan(f"bound_{role}", 12)
+    assert len(parsed) == 1, parsed
+    plan(f"bound_{role}", 13)
+    assert not parsed
 
 
 @pytest.mark.parametrize("role", USERS)

@@ -76,6 +76,6 @@ def test_changed_type_of_a_time_is_noticed(gateway: PlanningGateway, index: int,
     changed = replace(route, columns=tuple(columns))
     with pipeline.prepared(Request(principal=ADMIN, dialect=DUCKDB, text=SQL), bool) as query:
         assert query.verify is not None
-    query.verify(plan)
+    query.verify(plan.routes)
     with pytest.raises(StaleEpoch):
-        query.verify(replace(plan, routes=(changed,)))
+        query.verify([changed])

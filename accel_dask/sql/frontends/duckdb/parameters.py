@@ -108,7 +108,7 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
     """
     if not parsed.literals:
         return parsed
-    edits, removed, shifts = [], set[int](), [0]
+    edits, removed, shifts = marker_edits(parsed.literals), set[int](), [0]
     for literal in parsed.literals:
         sql = marker(literal.number)
         node, *others = literal.node.expressions or [literal.node]
@@ -121,7 +121,6 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
                 interval.args = {"this": node}
         node.set("this", DUCKDB.value(sql))
         node.meta[SPAN] = literal.start, literal.end
-        edits.append(Edit(start=literal.start, end=literal.end, replacement=sql))
         shifts.append(shifts[-1] + len(sql) - (literal.end - literal.start))
     ends = [edit.end for edit in edits]
     nodes = tuple([one for one in parsed.nodes if id(one) not in removed])
@@ -146,6 +145,11 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
         marks=tuple(map(moved, parsed.marks)),
         literals=(),
     ).owning_tree()
+
+
+def marker_edits(literals: Iterable[LiteralParameter]) -> list[Edit]:
+    """Return the edits that replace `literals` with the slots of an `SqlTemplate`."""
+    return [Edit(start=one.start, end=one.end, replacement=marker(one.number)) for one in literals]
 
 
 def unshared(parsed: ParsedQuery) -> ParsedQuery:
@@ -227,6 +231,16 @@ def is_value(node: exp.Expr) -> bool:
         return _is_in_condition(comparison, has_condition=True)
     is_typed = isinstance(node.parent, exp.Cast) and operands_of(node.parent) is not None
     return _is_in_condition(node.parent if is_typed else node, has_condition=False)
+
+
+def is_compared_value(node: exp.Expr) -> bool:
+    """Return whether `node` is a value that meets no column except in a comparison.
+
+    In arithmetic with a column, a literal and a parameter can have different types.
+    """
+    operand = _largest_constant(node)
+    is_compared = operand.arg_key != "field" and not isinstance(operand.parent, exp.Add | exp.Sub)
+    return is_compared and is_value(node)
 
 
 def _is_time(constant: exp.Expr) -> bool:

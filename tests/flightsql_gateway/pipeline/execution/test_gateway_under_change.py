@@ -390,7 +390,7 @@ def test_prepared_statement_has_one_deadline_for_queue_and_execution(world: Worl
     for _ in range(20):
         turns.release()
     first.stop()
-    (sent,) = (one for one in world.executors[0].tickets if one.parameters)
+    (sent,) = (one for one in world.executors[0].tickets if "id > 1" in one.sql)
     assert sent.timeout_ms <= 2500, "the time in the queue counts against the deadline"
 
 

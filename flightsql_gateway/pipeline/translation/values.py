@@ -1,0 +1,83 @@
+"""Makes the bound values of a query visible to the planner; see `bound_values`."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Callable
+from functools import partial
+
+import pyarrow as pa
+
+from accel_dask.errors import QueryError
+from accel_dask.sql.constants import datetime_of
+from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from accel_dask.sql.rewrites.bound_values import (
+    ValueTemplate,
+    literal_of,
+    value_template,
+    with_replacements,
+)
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
+from flightsql_gateway.pipeline.execution.tickets import select_parameters
+from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.query import Query
+
+_NANOSECONDS = {"s": 10**9, "ms": 10**6, "us": 1000, "ns": 1}
+
+
+def with_values(query: Query, planner: Planner, is_cancelled: Callable[[], bool]) -> Query:
+    """Return `query` with literals in place of the parameters that its conditions compare.
+
+    A statement that would be too long to have a fingerprint is returned unchanged, because each of
+    its values would need a compilation.
+
+    Raises:
+        QueryCancelled, ResourceExhausted: If the statement cannot wait to be parsed.
+    """
+    if len(query.sql) > MAX_LENGTH or flavor_of(query) is not None:
+        return query
+    row = pa.ipc.open_stream(query.parameters).read_next_batch()
+    literals = [_literal(column[0]) for column in row.columns]
+    if not any(literals):
+        return query
+    tenant, statement = query.principal.tenant, query.statement(explained(query.sql))
+    cache, fingerprint = planner.caches[tenant], statement.fingerprint
+    template = cache.get(ValueTemplate, (), fingerprint)
+    if template is None:
+        try:
+            parsed = planner.statement(query, is_cancelled, statement)
+        except QueryError:
+            return query  # A later stage reports the error.
+        template = value_template(parsed, fingerprint.literals)
+        cache.put(template, (), fingerprint, parsed.fixed, 4 * len(statement.text))
+    if len(literals) != template.parameters or not any(is_value for _, is_value in template.uses):
+        return query
+    replacements, bound = template.replacements(literals)
+    sql = template.sql.fill([*fingerprint.literals, *replacements])
+    if len(sql) > MAX_LENGTH:
+        return query
+    tree = partial(statement.parsed, tenant, planner.routing.current().quota_of(tenant))
+    return query.with_statement(
+        statement,
+        Statement(sql, lambda: with_replacements(tree(), replacements)),
+        parameters=select_parameters(query.parameters, bound),
+        parameter_count=len(bound),
+    )
+
+
+def _literal(scalar: pa.Scalar) -> str | None:
+    """Return the literal for the value that an executor would bind, or None if there is none."""
+    kind = scalar.type
+    if pa.types.is_nested(kind) or pa.types.is_dictionary(kind):
+        return None
+    try:
+        if not (pa.types.is_timestamp(kind) and scalar.is_valid):
+            return literal_of(scalar.as_py())
+        microseconds, rest = divmod(scalar.value * _NANOSECONDS[kind.unit], 1000)
+        if rest or (kind.unit == "ns" and kind.tz is None):  # DuckDB gets a TIMESTAMP_NS.
+            return None
+        return literal_of(datetime_of(microseconds).replace(tzinfo=kind.tz and dt.UTC))
+    except (pa.ArrowException, ValueError, OverflowError):
+        return None  # The executor reports the error.
