@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import quoted
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -23,7 +24,7 @@ from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.pull_up import required_span
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Edit, Values, parameter_of
+from accel_dask.sql.tree import Edit, Values, called, parameter_of
 from accel_dask.sql.types import Kind, Type
 
 _MAX_CONJUNCTS: Final = 16
@@ -37,6 +38,8 @@ _SIMPLE: Final = frozenset(
     ]
 )  # fmt: skip
 """The nodes that have no effect on how the rest of a statement is compiled."""
+_COLLATING: Final = frozenset([SORT_KEY, "strip_accents"])
+"""The functions that have no such effect either. They compare strings regardless of case."""
 _KINDS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.TEXT])
 """Time is missing, because a rollup is matched with the tile's period and its buckets together."""
 
@@ -136,7 +139,8 @@ def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | No
 def filter_of(names: Names, pruning: Pruning) -> Filter | None:
     """Return the WHERE clause of a statement as a filter, or None if it is not simple enough."""
     parsed, select = names.parsed, names.parsed.tree
-    if not _SIMPLE.issuperset(map(type, parsed.nodes)) or parsed.edits or parsed.marks:
+    calls = [called(node) for node in parsed.nodes if type(node) not in _SIMPLE]
+    if not _COLLATING.issuperset(calls) or parsed.edits or parsed.marks:
         return None
     if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
         return None

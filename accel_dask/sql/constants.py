@@ -643,6 +643,16 @@ def _concatenate(*operands: Constant) -> Constant:
     return Constant("text", "".join([f"{_as_text(one).value}" for one in operands]))
 
 
+def _on_ascii(function: Callable[..., str], *operands: Constant) -> Constant:
+    """Apply a string function. Python and DuckDB have other rules for other characters."""
+    strings = [_of(_STRINGS, one) for one in operands]
+    return Constant("text", function(*strings)) if "".join(strings).isascii() else _unknown()
+
+
+def _left(text: Constant, length: Constant) -> Constant:
+    return _on_ascii(lambda value: value[: _int32(length)], text)
+
+
 def _compare(function: Callable[[Any, Any], bool], left: Constant, right: Constant) -> Constant:
     if left.kind in _STRINGS:
         return _boolean(function(left.value, _of(_STRINGS, right)))
@@ -853,6 +863,11 @@ _FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
     ("time_bucket", 2): _time_bucket,
     ("time_bucket", 3): _unknown,
     ("floor", 1): _floor,
+    ("lower", 1): partial(_on_ascii, str.lower),
+    ("upper", 1): partial(_on_ascii, str.upper),
+    **dict.fromkeys([("trim", 1), ("trim", 2)], _unknown),
+    ("left", 2): _left,
+    ("nullif", 2): partial(_on_ascii, lambda text, other: _unknown() if text == other else text),
     **{("concat", count): _concatenate for count in range(2, 7)},
 }
 """The functions by name and number of arguments."""

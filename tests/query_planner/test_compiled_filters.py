@@ -57,6 +57,7 @@ OTHERS = (
     "true BETWEEN false AND store = 1",
     "id < 2000 + 0 * random()",
     "lower(note) LIKE 'note 1%'",
+    "icu_sort_key(region, 'en') = icu_sort_key('east', 'en')",
     "acme.sales.store = 1",
     "total > 1",
     "(user = 'east' OR store = 2)",
@@ -109,7 +110,7 @@ def test_new_combination_of_known_filters_is_not_compiled(
         return compile_query(statement, context)
 
     monkeypatch.setattr(pipeline, "compile_query", recording)
-    filters = ("store IN (1, 2)", "product = 3", "quantity > 2", "id < 9000")
+    filters = ("store IN (1, 2)", "product = 3", "quantity > 2", "note <> 'note 1'")
     with planning_gateway(1, ROLLUPS) as gateway:
 
         def rollup(tile: str, chosen: tuple[str, ...]) -> str:
@@ -129,6 +130,39 @@ def test_new_combination_of_known_filters_is_not_compiled(
                 assert rollup(TILES[0], chosen) == expected
                 assert not rollup(TILES[2], chosen)
     assert not compiled
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        TILES[0].format("lower(note) = lower('NOTE {n}')"),
+        TILES[0].format("note = nullif(trim(' note {n}'), '')"),
+        TILES[0].format("note = 'note {n}'::VARCHAR(20)"),
+        TILES[0].format("product = ANY (ARRAY[6, {n}])"),
+        TILES[0].format("(store, product) IN ((1, {n}), (2, 5))"),
+        TILES[0].format("product IS NOT DISTINCT FROM {n}"),
+        TILES[0].format(
+            "EXISTS (SELECT 1 FROM products p WHERE p.product = sales.product AND p.product > {n})"
+        ),
+        (
+            "SELECT (SELECT count(*) FROM sales WHERE sold >= DATE '2024-0{n}-10') AS later, "
+            "(SELECT count(*) FROM sales WHERE sold < DATE '2024-0{n}-10') AS earlier"
+        ),
+        (
+            "SELECT store, count(*) - (SELECT count(*) FROM sales WHERE product = {n}) AS rest "
+            "FROM sales WHERE product > {n} GROUP BY 1 ORDER BY 1"
+        ),
+    ],
+)
+def test_new_value_is_not_compiled(
+    gateway: PlanningGateway, statement: str, dialect: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for sql in (statement.format(n=n) for n in (4, 1, 3)):
+        assert (
+            gateway.world.run(gateway.plan(sql, dialect)).rows == gateway.world.expected(sql).rows
+        )
+        monkeypatch.setattr(pipeline, "compile_query", None)
 
 
 def test_frequent_combination_is_compiled_whole() -> None:

@@ -37,7 +37,7 @@ LEAVES: Final = {
         INTERVAL '7d' | INTERVAL '1h30m' | INTERVAL '2 mons -3 hrs' | INTERVAL '5ms'
         INTERVAL '1y2w' | INTERVAL '10s'
         INTERVAL '1 ds' | INTERVAL '6 hours' | INTERVAL '5 min' | INTERVAL 1 DAY""",
-    "s": "'a' | 'B' | '' | '2024-01-31' | ' 10:00' | '7'",
+    "s": "'a' | 'B' | '' | '2024-01-31' | ' 10:00' | '7' | 'ßİ'",
     "b": "TRUE | FALSE",
 }  # fmt: skip
 RULES: Final = {
@@ -48,7 +48,8 @@ RULES: Final = {
         CASE WHEN {b} THEN {n} ELSE {n} END | CAST(CAST({n} AS VARCHAR) AS DOUBLE)
         round({n}) | CAST({n} AS DECIMAL(6, 2)) | epoch_us({i}) | ({n} / {n}) | floor({n})""",
     "s": """concat({s}, {n}) | ({s}||{d}) | strftime({t}, '%Y-%m-%d')
-        strftime({t}, '%Y-%m-01 %H:00') | strftime({d}, '%b %Y') | CAST({d} AS VARCHAR)""",
+        strftime({t}, '%Y-%m-01 %H:00') | strftime({d}, '%b %Y') | CAST({d} AS VARCHAR)
+        lower({s}) | upper({s}) | left({s}, {n}) | nullif({s}, {s})""",
     "d": """({d} + {n}) | ({n} + {d}) | ({d} - {n}) | CAST({t} AS DATE) | date({t}) | last_day({t})
         make_date({n}, {n}, {n}) | make_date(2024, 2, {n}) | date_add({d}, {n})
         CASE WHEN {b} THEN {d} END | coalesce(NULL, {d}, {d}) | '2024-01-31 10:00'::DATE""",

@@ -55,8 +55,18 @@ _Located = TypeVar("_Located", Edit, ParameterMark, TableReference)
 
 _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Like, exp.ILike,
+    exp.NullSafeEQ, exp.NullSafeNEQ,
 )  # fmt: skip
-_AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With, exp.SetOperation)
+_AROUND_SELECTS: Final = (
+    exp.Subquery,
+    exp.From,
+    exp.Join,
+    exp.CTE,
+    exp.With,
+    exp.SetOperation,
+    exp.Exists,
+)
+_LISTS: Final = (exp.Array, exp.Tuple, exp.Any, exp.Paren)
 _CONNECTIVES: Final = (exp.And, exp.Or, exp.Not, exp.Paren)
 _CONDITIONS: Final = (*_COMPARISONS, *_CONNECTIVES, exp.Add, exp.Sub, exp.Neg, exp.Is, exp.Where)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
@@ -64,6 +74,8 @@ _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
+_ON_RESULT: Final = ("group", "having", "qualify", "order", "distinct")
+"""The clauses in which an expression might have to equal a result column."""
 _TIMES: Final = DATE_TYPES | TIME_TYPES
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
 
@@ -211,12 +223,14 @@ def is_value(node: exp.Expr) -> bool:
     """Return whether the value of the constant `node` can change without a new compilation.
 
     It can if it is an operand of a condition, as in `x > 5`, or part of a constant operand, as in
-    `d > DATE '2024-01-01' + INTERVAL '3 days'`. The operand can also be the sort key of such a
-    constant. Other function arguments cannot change, because their values could affect parsing or
-    validation.
+    `d > DATE '2024-01-01' + INTERVAL '3 days'`. The operand can also be a list of such constants,
+    or the sort key of one. The arguments of a function of a column cannot change, because a rollup
+    can store that function, and their values could affect validation.
     """
     operand = _largest_constant(node)
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
+        operand = operand.parent
+    while isinstance(operand.parent, _LISTS):
         operand = operand.parent
     if isinstance(comparison := operand.parent, _COMPARISONS):
         node = comparison
@@ -256,9 +270,14 @@ def _aggregating_select(comparison: exp.Expr) -> exp.Select | None:
 
     Such a comparison often selects one of several periods, as in `sum(x) FILTER (WHERE day > ...)`.
     """
-    item = comparison.find_ancestor(exp.Alias, exp.Window, exp.Select)
-    select = item.parent if isinstance(item, exp.Alias) and is_in_aggregate(comparison) else None
-    if not isinstance(select, exp.Select) or is_part_of_name(comparison):
+    return _naming_select(comparison) if is_in_aggregate(comparison) else None
+
+
+def _naming_select(node: exp.Expr) -> exp.Select | None:
+    """Return the SELECT that has `node` in a result column with an alias, outside any window."""
+    item = node.find_ancestor(exp.Alias, exp.Window, exp.Select)
+    select = item.parent if isinstance(item, exp.Alias) else None
+    if not isinstance(select, exp.Select) or is_part_of_name(node):
         return None
     # The ORDER BY of a set operation must repeat a result column exactly.
     outer = select.find_ancestor(exp.SetOperation, exp.Subquery)
@@ -296,9 +315,17 @@ def _may_be_key(comparison: exp.Expr, select: exp.Select) -> bool:
 
 
 def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
-    """Return whether only conditions and subqueries are around `node`, in one of `_CLAUSES`."""
+    """Return whether only conditions and subqueries are around `node`, in one of `_CLAUSES`.
+
+    A subquery can also be in a named result column, unless another clause might repeat it.
+    """
     while node is not None and (parent := node.parent) is not None:
-        if isinstance(parent, exp.Select):
+        if has_condition and isinstance(node, exp.Select) and (outer := _naming_select(node)):
+            clauses = filter(None, map(outer.args.get, _ON_RESULT))
+            if any(clause.find(exp.Select) for clause in clauses):
+                return False
+            parent = outer
+        elif isinstance(parent, exp.Select):
             if node.arg_key not in _CLAUSES:
                 return False
         elif isinstance(parent, _CONDITIONS):
