@@ -74,7 +74,7 @@ def _value(scalar: pa.Scalar, position: int) -> Any:
         if pa.types.is_time(kind) and kind.unit == "ns":
             return scalar.cast(pa.time64("us")).as_py()
         return scalar.as_py()
-    except (pa.ArrowException, ValueError, OverflowError) as error:
+    except (pa.ArrowException, ValueError, ArithmeticError, KeyError) as error:
         raise InvalidQuery(
             f"Could not bind parameter {position} of type {kind}, because its value is invalid, "
             "is out of range, or is more precise than a microsecond."

@@ -194,7 +194,7 @@ class _Casts(Inference):
         self, operands: Sequence[exp.Expr], known: Sequence[Type] = (), *, is_ordered: bool
     ) -> Type:
         """Return the common type of `operands` and `known`, and record the required casts."""
-        operands = [_unwrapped(node) for node in operands if not isinstance(node, exp.Null)]
+        operands = [node for node in map(_unwrapped, operands) if not isinstance(node, exp.Null)]
         if operands and all(isinstance(node, exp.Tuple) for node in operands):
             for column in zip(*(node.expressions for node in operands), strict=False):
                 self._unify(column, is_ordered=is_ordered)

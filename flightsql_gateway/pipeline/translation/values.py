@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 import pyarrow as pa
 
@@ -24,7 +25,16 @@ from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 
-_NANOSECONDS = {"s": 10**9, "ms": 10**6, "us": 1000, "ns": 1}
+_NANOSECONDS: Final = {"s": 10**9, "ms": 10**6, "us": 1000, "ns": 1}
+_PLAIN_TYPES: Final = frozenset(
+    kind.id
+    for kind in (
+        pa.bool_(), pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.uint8(),
+        pa.uint16(), pa.uint32(), pa.uint64(), pa.decimal128(1), pa.string(), pa.large_string(),
+        pa.date32(), pa.date64(), pa.timestamp("us"),
+    )
+)  # fmt: skip
+"""The types that the gateway decodes. A few bytes of another type can expand to any size."""
 
 
 def with_values(query: Query, planner: Planner, is_cancelled: Callable[[], bool]) -> Query:
@@ -70,10 +80,12 @@ def with_values(query: Query, planner: Planner, is_cancelled: Callable[[], bool]
 def _literal(scalar: pa.Scalar) -> str | None:
     """Return the literal for the value that an executor would bind, or None if there is none."""
     kind = scalar.type
-    if pa.types.is_nested(kind) or pa.types.is_dictionary(kind):
+    if not scalar.is_valid:
+        return literal_of(None)
+    if kind.id not in _PLAIN_TYPES or (pa.types.is_decimal(kind) and not 0 <= kind.scale <= 38):
         return None
     try:
-        if not (pa.types.is_timestamp(kind) and scalar.is_valid):
+        if not pa.types.is_timestamp(kind):
             return literal_of(scalar.as_py())
         microseconds, rest = divmod(scalar.value * _NANOSECONDS[kind.unit], 1000)
         if rest or (kind.unit == "ns" and kind.tz is None):  # DuckDB gets a TIMESTAMP_NS.

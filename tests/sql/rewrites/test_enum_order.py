@@ -48,6 +48,7 @@ SELECT id, greatest(p, 'medium'), least(p, 'medium') FROM tickets WHERE id <> 3 
 SELECT id FROM tickets ORDER BY coalesce(p, 'medium'), id
 SELECT max(CASE WHEN id = 1 THEN 'medium' ELSE p END) FROM tickets
 SELECT max(CASE WHEN k = 0 THEN p ELSE NULL END) FROM tickets
+SELECT count(*) FROM tickets WHERE p > (NULL)
 SELECT a.id, b.id FROM tickets a JOIN tickets b ON a.p < b.p ORDER BY 1, 2
 SELECT id FROM tickets WHERE p < (SELECT max(p) FROM tickets) ORDER BY id
 SELECT id FROM tickets t WHERE (SELECT min(p) FROM tickets u WHERE u.k = t.k) > 'low' ORDER BY id

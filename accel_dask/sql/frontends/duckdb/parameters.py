@@ -74,7 +74,7 @@ _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
-_ON_RESULT: Final = ("group", "having", "qualify", "order", "distinct")
+_ON_RESULT: Final = ("group", "having", "qualify", "order", "distinct", "windows")
 """The clauses in which an expression might have to equal a result column."""
 _TIMES: Final = DATE_TYPES | TIME_TYPES
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
@@ -230,7 +230,8 @@ def is_value(node: exp.Expr) -> bool:
     operand = _largest_constant(node)
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
         operand = operand.parent
-    while isinstance(operand.parent, _LISTS):
+    in_filter = not isinstance(node.find_ancestor(exp.Select, *_AFTER_GROUPING), _AFTER_GROUPING)
+    while in_filter and isinstance(operand.parent, _LISTS):  # After grouping, it can be a key.
         operand = operand.parent
     if isinstance(comparison := operand.parent, _COMPARISONS):
         node = comparison
@@ -314,6 +315,21 @@ def _may_be_key(comparison: exp.Expr, select: exp.Select) -> bool:
     )
 
 
+def _may_repeat_subquery(select: exp.Select) -> bool:
+    """Return whether `select` might repeat a named result column that has a subquery."""
+    is_grouped = bool(select.args.get("group"))
+    return any(
+        part.find(exp.Select)
+        for part in select.iter_expressions()
+        if part.arg_key in _ON_RESULT
+        or (
+            is_grouped
+            and part.arg_key == "expressions"
+            and (not part.alias or part.find(exp.Window))
+        )
+    )
+
+
 def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
     """Return whether only conditions and subqueries are around `node`, in one of `_CLAUSES`.
 
@@ -321,8 +337,7 @@ def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
     """
     while node is not None and (parent := node.parent) is not None:
         if has_condition and isinstance(node, exp.Select) and (outer := _naming_select(node)):
-            clauses = filter(None, map(outer.args.get, _ON_RESULT))
-            if any(clause.find(exp.Select) for clause in clauses):
+            if _may_repeat_subquery(outer):
                 return False
             parent = outer
         elif isinstance(parent, exp.Select):

@@ -18,6 +18,7 @@ from adbc_driver_flightsql import dbapi
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.datasets.rollup import parse_rollup
 from flightsql_gateway.pipeline.pipeline import Pipeline
+from flightsql_gateway.pipeline.translation.values import _literal
 
 SALES = """
 SELECT i AS id, TIMESTAMPTZ '2025-03-01 00:00:00+00' + to_minutes(i * 10) AS ts, ts::DATE AS sold,
@@ -130,6 +131,28 @@ def test_parameters_outside_conditions_keep_their_names_and_values(
     with cursor_of(site) as cursor:
         cursor.execute(sql, [3500, "x", 2, 50])
         assert cursor.fetch_arrow_table().equals(expected)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT {0} AS a, rank() OVER (ORDER BY {0}) AS b FROM sales GROUP BY 1",
+        "SELECT {0} AS a, rank() OVER w AS b FROM sales GROUP BY 1 WINDOW w AS (ORDER BY {0})",
+        "SELECT {0} AS a FROM sales GROUP BY {0}",
+        "SELECT [store, $1] AS a FROM sales GROUP BY 1 HAVING [store, $1] = [1, 3]",
+    ],
+)
+def test_copies_of_a_grouping_key_stay_equal(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, sql: str
+) -> None:
+    sql = sql.format("store + (SELECT max(id) FROM sales WHERE id < $1)")
+    with cursor_of(site) as cursor:
+        assert sorted(rows(cursor, sql, [3])) == sorted(rows(engine, sql, [3]))
+
+
+def test_gateway_decodes_no_extension_type() -> None:
+    wrapped = pa.ExtensionArray.from_storage(pa.opaque(pa.int64(), "a", "b"), pa.array([1]))
+    assert (_literal(wrapped.storage[0]), _literal(wrapped[0])) == ("1", None)
 
 
 def test_compiled_time_zone_follows_each_value(
