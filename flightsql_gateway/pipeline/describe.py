@@ -60,17 +60,27 @@ class Descriptions:
         local = evaluate_locally(query, quota, planner, self._results, self._advice, is_cancelled)
         if local is not None:
             return Description(local.schema, local.plan.parameters)
+        described = structs.replace(query, describe_only=True)
         if not query.parameters and flavor_of(query) is None:
             # After these errors, the query may still run on a fallback engine.
             with suppress(RoutingError, LimitExceeded, UnsupportedQuery):
                 compiled = planner.tile(query, is_cancelled)
-        if compiled is not None and (schema := self._schemas.get(compiled)) is not None:
-            return Description(schema, compiled.parameters)
-        is_unbound = compiled is not None and bool(compiled.parameters)
-        described = structs.replace(query, describe_only=True, is_unbound=is_unbound)
+                described = structs.replace(described, is_unbound=bool(compiled.parameters))
+                if (schema := self._known_schema(described, compiled, is_cancelled)) is not None:
+                    return Description(schema, compiled.parameters)
         with self._run(described, is_cancelled) as result:
             for _ in result.batches():
                 pass
         if compiled and not result.record.fallback and compiled.has_columns_of(result.plan.routes):
             self._schemas[compiled] = result.schema
         return Description(result.schema, result.plan.parameters)
+
+    def _known_schema(
+        self, query: Query, compiled: CompiledQuery, is_cancelled: Callable[[], bool]
+    ) -> pa.Schema | None:
+        schema = self._schemas.get(compiled)
+        if schema is None or query.transaction is None:
+            return schema
+        # Planning pins the epochs, so that the transaction's result will have this schema.
+        plan = self._planner.plan(query, is_cancelled=is_cancelled)
+        return schema if compiled.has_columns_of(plan.routes) else None

@@ -73,15 +73,15 @@ def literal_of(value: object) -> str | None:
 
     A floating-point number has none, because a literal with an exponent is part of the fingerprint.
 
-    >>> literal_of(-5), literal_of(dt.date(2025, 3, 1)), literal_of([1])
-    ('(-5)', "CAST('2025-03-01' AS DATE)", None)
+    >>> literal_of(-5), literal_of(dt.date(2025, 3, 1)), literal_of([1]), literal_of(-(2**63))
+    ('(-5)', "CAST('2025-03-01' AS DATE)", None, None)
     """
     match value:
         case None | bool():
             return "NULL" if value is None else str(value).lower()
         case str() if len(value) <= _MAX_STRING_LENGTH and value.isprintable():
             return string(value)
-        case int():
+        case int() if abs(value) < 2**63:  # The literal of the smallest BIGINT is a HUGEINT.
             return Sql("({})", number(value)) if value < 0 else number(value)
         case Decimal() if "." in (text := f"{value:f}") and len(text) <= _MAX_DECIMAL_DIGITS:
             return Sql("({})", number(text)) if value < 0 else number(text)

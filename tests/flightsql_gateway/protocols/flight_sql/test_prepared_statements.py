@@ -215,3 +215,19 @@ def test_stored_response_depends_on_values_zone_user_and_data(
         assert repeated(cursor, 0) == 5
         rows(cursor, "SET TimeZone = 'Asia/Tokyo'")
         assert repeated(cursor, 0) == 14
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_description_pins_the_epoch_of_a_transaction(site: AccessSite, is_known: bool) -> None:
+    table = f"pinned_{is_known:d}"
+    sql = f"SELECT max(n) AS m FROM {table}"
+    site.serve(table, [pa.table({"n": [9, 10]})], retain_epochs=1)
+    site.switch()
+    with cursor_of(site) as cursor:
+        if is_known:
+            cursor.adbc_execute_schema(sql)
+        rows(cursor, "BEGIN")
+        assert cursor.adbc_execute_schema(sql).types == [pa.int64()]
+        site.serve(table, [pa.table({"n": ["9", "10"]})], retain_epochs=1)
+        site.switch()
+        assert rows(cursor, sql) == [(10,)]
