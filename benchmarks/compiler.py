@@ -8,6 +8,8 @@
                --baseline
     lookup     a lookup with new values over each protocol, relative to DuckDB in this process
     prepared   the throughput of `pgbench -M prepared` on one tile, relative to `-M simple`
+    adbc       the gateway's CPU time for a tile over ADBC, with literals or parameters and in
+               another time zone, relative to --baseline
 
 OTHER_TREE is another checkout with its environment in `.venv`. Every part also runs there. The
 clients alternate, so changes in the machine's speed affect all of them alike. Rollups are declared
@@ -289,6 +291,12 @@ def cursor_client(cursor: Any) -> Client:
     return run
 
 
+def adbc_cursor(setup: Setup, cluster: Checkout) -> Any:
+    login = {"username": TENANT, "password": cluster.tokens[TENANT]}
+    connection = dbapi.connect(cluster.urls["flight"], db_kwargs=login, autocommit=True)
+    return setup.enter(setup.enter(connection).cursor())
+
+
 def open_clients(setup: Setup, cluster: Checkout) -> dict[str, Client]:
     """Return a client for each dialect. None of them prepares its statements."""
     token, port = cluster.tokens[TENANT], int(cluster.urls["mysql"].rpartition(":")[2])
@@ -440,11 +448,9 @@ def lookup(setup: Setup) -> Iterator[Measurement]:
     plain = cursor_client(setup.enter(duckdb.connect(file, read_only=True)))
     clients = {("DuckDB", "in process"): plain, ("DuckDB", "relayed"): bare_relay(setup, file)}
     for name, cluster in setup.clusters.items():
-        login = {"username": TENANT, "password": cluster.tokens[TENANT]}
-        adbc = dbapi.connect(cluster.urls["flight"], db_kwargs=login, autocommit=True)
         found = open_clients(setup, cluster)
         found["Flight"] = found.pop("DuckDB")
-        found["ADBC"] = cursor_client(setup.enter(setup.enter(adbc).cursor()))
+        found["ADBC"] = cursor_client(adbc_cursor(setup, cluster))
         clients |= {(name, protocol): client for protocol, client in found.items()}
     for is_measured in setup.rounds():
         for key, client in clients.items():
@@ -482,7 +488,39 @@ def prepared(setup: Setup) -> Iterator[Measurement]:
     yield Measurement("failed clients", failed, at_most=0)
 
 
-PARTS: Final = {one.__name__: one for one in (viewers, spellings, unseen, lookup, prepared)}
+def adbc(setup: Setup) -> Iterator[Measurement]:
+    """Run one tile for new periods, and then repeat it. The driver prepares every statement."""
+    periods, timings, warm_up, wrong = new_periods(random.Random("adbc")), Timings(), Timings(), 0
+    template = setup.spell(tile("top countries", ["sold_on >= ? AND sold_on < ?"]))
+    kinds = (("literals", "UTC"), ("parameters", "UTC"), ("literals", "Europe/Berlin"))
+
+    def with_literals(period: tuple[date, date]) -> str:
+        return template.replace("?", "DATE '{}'").format(*period)
+
+    def run(cursor: Any, style: str, period: Any) -> list[Any]:
+        cursor.execute(*([with_literals(period)] if style == "literals" else [template, period]))
+        return list(cursor.fetchall())
+
+    clients = {}
+    for (style, zone), (name, cluster) in itertools.product(kinds, setup.clusters.items()):
+        cursor = adbc_cursor(setup, cluster)
+        cursor_client(cursor)(f"SET TimeZone = '{zone}'")
+        clients[style, zone, name] = partial(run, cursor, style)
+    for is_measured in setup.rounds():
+        for key, client in clients.items():
+            block: list[Any] = list(itertools.islice(periods, 10))
+            for age, values in (("new", block), ("repeated", block[-1:] * 10)):
+                results = (timings if is_measured else warm_up).run(
+                    (age, *key), client, values, setup.clusters[key[-1]]
+                )
+                wrong += results[-1] != setup.expected(with_literals(block[-1]))
+    for age, (style, zone) in itertools.product(("new", "repeated"), kinds):
+        cpu = {name: timings.cpu_ms((age, style, zone, name)) for name in setup.clusters}
+        yield from against_baseline(f"{age} {style} in {zone}, gateway CPU ms", cpu, None)
+    yield Measurement("wrong results", wrong, at_most=0)
+
+
+PARTS: Final = {one.__name__: one for one in (viewers, spellings, unseen, lookup, prepared, adbc)}
 
 
 def parse_options() -> argparse.Namespace:
