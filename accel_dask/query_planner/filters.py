@@ -22,9 +22,10 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.optional_filters import has_optional_filters
 from accel_dask.sql.rewrites.pull_up import required_span
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Edit, Values, called, parameter_of
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, parameter_of
 from accel_dask.sql.types import Kind, Type
 
 _MAX_CONJUNCTS: Final = 16
@@ -80,8 +81,17 @@ class Split(NamedTuple):
 
     tile: Part
     filters: tuple[tuple[Place, Part], ...]
+    replaced: Mapping[int, SqlTemplate]
+    """The SQL that each placeholder of the tile stands for, by the index of its literal."""
     runs: Iterator[int]
     """Counts the statements that were divided."""
+
+    def values(self, literals: Values) -> Values:
+        """Return the SQL for the tile's literals that turns the tile into the whole statement."""
+        return [
+            self.replaced[place].fill(literals) if number is None else literals[number]
+            for place, number in enumerate(self.tile.literals)
+        ]
 
 
 class Arguments(NamedTuple):
@@ -132,7 +142,10 @@ def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | No
     tile = conjuncts.without(runs)
     places = [place for place, number in enumerate(tile.literals) if number is None]
     return Split(
-        tile, tuple((Place(places[run], gap), part) for run, gap, part in filters), count()
+        tile,
+        tuple((Place(places[run], gap), part) for run, gap, part in filters),
+        {place: conjuncts.template(*run) for place, run in zip(places, runs, strict=True)},
+        count(),
     )
 
 
@@ -155,9 +168,18 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
         return None
     if isinstance(where.this, exp.Or):  # It would bind less tightly than the tile's AND.
         return None
+    if has_optional_filters(parsed):  # They are removed from the tile.
+        return None
     if len({table for table, _ in columns}) > 1:  # The tile must have the conditions of its joins.
         return None
     return Filter(SqlTemplate.parse(text.cut(*span)), pruning, tuple(columns), names)
+
+
+def conjunct_literals(parsed: ParsedQuery) -> frozenset[int]:
+    """Return the indexes of the literals that are whole conjuncts of the only SELECT's WHERE."""
+    where = None if parsed.find_all(exp.Select)[1:] else parsed.tree.args.get("where")
+    conjuncts = set(map(id, conjuncts_of(where.this) if where else ()))
+    return frozenset(one.number for one in parsed.literals if id(one.node) in conjuncts)
 
 
 def conjunct_parameters(names: Names) -> Iterator[int | None]:

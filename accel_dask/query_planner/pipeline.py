@@ -20,11 +20,10 @@ from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, StatementCache
-from accel_dask.sql.compose import excerpt
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
-from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.lexer.conjuncts import Part
+from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.tree import Values
 
 _BYTES_PER_NODE: Final = 1000
@@ -76,43 +75,51 @@ def compiled_tile(
     )[:2]
 
 
+def divided(
+    statement: Statement, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
+) -> Split | None:
+    """Divide `statement` into a tile and its filters, or return None if it has no simple filter.
+
+    Raises:
+        NotResident: If one of its datasets has no epoch that is ready.
+    """
+
+    def is_filter(part: Part) -> bool:
+        query, _, _ = _compiled_part(statement, context, cache, compile_lock, part)
+        return bool(query and query.filter)
+
+    whole = statement.fingerprint
+    parts = cache.get(Split, _inputs(context), whole)
+    if parts is None and (parts := split(statement.conjuncts, is_filter)):
+        cache.put(parts, _inputs(context), whole, (), 4 * len(whole.text))
+    return parts
+
+
+def _compiled_part(
+    statement: Statement,
+    context: PlanContext,
+    cache: StatementCache,
+    compile_lock: LockProvider,
+    part: Part,
+) -> tuple[CompiledQuery | None, tuple[DatasetRoute, ...], Values]:
+    own = part.of(statement.fingerprint)
+    try:
+        query, routes = _cached(own, context, cache) or compiled(
+            statement.part(part, context.tenant, context.quota), context, cache, compile_lock
+        )
+    except QueryError:  # Only the whole statement gives the right position and priority.
+        return None, (), ()
+    return query, routes, own.literals
+
+
 def _in_parts(
     statement: Statement, context: PlanContext, cache: StatementCache, compile_lock: LockProvider
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...], Arguments] | None:
     """Compile the tile and the filters of `statement`, or return None to compile it whole."""
-    whole = statement.fingerprint
-    conjuncts: Conjuncts | None = None
-
-    def composed(part: Part) -> str:
-        nonlocal conjuncts
-        sql = statement.composed(context.tenant, context.quota)
-        if conjuncts is None or conjuncts.statement.text != sql:
-            conjuncts = Conjuncts(whole if whole.text == sql else DUCKDB.fingerprint(sql))
-        is_divided = bool(conjuncts.spans)  # It might have become too long for a fingerprint.
-        return (
-            excerpt(sql, 0, len(sql), conjuncts.replacements(part.selection)) if is_divided else ""
-        )
-
-    def compiled_part(part: Part) -> tuple[CompiledQuery | None, tuple[DatasetRoute, ...], Values]:
-        own = part.of(whole)
-        # Only the whole statement gives an error with the right position and priority.
-        try:
-            query, routes = _cached(own, context, cache) or compiled(
-                Statement(own.text, partial(composed, part), own), context, cache, compile_lock
-            )
-        except QueryError:
-            return None, (), ()
-        return query, routes, own.literals
-
-    parts = cache.get(Split, _inputs(context), whole)
-    if parts is None:
-        conjuncts = Conjuncts(whole)
-        parts = split(conjuncts, lambda part: bool((one := compiled_part(part)[0]) and one.filter))
-        if parts is None:
-            return None
-        cache.put(parts, _inputs(context), whole, (), 4 * len(whole.text))
-    if next(parts.runs) >= MAX_DIVIDED_RUNS:
+    parts = divided(statement, context, cache, compile_lock)
+    if parts is None or next(parts.runs) >= MAX_DIVIDED_RUNS:
         return None
+    compiled_part = partial(_compiled_part, statement, context, cache, compile_lock)
     tile, routes, values = compiled_part(parts.tile)
     if tile is None:
         return None
@@ -122,7 +129,7 @@ def _in_parts(
         if alone is None or alone.filter is None or place.literal not in tile.conjunct_parameters:
             return None
         filters.append((place, alone.filter, own))
-    return tile, routes, Arguments(whole.text, values, filters)
+    return tile, routes, Arguments(statement.fingerprint.text, values, filters)
 
 
 def compiled(

@@ -120,7 +120,9 @@ class Pipeline:
         self.compile_locks: Final = CompileLocks(
             tenants, parts.compile_share, others_have_slots=parts.admission.others_have_slots
         )
-        statements = TenantLocal(tenants, lambda _: StatementCache(budget.split(4, 3)))
+        # Both `with_clock` and the planner store an entry for every statement.
+        compilations = CacheBudget(2 * budget.entries, budget.split(4, 3).bytes)
+        statements = TenantLocal(tenants, lambda _: StatementCache(compilations))
         self.planner: Final = Planner(
             routing, parts.observations.heat, self.compile_locks, statements
         )

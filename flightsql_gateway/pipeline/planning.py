@@ -20,9 +20,11 @@ from accel_dask.errors import (
 )
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.compiled import CompiledQuery
+from accel_dask.query_planner.filters import Split
 from accel_dask.query_planner.pipeline import (
     compiled,
     compiled_tile,
+    divided,
     plan_query,
     result_lineage,
     shards_to_read,
@@ -132,7 +134,7 @@ class Planner:
             context = _without_limits(context)
         try:
             plan = plan_query(
-                query.statement(), context, self.caches[tenant], self._lock(query, is_cancelled)
+                query.statement(), context, self.caches[tenant], self.lock(query, is_cancelled)
             )
         except ScanLimit as error:
             self._heat.refused(error.reads)
@@ -165,7 +167,7 @@ class Planner:
         """
         context = self._pinned_context(query)
         lifted = _without_limits(context)
-        cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
+        cache, lock = self.caches[context.tenant], self.lock(query, is_cancelled)
         return replace(plan_query(query.statement(), lifted, cache, lock), limits=context.quota)
 
     def with_remedy(
@@ -173,7 +175,7 @@ class Planner:
     ) -> GatherLimit:
         """Add to `error` what `query` transfers and how to avoid that, and return the error."""
         if not error.has_remedy:
-            context, lock = self._pinned_context(query), self._lock(query, is_cancelled)
+            context, lock = self._pinned_context(query), self.lock(query, is_cancelled)
             found, routes = compiled(query.statement(), context, self.caches[context.tenant], lock)
             advice = found.advice(routes, context, lock)
             is_known = advice.operation and not error.has_reason
@@ -201,17 +203,33 @@ class Planner:
             NotResident: If one of its datasets has never been loaded.
         """
         context = self._pinned_context(query)
-        cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
+        cache, lock = self.caches[context.tenant], self.lock(query, is_cancelled)
         return compiled(query.statement(), context, cache, lock)[0]
 
     def tile(self, query: Query, is_cancelled: Callable[[], bool]) -> CompiledQuery:
         """Return a compilation with the result columns of `query`; see `check`."""
         context = self._pinned_context(query)
-        cache, lock = self.caches[context.tenant], self._lock(query, is_cancelled)
+        cache, lock = self.caches[context.tenant], self.lock(query, is_cancelled)
         tile, routes = compiled_tile(query.statement(), context, cache, lock)
         if query.verify is not None:
             query.verify(routes)
         return tile
+
+    def split(
+        self,
+        query: Query,
+        statement: Statement,
+        table: RoutingTable,
+        is_cancelled: Callable[[], bool],
+    ) -> Split | None:
+        """Divide the `statement` of `query` into a tile and its filters, if that is possible."""
+        if not statement.conjuncts.spans:
+            return None
+        context, lock = self._authorized_context(query, table), self.lock(query, is_cancelled)
+        try:
+            return divided(statement, context, self.caches[context.tenant], lock)
+        except NotResident:
+            return None
 
     def statement(
         self, query: Query, is_cancelled: Callable[[], bool], statement: Statement | None = None
@@ -224,7 +242,7 @@ class Planner:
             QueryError: If the gate rejects the query.
         """
         context = self._context(query)
-        with self._lock(query, is_cancelled):
+        with self.lock(query, is_cancelled):
             return (statement or query.statement()).parsed(context.tenant, context.quota)
 
     def shards(self, query: Query, is_cancelled: Callable[[], bool]) -> tuple[Scan, ...]:
@@ -237,7 +255,7 @@ class Planner:
         table, _ = seen_by(self.routing.current(), tenant, query.options.pins, None)
         context = replace(self._authorized_context(query, table), only=None)
         return shards_to_read(
-            query.statement(), context, self.caches[tenant], self._lock(query, is_cancelled)
+            query.statement(), context, self.caches[tenant], self.lock(query, is_cancelled)
         )
 
     def lineage(
@@ -249,12 +267,13 @@ class Planner:
         empty for statements that are not planned, such as SHOW.
         """
         try:
-            with self._lock(query, is_cancelled):
+            with self.lock(query, is_cancelled):
                 return result_lineage(query.statement(), self._context(query, table))
         except (QueryError, NotResident):
             return Lineage()
 
-    def _lock(self, query: Query, is_cancelled: Callable[[], bool]) -> CompileLock:
+    def lock(self, query: Query, is_cancelled: Callable[[], bool]) -> CompileLock:
+        """Return the lock that limits how much the tenant of `query` compiles at once."""
         tenant, user = query.principal.tenant, query.principal.user
         return self._compile_locks.of(tenant, is_cancelled, len(query.sql), user)
 

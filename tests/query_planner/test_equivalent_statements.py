@@ -83,6 +83,28 @@ def test_spelling_does_not_change_the_plan(gateway: PlanningGateway, subject: Su
         assert len(set(map(str, decision))) > 1, "The statements do not exercise a decision."
 
 
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "('a' = 'b')OR(started >= '2024-04-19')",
+        "'a' = 'b'\tOR\tstarted >= '2024-04-19'",
+        "'a'  =  'b' OR started >= '2024-04-19'",
+        "false OR started >= '2024-04-19'",
+        "started  +  INTERVAL 1 HOUR >= TIMESTAMP '2024-04-19 01:00'",
+        "started\n+ INTERVAL 1 HOUR >= TIMESTAMP '2024-04-19 01:00'",
+        "date_add(started, INTERVAL 1 HOUR) >= TIMESTAMP '2024-04-19 01:00'",
+        "started::STRING >= '2024-04-19'",
+        "CAST( started AS TEXT ) >= '2024-04-19'",
+    ],
+)
+def test_layout_does_not_hide_a_period(gateway: PlanningGateway, condition: str) -> None:
+    tile = "SELECT count(*) FROM requests WHERE service = 1 AND ({})"
+    plan, plain = (gateway.plan(tile.format(one)) for one in (condition, "started >= '2024-04-19'"))
+    assert Decisions.of(plan) == Decisions.of(plain)
+    expected = gateway.world.plain.sql(tile.format(condition))
+    assert gateway.world.relation(plan).fetchall() == expected.fetchall()
+
+
 def reduced(
     gateway: PlanningGateway,
     statement: Statement,

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from accel_dask.sql.lexer.conditions import ConditionScanner, Span
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
+from accel_dask.sql.templates import SqlTemplate
 
 Selection = int | tuple[tuple[int, int], ...]
 """The index of the only conjunct to keep, or the first and last index of each run to replace."""
@@ -63,6 +64,12 @@ class Conjuncts:
     def without(self, runs: Sequence[tuple[int, int]]) -> Part:
         """Return the statement with a placeholder instead of each run of conjuncts."""
         return self._part(tuple(runs))
+
+    def template(self, first: int, last: int) -> SqlTemplate:
+        """Return a run of conjuncts. Its slots are the indexes of the statement's literals."""
+        start, end = self.spans[first][0], self.spans[last][1]
+        slots = range(self._before(start), self._before(end))
+        return SqlTemplate(tuple(self._code[start:end].split("\0")), tuple(slots))
 
     def connective(self, first: int, second: int) -> str:
         """Return the AND between two conjuncts, or "" if anything else is between them."""

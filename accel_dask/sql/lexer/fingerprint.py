@@ -38,17 +38,6 @@ _ENDS: Final = f"(?!{NAME_CHARACTER})"
 _NUMBER: Final = rf"[0-9]++(?:\.[0-9]++)?+(?!\.){_ENDS}"
 _PARAMETER: Final = rf"{_STARTS}\$[0-9]++{_ENDS}"
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
-_FILTER: Final = re.compile(
-    r"(?:where|on)(?<=\Wwhere|...\Won)\b((?:[^go]++|(?!(?:group|order)\sby\b).)*+)"
-)
-"""Matches the text from a WHERE or ON to the next GROUP BY or ORDER BY."""
-_CASTS: Final = r"(?:::\w++| as \w++|\)){0,8}+ ?"
-_COMPUTATION: Final = re.compile(
-    rf'(?<![\w:])(?<!\? )(?<!as )(?!and\b|between\b)\w++"?{_CASTS}[-+]'
-    r'|[-+] ?(?:\(|cast\(){0,8}+(?!date\b|interval\b)[\w."]++(?!\()'
-    rf"|(?:\?|null){_CASTS}(?:=|<>|!=|i[sn]\b)"
-)
-"""Matches a column before a `+` or `-`, a column after one, or a literal (`?`) that is tested."""
 
 
 class LiteralType(StrEnum):
@@ -98,22 +87,6 @@ class Fingerprint(NamedTuple):
         A stage can use this to skip a statement without asking for its tree.
         """
         return any(map(" ".join(self.key[::2]).lower().__contains__, words))
-
-    def computes_in_filter(self, words: Sequence[str]) -> bool:
-        """Return whether a filter seems to add to a column, test a constant or have one of `words`.
-
-        The words, and intervals, also count in a subquery. This is only an approximation, so it
-        must not decide anything but an optimization.
-        """
-        code = "?".join(self.key[::2])[:MAX_LENGTH].lower()
-        if code.count("select") > 1 and any(map(code.__contains__, (*words, "interval", "to_"))):
-            return True
-        # The patterns are slow, and most statements have no hint after their FROM.
-        filters, hints = code.partition("from")[2], ("+", "-", " or ", "\nor ", " or\n", *words)
-        if not any(map(filters.__contains__, hints)):
-            return False
-        filters = " and ".join(_FILTER.findall(code))
-        return any(map(filters.__contains__, words)) or _COMPUTATION.search(filters) is not None
 
 
 class Lexicon:

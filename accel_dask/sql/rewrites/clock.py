@@ -43,7 +43,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, unshared
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint
+from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
@@ -51,10 +51,7 @@ from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
 from accel_dask.sql.zone_rules import Zones
 
-_CLOCK_STEMS: Final = ("now", "today", "current_", "localtimestamp", "transaction_timestamp")
-"""Every name in `CLOCK_KINDS` contains one of these."""
-_FUNCTION_STEMS: Final = ("zone", "epoch", "diff", "strftime", "char", "::text", " text)")
-"""The same for the functions that `time_ranges` replaces."""
+_CALLED: Final = frozenset([*CLOCK_FUNCTIONS, *CLOCK_WORDS, "timezone"])
 _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
@@ -129,13 +126,11 @@ class ClockTemplate(NamedTuple):
         return found if len(found) == len(self.times) else None
 
 
-def may_have_constants(statement: Fingerprint) -> bool:
-    """Return False if `clock_template` need not be tried, so that the tree is not needed."""
-    return (
-        statement.mentions(_CLOCK_STEMS)
-        or statement.computes_in_filter(_FUNCTION_STEMS)
-        or "'epoch'" in statement.literals
-    )
+def may_have_constants(parsed: ParsedQuery) -> bool:
+    """Return False if `clock_template` replaces nothing, whatever the columns' types are."""
+    # Most statements convert only their grouping keys.
+    calls = (reads_clock(one) or one.find_ancestor(*COMPARISONS) for one in _calls(parsed))
+    return any(calls) or any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
 
 
 def reads_clock(node: exp.Expr) -> bool:
@@ -188,11 +183,9 @@ def clock_template(
     called_names = set(map(called, filter(reads_clock, parsed.nodes)))
     if called_names - CLOCK_KINDS.keys() or (called_names and _has_clock_name(parsed)):
         return ClockTemplate()
-    # Most statements convert only their grouping keys.
-    in_conditions = [one for one in _calls(parsed) if one.find_ancestor(*COMPARISONS)]
-    has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
-    if not (called_names or in_conditions or has_functions):
+    if not may_have_constants(parsed):
         return ClockTemplate()
+    has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
     compiler = _Compiler(parsed, values, has_definitions)
     best = compiler.template(None, [])
     variants: list[list[_Period]] = (
@@ -275,6 +268,8 @@ class _Compiler:
 
 def _calls(parsed: ParsedQuery) -> list[exp.Expr]:
     """Return the calls that read the clock or convert a time."""
+    if _CALLED.isdisjoint(parsed.calls) and not parsed.find_all(exp.AtTimeZone):
+        return []
     return [node for node in parsed.nodes if reads_clock(node) or conversion_of(node)]
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from sqlglot import exp
-
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names
@@ -16,7 +14,7 @@ from accel_dask.sql.rewrites.optional_filters import (
     has_optional_filters,
     optional_filters,
 )
-from accel_dask.sql.rewrites.time_ranges import filters_computed_time
+from accel_dask.sql.rewrites.time_ranges import compared_outputs, filters_computed_time
 from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import ParsedQuery, Values
@@ -34,6 +32,11 @@ class Simplification(NamedTuple):
     """Returns the same with its parts, given the tree with these values."""
 
 
+def may_simplify(parsed: ParsedQuery) -> bool:
+    """Return False if `simplification` finds nothing, whatever the columns' types are."""
+    return has_optional_filters(parsed) or bool(compared_outputs(parsed))
+
+
 def simplification(
     parsed: ParsedQuery,
     literals: int,
@@ -47,11 +50,10 @@ def simplification(
     Raises:
         QueryError: If the statement cannot be bound to `routes`, which has each table's route.
     """
-    has_filters = has_optional_filters(parsed)
-    if not routes or not (has_filters or parsed.find_all(exp.Select)[1:]):
+    if not routes or not may_simplify(parsed):
         return None
     names = bound(parsed, routes, has_definitions=has_definitions)
-    if has_filters and are_resolved(names):
+    if has_optional_filters(parsed) and are_resolved(names):
         found = optional_filters(parameterized(unshared(parsed)), literals)
         return Simplification(found.fill, lambda tree, values, _: found.composed(tree, values))
     if filters_computed_time(names) and (merged := merge(parameterized(unshared(parsed)))):

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scopes import Names
@@ -33,7 +34,7 @@ from accel_dask.sql.constants import (
     units_later,
 )
 from accel_dask.sql.rewrites.monotonic import EPSILON, INTERVAL, Inverse, Inverter, Step, number_as
-from accel_dask.sql.tree import Values
+from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import VARCHAR
 from accel_dask.sql.zone_rules import ZoneRules
 
@@ -129,11 +130,23 @@ def time_function(node: exp.Expr, inverter: Inverter) -> TimeFunction | None:
     return TimeFunction(column, inverter.kind(column), steps, ranges, is_text=text is not None)
 
 
+def compared_outputs(parsed: ParsedQuery) -> list[exp.Column]:
+    """Return the columns in comparisons that, by their names, a subquery might compute."""
+    computed = [name for alias in parsed.find_all(exp.TableAlias) for name in alias.columns]
+    computed += [
+        item.args["alias"]
+        for item in parsed.find_all(exp.Alias)
+        if item.parent is not parsed.tree and not isinstance(item.this, exp.Column)
+    ]
+    names = {folded(name.name) for name in computed}
+    columns = parsed.find_all(exp.Column) if names else ()
+    return [one for one in columns if folded(one.name) in names and one.find_ancestor(*COMPARISONS)]
+
+
 def filters_computed_time(names: Names) -> bool:
     """Return whether a condition compares a `TimeFunction` that a subquery computes."""
     inverter = Inverter(names, lambda _: ZoneRules((), ()))
-    columns = (one for one in names.parsed.find_all(exp.Column) if one.find_ancestor(*COMPARISONS))
-    keys = filter(None, map(names.bindings.find, columns))
+    keys = filter(None, map(names.bindings.find, compared_outputs(names.parsed)))
     outputs = filter(None, (source.columns.get(name) for source, name in keys))
     computed = (one for output in outputs for one in output.expressions)
     return any(time_function(one.unalias(), inverter) for one in computed)

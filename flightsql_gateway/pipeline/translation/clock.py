@@ -7,18 +7,21 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from accel_dask.errors import QueryCancelled, QueryError, StaleEpoch
+from accel_dask.errors import QueryError, RoutingError, StaleEpoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.query_planner.filters import Split, conjunct_literals
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.stored import may_compute
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.rewrites.clock import (
     ClockTemplate,
     clock_template,
@@ -27,9 +30,10 @@ from accel_dask.sql.rewrites.clock import (
 )
 from accel_dask.sql.rewrites.monotonic import ORDINARY_TIMES
 from accel_dask.sql.rewrites.pull_up import pulled_up
-from accel_dask.sql.rewrites.simplify import Simplification, simplification
-from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.rewrites.simplify import Simplification, may_simplify, simplification
+from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import Type, without_enums
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import ColumnCheck, Query
@@ -75,6 +79,16 @@ class _Compiled(NamedTuple):
     types: Mapping[DatasetId, _Columns]
     """The columns that the template was compiled for. Empty if a dataset was not loaded."""
     simpler: Simplification | None = None
+    fixed: Sequence[int] | None = ()
+    """The literals that the compilation depends on, or None if it must not be cached."""
+    conjuncts: frozenset[int] = frozenset()
+    """The literals whose place a filter can take."""
+    split: Split | None = None
+    """How the statement is divided, if the other fields were compiled for its tile."""
+
+
+_UNCHANGED: Final = _Compiled(ClockTemplate(), (), {})
+"""The compilation of a statement that needs no rewrite, whatever its values and columns are."""
 
 
 def with_clock(
@@ -92,72 +106,143 @@ def with_clock(
     if query.constants is not None or query.catalog:
         return query
     statement = query.statement(explained(query.sql))
-    if not may_have_constants(statement.fingerprint):
+    tenant, literals = query.principal.tenant, statement.fingerprint.literals
+    known = planner.caches[tenant].get(_Compiled, query.is_rewritten, statement.fingerprint)
+    if known is _UNCHANGED or (known is None and flavor_of(query)):
         return query
-    tenant, values = query.principal.tenant, statement.fingerprint.literals
     try:
         table, _ = seen_by(planner.routing.current(), tenant, query.options.pins, query.transaction)
-        compiled = _compiled(query, statement, table, planner, zones, is_cancelled)
-    except QueryCancelled:
-        raise
-    except QueryError:
+        compiler = _Compiler(query, table, planner, zones, is_cancelled)
+        compiled = compiler.if_current(known) or compiler.compile(statement)
+    except (QueryError, RoutingError):
         return query  # A later stage reports the error.
-    parsed = partial(statement.parsed, tenant, table.quota_of(tenant))
+    values = compiled.split.values(literals) if compiled.split else literals
     check = partial(_check, compiled.types, query.verify)
+
+    def simplified() -> str:
+        parsed, whole = compiler.with_tree(statement, compiled)
+        merge = partial(_merged, query, table)
+        return whole.simpler.composed(parsed, literals, merge) if whole.simpler else ""
+
+    def with_constants() -> str:
+        parsed, whole = compiler.with_tree(statement, compiled)
+        own, filled = _filled(whole.template, literals, now, query)
+        return own.composed(parsed, literals, now) if filled else ""
+
     if compiled.simpler is not None and (simpler := compiled.simpler.fill(values)):
-        compose, merge = compiled.simpler.composed, partial(_merged, query, table)
-        source = Statement(simpler, lambda: compose(parsed(), values, merge))
-        query = query.with_statement(statement, source, verify=check)
-        return with_clock(query, planner, clock, zones, is_cancelled)
+        changed = query.with_statement(statement, Statement(simpler, simplified), verify=check)
+        return with_clock(changed, planner, clock, zones, is_cancelled)
     if compiled.template.words and _may_read_column(compiled, tenant, table):
         return query
     now = query.now or (clock.read(query.arrived_at) if compiled.template.reads_clock else _NEVER)
-    # If the translator or a batch has read the clock, the calls must agree with it at any cost.
-    filled = (
-        (one, one.fill(values, now))
-        for one in compiled.template.alternatives()
-        if one.is_reusable or query.now
-    )
-    template, sql = next((pair for pair in filled if pair[1]), (compiled.template, None))
+    template, sql = _filled(compiled.template, values, now, query)
     if sql is None:
         return query
     return query.with_statement(
         statement,
-        Statement(sql, lambda: template.composed(parsed(), values, now)),
+        Statement(sql, with_constants),
         reads_clock=query.reads_clock or template.reads_clock,
         verify=check if template.uses_types else query.verify,
     )
 
 
-def _compiled(
-    query: Query,
-    statement: Statement,
-    table: RoutingTable,
-    planner: Planner,
-    zones: DuckDbZones,
-    is_cancelled: Callable[[], bool],
-) -> _Compiled:
-    tenant, fingerprint = query.principal.tenant, statement.fingerprint
-    cache = planner.caches[tenant]
-    known = cache.get(_Compiled, query.is_rewritten, fingerprint)
-    if known is not None and known.types == _types(_routes(known.tables, tenant, table)):
-        return known
-    parsed = planner.statement(query, is_cancelled, statement)
-    tables = tuple(folded(one.table) for one in parsed.tables)
-    routes, size = _routes(tables, tenant, table), 4 * len(statement.text)
-    try:
-        template = clock_template(
-            parsed, fingerprint.literals, zones.for_statement(), routes, is_ordinary,
-            has_definitions=query.is_rewritten,
-        )  # fmt: skip
-    except RulesUnavailable:  # This template is not cached, so that a later statement tries again.
-        return _Compiled(clock_template(parsed, fingerprint.literals), tables, {})
-    merge, literals = partial(_merged, query, table), len(fingerprint.literals)
-    simpler = simplification(parsed, literals, routes, merge, has_definitions=query.is_rewritten)
-    compiled = _Compiled(template, tables, _types(routes), simpler)
-    size += 8192 * (len(template.times) + bool(simpler))
-    cache.put(compiled, query.is_rewritten, fingerprint, parsed.fixed, size)
-    return compiled
+def _filled(
+    template: ClockTemplate, values: Values, now: dt.datetime, query: Query
+) -> tuple[ClockTemplate, str | None]:
+    """Return the first alternative of `template` that can be filled, and its statement."""
+    for one in template.alternatives():
+        # If the translator or a batch has read the clock, the calls must agree with it at any cost.
+        if (one.is_reusable or query.now) and (sql := one.fill(values, now)):
+            return one, sql
+    return template, None
+
+
+class _Compiler(NamedTuple):
+    """Compiles the rewrites of one query's statement."""
+
+    query: Query
+    table: RoutingTable
+    planner: Planner
+    zones: DuckDbZones
+    is_cancelled: Callable[[], bool]
+
+    def if_current(self, known: _Compiled | None) -> _Compiled | None:
+        """Return `known` unless the columns of its tables have changed."""
+        tenant = self.query.principal.tenant
+        is_same = known and known.types == _types(_routes(known.tables, tenant, self.table))
+        return known if is_same else None
+
+    def compile(self, statement: Statement) -> _Compiled:
+        """Compile and cache `statement`. A known tile with known filters needs no tree."""
+        if split := self.planner.split(self.query, statement, self.table, self.is_cancelled):
+            with suppress(QueryError):  # The whole statement might still be valid.
+                if compiled := self._from_tile(statement, split):
+                    return self._cached(statement, compiled)
+        return self._undivided(statement)
+
+    def with_tree(self, statement: Statement, compiled: _Compiled) -> tuple[ParsedQuery, _Compiled]:
+        """Return the tree of `statement`, and a compilation that refers to the tree's nodes."""
+        tenant = self.query.principal.tenant
+        parsed = statement.parsed(tenant, self.table.quota_of(tenant))
+        literals = statement.fingerprint.literals
+        return parsed, self._from_tree(parsed, literals) if compiled.split else compiled
+
+    def _from_tile(self, statement: Statement, split: Split) -> _Compiled | None:
+        """Return the tile's compilation for `statement`. Its filters never need a rewrite."""
+        tenant, own = self.query.principal.tenant, split.tile.of(statement.fingerprint)
+        tile = self._known(own) or self._undivided(
+            statement.part(split.tile, tenant, self.table.quota_of(tenant))
+        )
+        if tile is _UNCHANGED:
+            return tile
+        if tile.split or tile.fixed is None or not tile.conjuncts.issuperset(split.replaced):
+            return None
+        numbers = map(split.tile.literals.__getitem__, tile.fixed)
+        return tile._replace(split=split, fixed=[n for n in numbers if n is not None])
+
+    def _undivided(self, statement: Statement) -> _Compiled:
+        tenant = self.query.principal.tenant
+        quota = self.table.quota_of(tenant)
+        with self.planner.lock(self.query, self.is_cancelled):
+            # Another thread may have compiled the statement while this one waited.
+            if known := self._known(statement.fingerprint):
+                return known
+            if not statement.satisfies(_may_change, tenant, quota):
+                return self._cached(statement, _UNCHANGED)
+        parsed = statement.parsed(tenant, quota)
+        return self._cached(statement, self._from_tree(parsed, statement.fingerprint.literals))
+
+    def _from_tree(self, parsed: ParsedQuery, values: Values) -> _Compiled:
+        query, tables = self.query, tuple(folded(one.table) for one in parsed.tables)
+        routes = _routes(tables, query.principal.tenant, self.table)
+        try:
+            template = clock_template(
+                parsed, values, self.zones.for_statement(), routes, is_ordinary,
+                has_definitions=query.is_rewritten,
+            )  # fmt: skip
+        except RulesUnavailable:  # A later statement tries again.
+            return _Compiled(clock_template(parsed, values), tables, {}, fixed=None)
+        merge = partial(_merged, query, self.table)
+        simpler = simplification(
+            parsed, len(values), routes, merge, has_definitions=query.is_rewritten
+        )
+        conjuncts = conjunct_literals(parsed)
+        return _Compiled(template, tables, _types(routes), simpler, parsed.fixed, conjuncts)
+
+    def _known(self, statement: Fingerprint) -> _Compiled | None:
+        cache = self.planner.caches[self.query.principal.tenant]
+        return self.if_current(cache.get(_Compiled, self.query.is_rewritten, statement))
+
+    def _cached(self, statement: Statement, new: _Compiled) -> _Compiled:
+        if new.fixed is not None:
+            size = 4 * len(statement.text) + 8192 * (len(new.template.times) + bool(new.simpler))
+            cache = self.planner.caches[self.query.principal.tenant]
+            cache.put(new, self.query.is_rewritten, statement.fingerprint, new.fixed, size)
+        return new
+
+
+def _may_change(parsed: ParsedQuery) -> bool:
+    return may_have_constants(parsed) or may_simplify(parsed)
 
 
 def _merged(query: Query, table: RoutingTable, parsed: ParsedQuery) -> Names | None:

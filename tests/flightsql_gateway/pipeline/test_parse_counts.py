@@ -108,6 +108,28 @@ def test_statement_is_parsed_at_most_once(
         assert not parsed
 
 
+@pytest.mark.parametrize(
+    "period",
+    [
+        "sold >= DATE '2024-03-21'",
+        "sold >= current_date - 30",
+        "sold + 30 >= DATE '2024-04-20'",
+        "('2024-03-21' IS NULL OR sold >= '2024-03-21')",
+    ],
+)
+def test_new_combination_of_known_filters_is_not_parsed(parsed: list[str], period: str) -> None:
+    filters = ["store IN (1, 3)", "(product < 2 OR product > 4)", "region <> 'it''s'"]
+    with planning_gateway(1, ROLLUPS) as gateway:
+        for number, chosen in enumerate([filters, *itertools.permutations(filters, 2)]):
+            sql = TILE.format(alias="a", table="sales", conditions=" AND ".join([*chosen, period]))
+            parsed.clear()
+            plan = gateway.plan(sql)
+            assert not (number and parsed)
+            assert [(used.shards, used.rollup) for used in plan.datasets] == [(2, "daily")]
+            expected = gateway.world.plain.sql(sql.replace(period, "sold >= '2024-03-21'"))
+            assert gateway.world.relation(plan).fetchall() == expected.fetchall()
+
+
 @pytest.mark.parametrize("role", USERS)
 def test_bound_values_and_a_time_zone_add_no_parse(
     gateway: PlanningGateway, parsed: list[str], role: str

@@ -19,7 +19,7 @@ from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.constants import evaluator
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.lexer.fingerprint import DUCKDB
-from accel_dask.sql.rewrites.clock import ClockTemplate, clock_template, may_have_constants
+from accel_dask.sql.rewrites.clock import ClockTemplate, clock_template
 
 EVENTS = """
 SELECT i AS k, DATE '2026-01-01' + i::INT AS d, TIMESTAMP '2026-01-01' + to_days(i::INT) AS ts,
@@ -63,7 +63,6 @@ def site() -> Iterator[Site]:
 def as_of(site: Site, sql: str, now: dt.datetime = NOW) -> str | None:
 
     template = compiled(site, sql)
-    assert template.sql is None or may_have_constants(DUCKDB.fingerprint(sql))
     values = DUCKDB.fingerprint(sql).literals
     filled = (one.fill(values, now) for one in template.alternatives() if one.is_reusable)
     return next(filter(None, filled), None)

@@ -64,7 +64,6 @@ def rewritten(site: Site, sql: str) -> str:
     best = clock_template(parsed, fingerprint.literals, duckdb_zones, routes, is_ordinary)
     for template in best.alternatives():
         if filled := template.fill(fingerprint.literals, NOW):
-            assert may_have_constants(fingerprint)
             composed = template.composed(parsed, fingerprint.literals, NOW)
             assert parse(composed, tenant, quota).tree == parse(filled, tenant, quota).tree
             return filled
@@ -158,7 +157,7 @@ def test_remaining_conversions_prune_shards(site: Site, condition: str) -> None:
     assert site.differs(sql) == ""
 
 
-def test_conversion_in_a_grouping_key_needs_no_tree() -> None:
+def test_conversion_in_a_grouping_key_needs_no_rewrite(site: Site) -> None:
     key = "timezone('Asia/Tokyo', tz)::DATE"
     sql = f"SELECT {key} FROM events WHERE k > 1 GROUP BY {key} ORDER BY {key}"
-    assert not may_have_constants(DUCKDB.fingerprint(sql))
+    assert not may_have_constants(parse(sql, site.context.tenant, site.context.quota))
