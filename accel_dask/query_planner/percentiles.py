@@ -20,8 +20,8 @@ from accel_dask.sql.calls import without_filter
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS
-from accel_dask.sql.tree import called, parameter_of
-from accel_dask.sql.types import BIGINT, DATE, DOUBLE, FLOAT, TIMESTAMP, TIMESTAMPTZ, Kind, Type
+from accel_dask.sql.tree import called, parameter_of, span_of
+from accel_dask.sql.types import DATE, DOUBLE, FLOAT, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 
 _SORT_COST: Final = 4
 _SEARCH_COST: Final = 2
@@ -32,6 +32,7 @@ _IS_CONTINUOUS: Final = {
 }
 _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
+_SUBSCRIPTS: Final = frozenset(["array_extract", "list_element", "list_extract"])
 _MAX_FRACTIONS: Final = 20
 _SEARCH: Final = (
     "{values}[1 + list_reduce(range(CAST(floor(log2(len({counts}))) AS BIGINT), -1, -1), "
@@ -58,7 +59,7 @@ class Percentile(NamedTuple):
     """An aggregate call that selects values by their position in sorted order."""
 
     whole: exp.Expr
-    """The call, or the `list_extract` around it."""
+    """The call, or the expression that takes one element of its list."""
     value: exp.Expr
     is_descending: bool
     is_continuous: bool = False
@@ -127,6 +128,7 @@ class Percentile(NamedTuple):
             )
 
         if row:  # The list includes NULLs, and a negative position counts from its end.
+            row = Sql("CAST({} AS BIGINT)", row)
             row = Sql("CASE WHEN {0} < 0 THEN {1} + {0} + 1 ELSE {0} END", row, total)
             return Sql("CASE WHEN {} > 0 THEN {} END", row, value_at(row))
         fractions = map(compose.number, self.fractions)
@@ -170,14 +172,14 @@ def _interpolated(value_at: Callable[[str], str], total: str, fraction: str, kin
     return Sql(template, value_at(rows[0]), at, ends[0], between, result, value_at(rows[1]))
 
 
-def row_cost(calls: Iterable[exp.Expr]) -> int:
+def row_cost(calls: Iterable[exp.Expr], type_of: Callable[[exp.Expr], Type]) -> int:
     """Return the cost of one rollup row for the aggregates `calls`, in rows of the dataset."""
-    found = filter(None, map(percentile_of, calls))
+    found = filter(None, (percentile_of(call, type_of) for call in calls))
     searches = sum((1 + one.is_continuous) * max(1, len(one.fractions)) for one in found)
     return _SORT_COST + _SEARCH_COST * searches if searches else 1
 
 
-def percentile_of(call: exp.Expr) -> Percentile | None:
+def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percentile | None:
     """Return the aggregate `call` as a percentile, or None if it has no supported form."""
     function, order = without_filter(call), None
     if isinstance(function, exp.WithinGroup):
@@ -185,7 +187,7 @@ def percentile_of(call: exp.Expr) -> Percentile | None:
     name = FUNCTIONS[called(function)].name if called(function) in FUNCTIONS else ""
     arguments = list(function.iter_expressions())
     if name == "list" and order is None:
-        return _extracted(call, arguments)
+        return _element(call, arguments, type_of)
     if name not in _IS_CONTINUOUS or name.startswith("percentile") != (order is not None):
         return None
     is_descending = False
@@ -220,18 +222,20 @@ def _fraction(node: exp.Expr, is_continuous: bool) -> str:
     return digits if is_number and float(digits) <= 1 else ""
 
 
-def _extracted(call: exp.Expr, arguments: list[exp.Expr]) -> Percentile | None:
-    """Recognize `list_extract(array_agg(x ORDER BY x), CAST(row AS BIGINT))`.
-
-    The percentiles of PostgreSQL's dialect are translated to that form.
-    """
+def _element(
+    call: exp.Expr, arguments: list[exp.Expr], type_of: Callable[[exp.Expr], Type]
+) -> Percentile | None:
+    """Return the percentile for one element of a sorted list, as in `list(x ORDER BY x)[n]`."""
     around = call.parent
-    if around is None or called(around) != "list_extract":
+    while isinstance(around, exp.Paren):
+        around = around.parent
+    if around is None or not (isinstance(around, exp.Bracket) or called(around) in _SUBSCRIPTS):
         return None
     match list(around.iter_expressions()), arguments:
-        case [first, exp.Cast() as row], [exp.Order(this=value, expressions=[key])] if (
-            first is call
-            and declared_type(row.to) == BIGINT
+        case [first, row], [exp.Order(this=value, expressions=[key])] if (
+            unparenthesized(first) is call
+            and span_of(row)
+            and type_of(row).name in {"TINYINT", "SMALLINT", "INTEGER", "BIGINT"}
             and key.this == value
             and not key.args.get("nulls_first")
             and value.find(exp.Column)

@@ -158,7 +158,7 @@ class TwoPhaseAggregation:
         """Return the argument from whose values and their counts `call` can be computed."""
         if (argument := distinct_argument(without_filter(call))) is not None:
             return argument
-        name, percentile = called(function_of(call)), percentile_of(call)
+        name, percentile = called(function_of(call)), percentile_of(call, self._names.type_of)
         inner = calls_and_columns(percentile.row) if percentile and percentile.row else []
         if percentile is None or not all(aggregate_of(one, self._names.type_of) for one in inner):
             raise NotMergeable(f"{name} needs all rows at once")
@@ -194,7 +194,7 @@ class TwoPhaseAggregation:
                     self._replace_node(
                         condition, f"{count_of(condition)} > 0" if has_others else "true"
                     )
-            elif percentile := percentile_of(call):
+            elif percentile := percentile_of(call, self._names.type_of):
                 self._add_percentile(percentile, key, count_of(condition))
         return [key, *counts.values()]
 

@@ -33,6 +33,8 @@ The function returns a range (low, high) that contains the value, or None if par
 equals `high` unless the value cannot be represented exactly.
 """
 
+IF_FINITE: Final = ("if finite",)
+"""A step after which a value is known only in the shards whose times are all finite."""
 _FOUR_DIGITS: Final = 1000
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
@@ -41,7 +43,10 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
     """Return the bounds of a column of `route` after applying the functions in `steps`."""
     bounds: Bounds | None = route.derived.get((column, steps))
     if bounds is None:
-        if steps and steps[-1][0] != FIELD:
+        if steps[-1:] == (IF_FINITE,):
+            times = bounds_of(route, column, steps[:1] if steps[0][0] == FIELD else ())
+            bounds = _if_finite(bounds_of(route, column, steps[:-1]), times)
+        elif steps and steps[-1][0] != FIELD:
             bounds = _stepped(bounds_of(route, column, steps[:-1]), steps[-1])
         else:
             bounds = _column_bounds(route, column, steps[0][1:] if steps else ())
@@ -179,6 +184,15 @@ def _stepped(bounds: Bounds, step: Step) -> Bounds:
     return Bounds([lo for lo, _ in pairs], [up for _, up in pairs], bounds.nulls | infinite)
 
 
+def _if_finite(bounds: Bounds, times: Bounds) -> Bounds:
+    """Return `bounds`, but unknown bounds for the shards whose `times` might be infinite."""
+    lowers, uppers, nulls = [*bounds.lowers], [*bounds.uppers], bounds.nulls
+    for shard, (first, last) in enumerate(zip(times.lowers, times.uppers, strict=True)):
+        if first is LOWEST or last is HIGHEST:
+            lowers[shard], uppers[shard], nulls = LOWEST, HIGHEST, nulls | 1 << shard
+    return Bounds(lowers, uppers, nulls)
+
+
 def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
     match step:
         case ("same",):
@@ -193,8 +207,6 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
             )
         case ("year",):
             return _mapped(lower, _year), _mapped(upper, _year)
-        case ("year", _) if isinstance(lower, int) and isinstance(upper, int):
-            return _year(lower), _year(upper)
         case ("format", pattern) if (
             isinstance(lower, int) and isinstance(upper, int) and _year(lower) >= _FOUR_DIGITS
         ):

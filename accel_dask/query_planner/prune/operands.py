@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.query_planner.prune.bounds import IF_FINITE
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only
+from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.sources import Operand, Step
 from accel_dask.sql.constants import (
     DATE_TYPES,
@@ -17,6 +19,7 @@ from accel_dask.sql.constants import (
     conversion_of,
     is_plain_type,
 )
+from accel_dask.sql.folding import CONDITIONALS, Folded, Folder, results_of, time_test
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
 
@@ -28,6 +31,7 @@ The function returns None if those columns cannot be determined.
 
 _PARTS: Final = frozenset(["year", "quarter", "month", "day"])
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
+_LONG_UNITS: Final = frozenset(["decade", "century", "millennium"])
 _PART_NODES: Final[dict[type[exp.Expr], str]] = {
     exp.Year: "year",
     exp.Quarter: "quarter",
@@ -51,7 +55,7 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
         return operand_of(node.this, resolve)
     if isinstance(node, exp.Column):
         return resolve(node)
-    if isinstance(node, exp.Case | exp.Coalesce):
+    if isinstance(node, CONDITIONALS):
         return _guarded(node, resolve)
     found = _step_of(node)
     if found is None:
@@ -71,7 +75,7 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
         return None
     if inner.kind not in _WITH_CALENDAR:
         kind = inner.kind if is_trunc else _WIDE_NUMBERS.get(to)
-        is_part = bool(inner.steps) and inner.steps[-1][0] in _PARTS
+        is_part = any(step[0] in _PARTS for step in inner.steps)
         return inner._replace(kind=kind) if kind and is_part else None
     if is_format and has_only(node, "this", "format") and node.args["format"].is_string:
         pattern = node.args["format"].name
@@ -90,33 +94,37 @@ def _cast_type(node: exp.Expr) -> str:
     return declared_type(node.args["to"]).name if is_cast else ""
 
 
-def _guarded(node: exp.Case | exp.Coalesce, resolve: Resolve) -> Operand | None:
-    """Return the operand for a function that has a special case for infinite times."""
-    if isinstance(node, exp.Case):
-        value = _result_if("isfinite", node, node, resolve)
-        operand = operand_of(value, resolve) if value else None
-        # Every step already allows for NULL in the shards that can have an infinite time.
-        return operand if operand and operand.steps and operand.steps[-1][0] == "format" else None
-    operand, others = operand_of(node.this, resolve), node.expressions
-    if not (operand and operand.steps[-1:] == (("year",),) and len(others) == 1):
+def _guarded(node: exp.Expr, resolve: Resolve) -> Operand | None:
+    """Return the operand for a function of a time that has special cases for infinity or NULL."""
+    columns = set(node.find_all(exp.Column))
+    column = resolve(columns.pop()) if len(columns) == 1 else None
+    if column is None or column.kind not in _WITH_CALENDAR:
         return None
-    special = _result_if("isinf", others[0], node.this, resolve)
-    if special is None or _WIDE_NUMBERS.get(_cast_type(special)) != operand.kind:
+    value = Folder(partial(_assumed, None)).fold(node)
+    results = [one for one in results_of(node) if not isinstance(one, exp.Null)]
+    others = [one for one in results if one is not value]
+    if not isinstance(value, exp.Expr) or value is node or len(others) == len(results):
         return None
-    return operand._replace(steps=(*operand.steps[:-1], ("year", "if finite")))
+    operand = operand_of(value, resolve)
+    if operand is None or Folder(partial(_assumed, value)).fold(node) is not None:
+        return None
+    # Another result could change the type in which the value is compared.
+    kinds = {"text" if x.is_string else _WIDE_NUMBERS.get(_cast_type(x)) for x in others}
+    return operand._replace(steps=(*operand.steps, IF_FINITE)) if kinds <= {operand.kind} else None
 
 
-def _result_if(function: str, case: exp.Expr, value: exp.Expr, resolve: Resolve) -> exp.Expr | None:
-    """Return `x` if `case` is `CASE WHEN function(t) THEN x END`, for the time `t` in `value`."""
-    match case.args.get("ifs"):
-        case [branch] if has_only(case, "ifs") and called(branch.this) == function:
-            time = next(branch.this.iter_expressions(), branch)
-        case _:
-            return None
-    time = time.this if isinstance(time, exp.DateTrunc | exp.TimestampTrunc) else time
-    operand = operand_of(time, resolve)
-    is_own = set(value.find_all(exp.Column)) == {time.find(exp.Column)}
-    return branch.args["true"] if operand and operand.kind in _WITH_CALENDAR and is_own else None
+def _assumed(null: exp.Expr | None, node: exp.Expr) -> Folded:
+    """Return what `node` is if the time column is finite, or else if it and `null` are NULL."""
+    if (test := time_test(node)) is None:
+        return None if node is null else node
+    time = unparenthesized(test.time)
+    if isinstance(time, exp.DateTrunc | exp.TimestampTrunc) and unit_of(time) in _LONG_UNITS:
+        time = unparenthesized(time.this)
+    while found := _step_of(time):
+        time = unparenthesized(found[2])
+    if not isinstance(time, exp.Column):
+        return node
+    return test.if_finite if null is None else test.if_null
 
 
 def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:

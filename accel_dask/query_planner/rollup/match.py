@@ -173,7 +173,7 @@ class RollupMatch:
         self._is_optional = not names.bindings.keeps_rows(scan.reference.node, select)
         self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
-        self.row_cost: Final = row_cost(self._calls)
+        self.row_cost: Final = row_cost(self._calls, names.type_of)
         """The cost of one rollup row without its bitmaps, relative to one row of the table."""
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
@@ -354,7 +354,7 @@ class RollupMatch:
         assert row is not None
         if self._has_subqueries and call.find(exp.Query):
             raise NoMatch("an aggregate contains a subquery")
-        if percentile := percentile_of(call):
+        if percentile := percentile_of(call, self._bound.type_of):
             return self._from_counts(call, percentile, fact)
         arguments, distinct = plain_arguments(call), distinct_argument(function)
         if arguments is None and distinct is None:

@@ -8,16 +8,17 @@ threshold of its operand at which the result crosses it. Times and intervals cou
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from fractions import Fraction
 from functools import partial, reduce
+from itertools import product
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.sql import types
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import flat, has_only, unparenthesized
+from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE,
@@ -35,6 +36,7 @@ from accel_dask.sql.constants import (
     truncated,
     units_later,
 )
+from accel_dask.sql.folding import CONDITIONALS, Folded, Folder, time_test
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
 from accel_dask.sql.zone_rules import ZoneRules, Zones
@@ -62,6 +64,15 @@ _MAX_STEPS, _MAX_DAYS = 32, 100_000
 """This many shifts of less than this many days cannot overflow."""
 _MAX_FACTORS, _MAX_FACTOR = 3, 10**12
 """This many multiplications or divisions of up to this size leave `EPSILON` negligible."""
+_LIMITS: Final[dict[type[exp.Expr], list[tuple[str, int, bool]]]] = {
+    exp.GTE: [("expression", -1, True)],
+    exp.GT: [("expression", 1, True)],
+    exp.LT: [("expression", -1, False)],
+    exp.LTE: [("expression", 1, False)],
+    exp.Between: [("low", -1, True), ("high", 1, False)],
+}
+"""For each constant of a comparison, the side of its threshold, and whether it is a lower limit."""
+_MAX_LIMITS: Final = 2
 _END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
 ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLENNIUM)
 """The years 1000 to 2999, in which every operation is monotonic and has a result."""
@@ -88,6 +99,7 @@ class Inverter:
 
     def __init__(self, names: Names, zones: Zones | None) -> None:
         self._names, self._zones = names, zones
+        self._steps: dict[int, Step | None] = {}
 
     def kind(self, node: exp.Expr) -> str:
         """Return the kind of the values of `node`, or '' if it is not supported."""
@@ -100,19 +112,18 @@ class Inverter:
         while not isinstance(node := unparenthesized(node), exp.Column):
             factors += isinstance(node, exp.Mul | exp.Div | exp.IntDiv)
             is_short = len(steps) < _MAX_STEPS and factors <= _MAX_FACTORS
-            if not is_short or (step := self._step(node)) is None:
+            if is_short and id(node) not in self._steps:
+                self._steps[id(node)] = self._step(node)
+            if not is_short or (step := self._steps[id(node)]) is None:
                 return None
             steps.append(step)
             node = step.operand
         return steps if self.kind(node) in TIMES else None
 
     def _step(self, node: exp.Expr) -> Step | None:
-        if isinstance(node, exp.Case | exp.Coalesce):
-            return self.guard(node)
         operands = [one for one in node.iter_expressions() if one.find(exp.Column)]
-        if len(operands) == 2 and isinstance(node, exp.Add | exp.Mul):
-            step = self._without_years if isinstance(node, exp.Add) else self._without_range
-            return step(node) if self.kind(node) == self.kind(node.this) == INTEGER else None
+        if isinstance(node, CONDITIONALS) or (operands[1:] and self.kind(node) == INTEGER):
+            return self.guard(node)
         kind, inner = self.kind(node), self.kind(operands[0]) if len(operands) == 1 else ""
         if not (kind and inner):
             return None
@@ -124,80 +135,57 @@ class Inverter:
             return self._conversion(node, operands[0], kind, inner)
         return self._count(node, operands[0], inner) if kind in _NUMBERS else None
 
-    def _constant(self, node: exp.Expr) -> Evaluator:
+    def constant(self, node: exp.Expr) -> Evaluator:
+        """Compile a constant operand, which can read the clock."""
         return evaluator(node, with_clock=True, zones=self._zones)
 
     def guard(self, node: exp.Expr) -> Step | None:
-        """Return the step into an expression that has a special case only for infinite times.
+        """Return the step from an expression with special cases into its ordinary case.
 
-        The forms are `CASE WHEN isfinite(t) THEN y END` and `coalesce(y, CASE WHEN isinf(t) ...)`.
+        The special cases can be infinite times, NULL, and a constant for values outside a range.
         """
-        is_case = isinstance(node, exp.Case)
-        match [node] if is_case else node.expressions:
-            case [exp.Case(args={"ifs": [branch]}) as case] if has_only(case, "ifs"):
-                value = branch.args["true"] if is_case else node.this
-            case _:
-                return None
-        calls = flat(branch.this, exp.Or)
-        times = [time for call in calls for time in call.iter_expressions()]
-        names = {*map(called, calls)}
-        if names != {"isfinite" if is_case else "isinf"} or len(times) != len(calls):
+        if node.find(exp.Table, exp.Placeholder, exp.Collate):
             return None
-        if self.kind(value) != self.kind(node):
+        cases = _Cases(self)
+        results = {
+            sides: cases.fold(node, sides) for sides in product((False, True), repeat=_MAX_LIMITS)
+        }
+        ordinary = {x for x in results.values() if isinstance(x, exp.Expr) and x.find(exp.Column)}
+        if len(ordinary) != 1 or (value := ordinary.pop()) is node or None in results.values():
             return None
-        constants = [self._constant(one) for one in times if not self._is_finite(one)]
+        if self.kind(value) != self.kind(node) or cases.limited - {value}:
+            return None
+        if Folder(partial(cases.if_null, value)).fold(node) is not None:
+            return None
+        inner = (self.steps(value) or ()) if cases.limited else ()
+        if any(step.is_decreasing for step in inner):
+            return None
+        constants = {
+            sides: self.constant(x if isinstance(x, exp.Expr) else exp.Literal.number(x))
+            for sides, x in results.items()
+            if x != value
+        }
+        checks, limits = [*cases.checks.values()], [*cases.limits.values()]
+        to_time = partial(_inverted, [step.inverse for step in inner])
 
         def inverse(threshold: Fraction, values: Values) -> Fraction:
-            for constant in constants:
-                _value(constant(values), TIMES)
+            for check in checks:
+                check(values)
+            ends = [_value(limit(values), {INTEGER}) + side * EPSILON for limit, side in limits]
+            # A constant must be on the same side of the threshold as the values that it replaces.
+            for sides, constant in constants.items():
+                pairs = [*zip(ends, sides, strict=False)]
+                low = max((end for end, is_above in pairs if is_above), default=None)
+                high = min((end for end, is_above in pairs if not is_above), default=None)
+                if _value(constant(values), {INTEGER}) < threshold:
+                    agrees = high is not None and high < threshold
+                else:
+                    agrees = low is not None and low > threshold
+                is_beyond = not agrees and low and to_time(low, values) >= _END_OF_MILLENNIUM
+                _provided(agrees or is_beyond, threshold)
             return threshold
 
         return Step(value, inverse, is_costly=False)
-
-    def _is_finite(self, node: exp.Expr) -> bool:
-        """Return whether `node` is the column or a conversion of it."""
-        steps = self.steps(node)
-        return steps is not None and all(step.is_total for step in steps)
-
-    def _without_years(self, node: exp.Expr) -> Step | None:
-        """Return the step into `y + year(a - b) * n`, as in PostgreSQL's epoch of an interval.
-
-        The difference of two times has no years.
-        """
-        other = unparenthesized(node.expression)
-        is_years = isinstance(other, exp.Mul) and other.expression.is_int
-        if not is_years or _part(other.this) != "year":
-            return None
-        *_, interval = other.this.iter_expressions()
-        if self.kind(interval) != INTERVAL or not (steps := self.steps(interval)):
-            return None
-
-        def inverse(threshold: Fraction, values: Values) -> Fraction:
-            # This raises an error unless the interval's constants are known.
-            reduce(lambda at, step: step.inverse(at, values), steps, EPSILON)
-            return threshold
-
-        return Step(node.this, inverse)
-
-    def _without_range(self, node: exp.Expr) -> Step | None:
-        """Return the step into `y * CAST(y BETWEEN a AND b AS BIGINT)`, as in `UNIX_TIMESTAMP`.
-
-        This is `y`, except that the microseconds before `a` become zero.
-        """
-        other = unparenthesized(node.expression)
-        test = other.this if type(other) is exp.Cast else other
-        if not (isinstance(test, exp.Between) and has_only(test, "this", "low", "high")):
-            return None
-        if called(test.this) != "epoch_us" or test.this != node.this:
-            return None
-        low, high = (self._constant(test.args[end]) for end in ("low", "high"))
-
-        def inverse(threshold: Fraction, values: Values) -> Fraction:
-            first, last = _value(low(values), {INTEGER}), _value(high(values), {INTEGER})
-            return _provided(0 <= first < threshold and last >= _END_OF_MILLENNIUM, threshold)
-
-        is_column = [*map(type, test.this.expressions)] == [exp.Column]
-        return Step(node.this, inverse) if is_column else None
 
     def _conversion(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
         """Return the step for a function from times to times."""
@@ -221,7 +209,7 @@ class Inverter:
         """Return the step for a function that counts the units in a time or an interval."""
         if isinstance(node, exp.DateDiff) and called(node) in {"date_diff", "datediff"}:
             unit, is_start = unit_of(node).removesuffix("s"), operand is node.expression
-            other = self._constant(node.this if is_start else node.expression)
+            other = self.constant(node.this if is_start else node.expression)
             is_known = inner in TIMES and unit in UNITS.keys() - {"week"}
             inverse = partial(_before_boundaries, unit, -1 if is_start else 1, other)
             return Step(operand, inverse, is_decreasing=is_start) if is_known else None
@@ -232,7 +220,7 @@ class Inverter:
     def _arithmetic(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
         """Return the step for an operator whose other operand is constant."""
         is_left, is_sum = operand is node.this, isinstance(node, exp.Add | exp.Sub | exp.DateAdd)
-        other = self._constant(node.expression if is_left else node.this)
+        other = self.constant(node.expression if is_left else node.this)
         is_decreasing = isinstance(node, exp.Sub) and not is_left
         if inner in TIMES:
             is_supported = is_sum
@@ -265,6 +253,62 @@ class Inverter:
         can_overflow = inner not in TIMES and operator not in {exp.Div, exp.IntDiv}
         step = Step(operand, inverse, is_decreasing, can_overflow=can_overflow)
         return step if is_supported else None
+
+
+class _Cases:
+    """Folds an expression of a time column for each of its cases, and records the assumptions."""
+
+    def __init__(self, inverter: Inverter) -> None:
+        self._inverter = inverter
+        self.checks: dict[int, Callable[[Values], object]] = {}
+        """Each raises ValueError unless the constants of a folded node are finite."""
+        self.limited = set[exp.Expr]()
+        """The integers that are compared with `limits`."""
+        self.limits: dict[int, tuple[Evaluator, int]] = {}
+        """The value of each limit and the side of its threshold, by the ID of its node."""
+
+    def fold(self, node: exp.Expr, sides: Sequence[bool]) -> Folded:
+        """Fold `node` for an ordinary time. `sides` says which `limits` the value is above."""
+        assume = partial(self._if_ordinary, sides)
+        return Folder(assume, lambda one: one.is_int or one in self.limited).fold(node)
+
+    def if_null(self, value: exp.Expr, node: exp.Expr) -> Folded:
+        """Return what `node` is if the column is NULL, and therefore also `value`."""
+        if test := time_test(node):
+            finite = self._if_ordinary((), node)
+            return test.if_null if test.time.find(exp.Column) else finite
+        is_limit = type(node) in _LIMITS and unparenthesized(node.this) == value
+        return None if is_limit or node == value else node
+
+    def _if_ordinary(self, sides: Sequence[bool], node: exp.Expr) -> Folded:
+        inverter = self._inverter
+        if test := time_test(node):
+            steps = inverter.steps(test.time)
+            if steps is None or not all(step.is_total for step in steps):
+                constant = inverter.constant(test.time)
+                self.checks[id(node)] = lambda values: _value(constant(values), TIMES)
+            return test.if_finite
+        if _part(node) in {"year", "month"}:  # The difference of two times has neither.
+            *_, interval = node.iter_expressions()
+            if inverter.kind(interval) == INTERVAL and (steps := inverter.steps(interval)):
+                self.checks[id(node)] = partial(_inverted, [x.inverse for x in steps], EPSILON)
+                return 0
+        is_limit = type(node) in _LIMITS and has_only(node, "this", "expression", "low", "high")
+        if not is_limit or inverter.kind(node.this) != INTEGER:
+            return node
+        self.limited.add(unparenthesized(node.this))
+        holds = True
+        for key, side, is_lower in _LIMITS[type(node)]:
+            limit = node.args[key]
+            self.limits[id(limit)] = inverter.constant(limit), side
+            if len(self.limits) > _MAX_LIMITS:
+                return node
+            holds &= sides[[*self.limits].index(id(limit))] == is_lower
+        return int(holds)
+
+
+def _inverted(inverses: Sequence[Inverse], threshold: Fraction, values: Values) -> Fraction:
+    return reduce(lambda at, inverse: inverse(at, values), inverses, threshold)
 
 
 def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:

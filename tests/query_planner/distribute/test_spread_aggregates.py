@@ -68,6 +68,8 @@ def test_percentiles_equal_duckdb_s_to_the_last_bit(world: SpreadWorld, rest: st
         "quantile_cont(narrow, [0.013, 0.55, 1]) FILTER (WHERE id % 7 = 1)",
         "percentile_cont(0.95) WITHIN GROUP (ORDER BY wide DESC)",
         "percentile_disc(0.5) WITHIN GROUP (ORDER BY id % 9) FILTER (WHERE n > 3)",
+        "(list(n ORDER BY n DESC))[count(*) // 2 + 1]",
+        "list(n ORDER BY n)[2]",
         "list_extract(array_agg(n ORDER BY n), CAST(ceil(0.9 * count(*)) AS BIGINT))",
         "count(*)",
         "avg(n)",

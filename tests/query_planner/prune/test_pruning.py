@@ -362,6 +362,10 @@ NUMBERS = (
     "coalesce(month(t), CASE WHEN isinf(t) THEN CAST(2024 AS BIGINT) END)",
     "coalesce(year(t), CASE WHEN isinf(other) THEN CAST(2024 AS BIGINT) END)",
     "coalesce(year(t), CASE WHEN isinf(t) THEN CAST(3 AS BIGINT) ELSE 2024 END)",
+    "CASE WHEN NOT isfinite(t) THEN 2024::BIGINT ELSE month(t) END",
+    "if(t IS NULL OR isinf(t), NULL, year(t))",
+    "if(t IS NOT NULL AND isfinite(t), year(t), 2024::BIGINT)",
+    "month(CASE WHEN isfinite(t) THEN t END)",
 )
 NUMBER_TESTS = ("= 2024", "= 3", "= 2023.00001", "= '2023.4'", "<> 2024", "< 2024", "IS NULL")
 STRINGS = (
@@ -369,6 +373,8 @@ STRINGS = (
     "strftime(t, '%m-%Y')",
     "CAST(t AS VARCHAR)",
     "CASE WHEN isfinite(t::TIMESTAMP) THEN strftime(t::TIMESTAMP, '%Y-%m-%d') END",
+    "CASE WHEN isinf(t) THEN '2024-03' ELSE strftime(t, '%Y-%m') END",
+    "CASE WHEN isfinite(t) THEN strftime(t, '%Y-%m') ELSE '2024-03' END",
     "CASE WHEN isfinite(other) THEN strftime(t, '%Y-%m-%d') END",
 )
 STRING_TESTS = (
@@ -405,6 +411,8 @@ def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
         ("postgres", "extract(year FROM sold) = 2024 AND extract(month FROM sold) = 3"),
         ("postgres", "CAST(trunc(extract(year FROM sold)) AS integer) = 2023"),
         ("postgres", "date_part('month', sold) = 3"),
+        ("postgres", "CASE WHEN sold IS NULL THEN NULL ELSE date_part('month', sold) END = 3"),
+        ("duckdb", "if(isinf(sold), 'never', strftime(sold, '%Y-%m')) = '2024-03'"),
         ("postgres", "to_char(sold, 'YYYY-MM') = '2024-03'"),
         ("postgres", "sold::text LIKE '2024-03%'"),
         ("mysql", "date_format(sold, '%Y-%m-%d') BETWEEN '2024-03-01' AND '2024-03-09'"),

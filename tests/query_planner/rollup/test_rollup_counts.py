@@ -85,6 +85,9 @@ sites | select k, quantile_disc((ms * i * k)::bigint, 0.4) a from visits, (value
 sites | select sum(median(ms)) over (order by site) s from visits group by site order by site
 sites | select list_extract(array_agg(ms order by ms desc nulls last), cast(ceil(0.77 * count(ms)) as bigint)) a from visits
 sites | select n, list_extract(array_agg(ms order by ms), cast(n as bigint)) a from visits, (values (0), (1), (-1), (-9000), (39999), (50000)) t(n) group by 1 order by 1
+sites | select list(ms order by ms)[9000] a, (array_agg(ms order by ms desc))[count(*) // 2 + 1] b from visits
+sites | select site, list_element(list(ms order by ms), -2 - 900) a, array_extract(list(ms order by ms), 3) b from visits group by site
+ | select list(ms order by ms)[2:3] a from visits
  | select list_extract(array_agg(ms order by ms nulls first), cast(1 as bigint)) a from visits
  | select list_extract(array_agg(ms order by site, ms), cast(25000 as bigint)) a from visits
  | select median(distinct clicks), median(visitor) from visits

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import datetime as dt
 import random
+import re
 from collections.abc import Iterator
 
 import duckdb
@@ -80,7 +81,8 @@ FUNCTIONS = {
         *(("number", f"CAST({{x}} AS DECIMAL({size}))") for size in ("18,0", "38,2", "38,6", "20")),
         ("number", "TRY_CAST({x} AS INTEGER)"), ("number", "floor({x})"),
         ("number", "coalesce({x}, CASE WHEN isinf({column}) THEN 0 END)"),
-        ("number", "coalesce({x}, 0)"),
+        ("number", "coalesce({x}, 0)"), ("number", "if(isinf({column}), {number}, {x})"),
+        ("number", "if(isfinite({column}), {x}, {number})"),
     ],
     "text": [
         ("text", "({x})"), ("text", "left({x}, 10)"), ("text", "left({x}, 7)"), ("text", "left({x}, 19)"),
@@ -153,6 +155,32 @@ def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
     assert replaced > 40
 
 
+def test_special_cases_select_the_same_rows(site: Site) -> None:
+    rng, replaced = random.Random(0), 0
+    values = ["epoch_ms(ts)", "epoch_us(tz)", "(0 - epoch_ms(ts))", "epoch_ms(endless)"]
+    tests = [
+        *(f"{{x}} {operator} {{n}}" for operator in ("<", "<=", ">=", ">")), "isinf({t})",
+        "isfinite({t})", "{t} IS NULL", "{x} BETWEEN {n} AND {n}", "{x} NOT BETWEEN {n} AND {n}",
+    ]  # fmt: skip
+    forms = [
+        "if({c}, {n}, {x})", "if({c}, {x}, {n})", "if({c} OR {c}, {n}, {x})", "{x} * ({c})::INTEGER",
+        "CASE WHEN {c} THEN {n} WHEN {c} THEN {n} ELSE {x} END", "coalesce(if({c}, {n}, NULL), {x})",
+        "CAST({c} AND NOT ({c}) AS BIGINT) * {x}", "CASE WHEN {c} THEN {x} END",
+    ]  # fmt: skip
+    choices = {"c": tests, "n": ["-1", "0", "1", "1000", "1001", "32536771199999999"]}
+    for _ in range(1000):
+        x = rng.choice(values)
+        choices.update(x=[x], t=re.findall(r"\((\w+)\)", x))
+        sql = f"{rng.choice(['', 'NOT'])} ({rng.choice(forms)} {rng.choice('<=>')} {{n}})"
+        while "{" in sql:
+            sql = re.sub(r"{(.)}", lambda name: rng.choice(choices[name[1]]), sql)
+        sql = f"SELECT count(*), sum(k) FROM events WHERE {sql}"
+        if (new := rewritten(site, sql)) != sql:
+            replaced += "epoch" not in new
+            assert site.oracle.sql(new).fetchall() == site.oracle.sql(sql).fetchall(), (sql, new)
+    assert replaced > 40
+
+
 @pytest.mark.parametrize("scaled", ["/ 1e85", "* 1e-85", "/ 1e12" * 7])
 def test_extreme_factors_select_the_same_rows(site: Site, scaled: str) -> None:
     sql = f"SELECT count(*) FROM events WHERE epoch_us(ts) {scaled} > 0"
@@ -204,6 +232,9 @@ def gateway() -> Iterator[PlanningGateway]:
         ("duckdb postgres", "started >= to_timestamp(1713500000123 / 1000.0)"),
         ("duckdb postgres", "started >= now() - INTERVAL '24h'"),
         ("duckdb", "epoch_ms(started) >= 1713500000123"),
+        ("duckdb", "if(isinf(started), 0, epoch_ms(started)) >= 1713500000123"),
+        ("duckdb", "CASE WHEN started IS NOT NULL THEN epoch(started) END >= 1713500000"),
+        ("duckdb", "if(epoch_ms(started) < 0, 0, epoch_ms(started)) >= 1713500000123"),
         ("duckdb", "date_diff('hour', started, now()) < 24"),
         ("mysql", "UNIX_TIMESTAMP(started) >= UNIX_TIMESTAMP(NOW()) - 86400"),
         ("mysql", "DATEDIFF(NOW(), started) < 2"),
