@@ -36,6 +36,7 @@ from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.metastore.blobs import list_blobs
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.merge import Merge
 from accel_dask.scheduler_plugin.epochs.refresh import MAX_SMALL_SHARDS
@@ -150,7 +151,11 @@ class Soak:
         The ratio is independent of the machine's load, which slows both equally.
         """
         self.cluster.mirror.wait_for(_is_merged, 120, "one epoch of one shard")
-        wait_until(lambda: shard_files(self.cluster) == 1)
+        try:
+            wait_until(lambda: shard_files(self.cluster) == 1)
+        finally:
+            for host in self.cluster.view.records(Worker):
+                print(*(file.name for file in Path(host.shard_dir).iterdir()))
         epochs = 1 + self.cluster.settings.shard_store.keep_epochs
         wait_until(lambda: len(list_blobs(self.cluster.store)) == epochs)
         ratios = []

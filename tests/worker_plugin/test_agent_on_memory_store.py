@@ -375,6 +375,17 @@ def test_idle_agent_runs_no_rounds_but_notices_a_vanished_file(
     wait_for("the loss", lambda: not site.is_ready(shard_id), 30)
 
 
+def test_file_that_waits_for_its_upload_is_removed_without_an_event(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent_module, "_TICK_SECONDS", 0.01)
+    monkeypatch.setattr(agent_module, "_IDLE_ROUND_SECONDS", 3600)
+    agent, kept = site.agent(), iter([frozenset([site.shard()])] * 50)
+    monkeypatch.setattr(agent.uploads, "follow", lambda *_: next(kept, frozenset()))
+    agent.start()
+    wait_for("the removal", lambda: not site.shard_dir.list_ids())
+
+
 def test_executor_runs_until_its_plan_is_removed(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)

@@ -494,6 +494,20 @@ def test_aborted_loader_is_killed_and_cleaned_up(tmp_path: Path) -> None:
     assert left_in(order) == []
 
 
+def test_file_without_a_manifest_is_removed_after_a_crash(tmp_path: Path) -> None:
+    order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]}))
+    shards = ShardDir(Path(order.shard_dir))
+    shards.create()
+
+    def crash_between_the_renames(_: int) -> str:
+        shards.shard_file(order.task.shard_id).write_bytes(b"rows")
+        return "killed"
+
+    with pytest.raises(LoaderCrashed):
+        run_loader(order, abort_reason=crash_between_the_renames)
+    assert left_in(order) == []
+
+
 def test_loader_does_not_start_without_its_limits(tmp_path: Path) -> None:
     order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]}))
     with pytest.raises(LoaderCrashed, match="/nonexistent"):

@@ -506,7 +506,8 @@ class HostAgent:
         view = self._mirror.view
         self._confined.follow(view)
         self._follow_keepers(view)
-        instructions = decide(view, self.worker, self._facts(view))
+        facts = self._facts(view)
+        instructions = decide(view, self.worker, facts)
         for instruction in instructions:
             # Run these instructions first, because they work without the metastore.
             if isinstance(instruction, StartExecutor | VerifyShard):
@@ -529,7 +530,8 @@ class HostAgent:
                     self._execute(instruction, view)
                 except CommitConflict as error:  # The next round decides on a newer view.
                     logger.debug("worker %s: %s", self.worker, error)
-        return bool(instructions) or self._direct_loads.is_pending
+        # No event marks the timeout of a file that is kept only for its upload.
+        return bool(instructions or facts.uploads) or self._direct_loads.is_pending
 
     def _follow_keepers(self, view: ClusterView) -> None:
         """Apply changes to the suspended executors, which have no thread that would notice them."""

@@ -124,8 +124,11 @@ def _describe_exit(returncode: int) -> str:
 
 
 def _clean_after(order: LoadOrder, pid: int) -> None:
-    """Remove the temporary files of a loader that has exited."""
-    file = ShardDir(Path(order.shard_dir)).temporary_file(order.task.shard_id, pid)
+    """Remove the temporary and incomplete files of a loader that has exited."""
+    shards = ShardDir(Path(order.shard_dir))
+    for task in order.tasks:
+        shards.remove_if_incomplete(task.shard_id)
+    file = shards.temporary_file(order.task.shard_id, pid)
     for left in (file, file.with_name(file.name + ".wal"), file.with_suffix(".json")):
         left.unlink(missing_ok=True)
     shutil.rmtree(order.spill_of(pid), ignore_errors=True)

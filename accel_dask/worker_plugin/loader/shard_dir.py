@@ -153,6 +153,13 @@ class ShardDir:
         with self._locked():
             self._unlink(shard_id)
 
+    def remove_if_incomplete(self, shard_id: str) -> None:
+        """Delete a data file that a crash during `publish` has left without a manifest."""
+        if self.shard_file(shard_id).exists() and not self.manifest_file(shard_id).exists():
+            with self._locked():  # Another process might be publishing the shard right now.
+                if not self.manifest_file(shard_id).exists():
+                    self._unlink(shard_id)
+
     def clean_temporary(self) -> tuple[str, ...]:
         """Remove the files left by crashed loads, and return their names.
 
