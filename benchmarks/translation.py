@@ -373,7 +373,7 @@ def translate(dialect: str, query: str, collation: str = COLLATION) -> str:
         context = postgres_context.Context(
             principal=principal,
             settings=initial_settings(principal),
-            process_id=1,
+            process_id=lambda: 1,
             parameters=postgres_context.Parameters([], ()),
             columns_of=lambda _: columns,
         )

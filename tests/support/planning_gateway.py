@@ -80,9 +80,13 @@ class PlanningGateway:
         """
         readings = (NOW + dt.timedelta(seconds=seconds) for seconds in count())
         self.app.pipeline.translation.now = lambda: next(readings)
-        request = Request(principal=user, dialect=_dialect(dialect, user), text=sql, **fields)
+        request = request_of(sql, dialect, user, **fields)
         with self.app.pipeline.prepared(request, lambda: False) as query:
             return self.app.pipeline.planner.plan(query)
+
+
+def request_of(sql: str, dialect: str, user: Principal = ADMIN, **fields: Any) -> Request[Any]:
+    return Request(principal=user, dialect=_dialect(dialect, user), text=sql, **fields)
 
 
 def _dialect(name: str, user: Principal) -> Dialect[Any]:

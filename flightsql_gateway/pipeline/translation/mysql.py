@@ -115,7 +115,7 @@ class MySqlDialect(NamedTuple):
             names = [(column.engine_name, column.name) for column in rows.columns]
             rows = Relation(summary_of(rows.sql, names), _SUMMARY)
         description = Description(len(self.values), rows.columns)
-        varies = tables.has_read_session or "connection_id" in text.lower()
+        varies = tables.has_read_session
         if rows.constants is not None:
             row = _row(rows.constants, rows.columns)
             return Translation(rows.sql, description, constants=row, reads_clock=varies)
@@ -136,13 +136,17 @@ class Tables:
         self._dialect = dialect
         self._context = context
         self._read: dict[DatasetId, DatasetRoute] = {}
-        self._reads_metadata = False
+        self._reads_metadata = self._reads_id = False
         self._now: dt.datetime | None = None
 
     @property
     def has_read_session(self) -> bool:
-        """Whether the translation depends on the current time or on the session's catalog rows."""
-        return self._now is not None or self._reads_metadata
+        """Whether the translation depends on the time, or on the session's ID or catalog rows."""
+        return self._now is not None or self._reads_metadata or self._reads_id
+
+    def _connection_id(self) -> int:
+        self._reads_id = True
+        return self._dialect.connection_id
 
     def now(self) -> dt.datetime:
         """Return the time of the statement in UTC. Every call returns the same value."""
@@ -166,10 +170,10 @@ class Tables:
             facts={
                 **dict.fromkeys(_USER_FUNCTIONS, f"{self._context.principal.user}@%"),
                 **dict.fromkeys(["DATABASE", "SCHEMA"], dialect.database),
-                "CONNECTION_ID": dialect.connection_id,
                 "VERSION": SERVER_VERSION,
             },
             now=self.now,
+            connection_id=self._connection_id,
             parameters={},
             check=self._context.compile_lock.check,
         )

@@ -46,9 +46,15 @@ class PostgresDialect(NamedTuple):
         return "postgres"
 
     def translate(self, text: str, context: TranslationContext) -> Translation[tuple[Field, ...]]:
-        session = self.session_context(context)
+        session, varies = self.session_context(context), False
+
+        def process_id() -> int:
+            nonlocal varies
+            varies = True
+            return self.process_id
+
+        session.process_id = process_id
         result = context.translators.postgres.translate(text, session, context.compile_lock)
-        varies = "pg_backend_pid" in text.lower()
         if self.command == "SUMMARIZE":
             names = [(f"_{n}", column.name) for n, column in enumerate(result.columns, 1)]
             sql = summary_of(result.sql, names)
@@ -74,7 +80,7 @@ class PostgresDialect(NamedTuple):
         return Context(
             principal=context.principal,
             settings=self.settings,
-            process_id=self.process_id,
+            process_id=lambda: self.process_id,
             columns_of=partial(_columns_of, context),
             parameters=self.parameters,
             check=context.compile_lock.check,

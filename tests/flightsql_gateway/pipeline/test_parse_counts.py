@@ -15,7 +15,7 @@ import pyarrow as pa
 import pytest
 from access_site import PROTOCOLS, access_site
 from planner_spread_world import ACME
-from planning_gateway import ADMIN, PlanningGateway, planning_gateway
+from planning_gateway import ADMIN, PlanningGateway, planning_gateway, request_of
 from sqlglot import exp
 from waiting import wait_until
 
@@ -202,6 +202,22 @@ def test_evicted_statement_leaves_no_garbage_for_full_collection(
         assert before > after == sum(type(one) is exp.Select for one in gc.get_objects())
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize(
+    ("dialect", "name"), [("postgres", "pg_backend_pid"), ("mysql", "connection_id")]
+)
+def test_only_a_call_ties_a_statement_to_its_session(
+    gateway: PlanningGateway, dialect: str, name: str
+) -> None:
+    """Such a statement gets no stored response. The repetitions use the cached translation."""
+    for sql in [
+        f"SELECT {name}() FROM sales",
+        f"SELECT id FROM sales WHERE id = {name}() + 1",
+        f"SELECT id AS {name} FROM sales WHERE note = '{name}'",
+    ] * 4:
+        query, _ = gateway.app.pipeline.translate(request_of(sql, dialect), lambda: False)
+        assert query.reads_clock == ("()" in sql), sql
 
 
 def test_statements_share_no_node() -> None:

@@ -271,7 +271,7 @@ def from_postgres(world: SpreadWorld, sql: str) -> str:
     context = Context(
         principal=principal,
         settings=initial_settings(principal),
-        process_id=1,
+        process_id=lambda: 1,
         parameters=Parameters([], ()),
         columns_of=lambda name: columns_of(world, name),
     )

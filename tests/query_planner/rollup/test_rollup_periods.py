@@ -445,7 +445,7 @@ def _translated(world: SpreadWorld, dialect: str, sql: str) -> str:
     context = postgres_context.Context(
         principal=principal,
         settings={**initial_settings(principal), "timezone": dialect},
-        process_id=1,
+        process_id=lambda: 1,
         parameters=postgres_context.Parameters([], ()),
         columns_of=lambda _: columns,
     )

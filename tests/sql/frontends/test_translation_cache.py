@@ -106,7 +106,7 @@ def postgres_context(
     return Context(
         principal=principal,
         settings={**initial_settings(principal), **settings},
-        process_id=pid,
+        process_id=lambda: pid,
         columns_of=columns_of,
         parameters=Parameters([], ()),
     )

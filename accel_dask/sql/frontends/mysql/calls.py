@@ -187,7 +187,7 @@ def _checked(name: str, function: Callable[..., Value], count: int) -> Callable[
     return (lambda *x: (null_of if NULL in x else function)(*x)) if name in _STRICT else function
 
 
-def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
+def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:  # noqa: PLR0911
     """Translate a call of the function `name`, which must be in uppercase."""
     context = scope.translator.context
     if name in aggregates.FUNCTIONS:
@@ -196,6 +196,8 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
         return _any_value(nodes[0], scope)
     if name in context.facts and not nodes:
         return literal(context.facts[name])
+    if name == "CONNECTION_ID" and not nodes:
+        return literal(context.connection_id())
     if name in _NOW:
         return scope.apply(_checked(name, times.clock, 1 + len(nodes)), *nodes, with_clock=True)
     if name in _DERIVED_FROM_NOW and not nodes:

@@ -89,6 +89,8 @@ class Context:
     """The results of session functions such as DATABASE(), by function name."""
     now: Callable[[], dt.datetime]
     """Returns the time of the statement in UTC."""
+    connection_id: Callable[[], int] = int
+    """Returns the session's ID. The caller thus learns that a translation depends on it."""
     parameters: Mapping[int, Constant] | None = None
     """The value of each `?` parameter, keyed by its offset in the SQL text. This field is None
     while the statement is being prepared.

@@ -34,7 +34,7 @@ def translated(world: SpreadWorld, sql: str) -> str:
     context = Context(
         principal=principal,
         settings=initial_settings(principal),
-        process_id=1,
+        process_id=lambda: 1,
         parameters=Parameters([], ()),
         columns_of=lambda name: world.context.routing.datasets[DatasetId(ACME, name)].columns,
     )

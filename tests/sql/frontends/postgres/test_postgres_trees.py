@@ -47,7 +47,7 @@ def test_translation_assembles_from_patterns_without_names(
         context = Context(
             principal=PRINCIPAL,
             settings={**initial_settings(PRINCIPAL), "timezone": zone},
-            process_id=1,
+            process_id=lambda: 1,
             parameters=Parameters([], ()),
             columns_of=lambda _: columns,
         )

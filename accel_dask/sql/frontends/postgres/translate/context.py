@@ -35,7 +35,8 @@ class Context:
 
     principal: Principal
     settings: Settings
-    process_id: int
+    process_id: Callable[[], int]
+    """Returns the session's ID. The caller thus learns that a translation depends on it."""
     columns_of: Callable[[str], Sequence[Column]]
     """A function that returns a dataset's columns, given the dataset's name.
 

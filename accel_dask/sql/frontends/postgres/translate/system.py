@@ -238,7 +238,7 @@ def _session_function(context: Context, name: str, arguments: Sequence[Value]) -
             path = ["pg_catalog"] * includes_implicit + [schema] * searches(settings, tenant)
             return array([constant(one, types.NAME) for one in path], types.NAME)
         case "pg_backend_pid", []:
-            return constant(str(context.process_id), types.INT4)
+            return constant(str(context.process_id()), types.INT4)
         case "current_setting", [key, *missing_ok]:
             text = key.known("a setting name")
             if text is None or (
