@@ -34,6 +34,7 @@ from accel_dask.sql.constants import (
     evaluator,
     is_constant,
 )
+from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.rewrites.clock import is_clock_call
@@ -108,6 +109,7 @@ _DAYS: Final = {
 }  # fmt: skip
 _TRUNCATIONS: Final = frozenset([*_DAYS, "decade", "century"])
 _PART_FUNCTIONS: Final = frozenset(["date_part", "datepart", "extract", *_DAYS])
+_MAX_DIVISOR: Final = 1e18
 _PART_DIGITS: Final = 7
 """The number of digits in which the year or any other part of a date fits."""
 
@@ -587,8 +589,9 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
             return (time, NATIVE_TIMES) if part.is_string and _is_part(part) else None
         case exp.TimeToStr(), [time, pattern] if pattern.is_string:
             return (time, NATIVE_TIMES) if pattern.name in ORDERED_FORMATS else None
-        case exp.Div(), [number, exp.Literal(this="1e6")]:  # No parameter has an exponent.
-            return number, [DOUBLE]
+        case exp.Div(), [number, exp.Literal() as divisor] if not is_value(divisor):
+            is_safe = divisor.is_number and 1 <= float(divisor.name) <= _MAX_DIVISOR
+            return (number, [DOUBLE]) if is_safe else None
         case (exp.AtTimeZone(), [time, zone]) | (exp.Anonymous(), [zone, time]) if name in {
             "",
             "timezone",

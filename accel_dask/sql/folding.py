@@ -19,7 +19,6 @@ from accel_dask.sql.types import Kind
 Folded = exp.Expr | int | None
 """A node of the original expression, 0 or 1 for a number or a truth value, or None for NULL."""
 
-CONDITIONALS: Final = (exp.Case, exp.Coalesce, exp.If)
 _MAX_DEPTH: Final = 12
 
 
@@ -88,13 +87,18 @@ def time_test(node: exp.Expr) -> TimeTest | None:
     return None
 
 
+def is_conditional(node: exp.Expr) -> bool:
+    """Return whether `node` is a searched CASE, an `if` or a `coalesce`."""
+    return isinstance(node, exp.Coalesce) or bool(_branches(node))
+
+
 def results_of(node: exp.Expr) -> Iterator[exp.Expr]:
     """Yield the expressions from which a conditional expression selects, and takes its type."""
     node = unparenthesized(node)
     results = [result for _, result in _branches(node)]
     for result in node.iter_expressions() if isinstance(node, exp.Coalesce) else results:
         yield from results_of(result)
-    if not results and not isinstance(node, exp.Coalesce):
+    if not is_conditional(node):
         yield node
 
 

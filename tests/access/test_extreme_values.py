@@ -52,6 +52,7 @@ FAMILIES = {
             "isinf({})", "TRY_CAST({}::VARCHAR AS DOUBLE)", "(year({}))::DECIMAL(7,0)",
             "hour({})", "minute({})", "dayofweek({})", "isodow({})", "dayofyear({})", "epoch({})",
             "extract(epoch FROM {})", "date_part('dow', {})", "date_part('epoch', {})",
+            "epoch_us({})::DOUBLE / 1000", "epoch_us({})::DOUBLE / 1.5",
             "extract(doy FROM {})", "epoch_us({})::DOUBLE / 1e6", "strftime({}, '%Y-%m-%d %H')",
             "({} + INTERVAL 10 YEAR)", "({} - INTERVAL '2 hours')", "({} - 4000)",
         ],

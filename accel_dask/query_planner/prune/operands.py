@@ -19,7 +19,7 @@ from accel_dask.sql.constants import (
     conversion_of,
     is_plain_type,
 )
-from accel_dask.sql.folding import CONDITIONALS, Folded, Folder, results_of, time_test
+from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
 
@@ -31,7 +31,6 @@ The function returns None if those columns cannot be determined.
 
 _PARTS: Final = frozenset(["year", "quarter", "month", "day"])
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
-_LONG_UNITS: Final = frozenset(["decade", "century", "millennium"])
 _PART_NODES: Final[dict[type[exp.Expr], str]] = {
     exp.Year: "year",
     exp.Quarter: "quarter",
@@ -55,7 +54,7 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
         return operand_of(node.this, resolve)
     if isinstance(node, exp.Column):
         return resolve(node)
-    if isinstance(node, CONDITIONALS):
+    if is_conditional(node):
         return _guarded(node, resolve)
     found = _step_of(node)
     if found is None:
@@ -96,16 +95,15 @@ def _cast_type(node: exp.Expr) -> str:
 
 def _guarded(node: exp.Expr, resolve: Resolve) -> Operand | None:
     """Return the operand for a function of a time that has special cases for infinity or NULL."""
-    columns = set(node.find_all(exp.Column))
-    column = resolve(columns.pop()) if len(columns) == 1 else None
-    if column is None or column.kind not in _WITH_CALENDAR:
-        return None
     value = Folder(partial(_assumed, None)).fold(node)
     results = [one for one in results_of(node) if not isinstance(one, exp.Null)]
     others = [one for one in results if one is not value]
     if not isinstance(value, exp.Expr) or value is node or len(others) == len(results):
         return None
-    operand = operand_of(value, resolve)
+    times = [value, *(test.time for test in map(time_test, node.walk()) if test)]
+    columns = {column for time in times for column in time.find_all(exp.Column)}
+    column = resolve(columns.pop()) if len(columns) == 1 else None
+    operand = operand_of(value, resolve) if column and column.kind in _WITH_CALENDAR else None
     if operand is None or Folder(partial(_assumed, value)).fold(node) is not None:
         return None
     # Another result could change the type in which the value is compared.
@@ -118,7 +116,7 @@ def _assumed(null: exp.Expr | None, node: exp.Expr) -> Folded:
     if (test := time_test(node)) is None:
         return None if node is null else node
     time = unparenthesized(test.time)
-    if isinstance(time, exp.DateTrunc | exp.TimestampTrunc) and unit_of(time) in _LONG_UNITS:
+    if isinstance(time, exp.DateTrunc | exp.TimestampTrunc) and unit_of(time):
         time = unparenthesized(time.this)
     while found := _step_of(time):
         time = unparenthesized(found[2])

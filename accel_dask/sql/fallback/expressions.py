@@ -151,7 +151,9 @@ class Reader:
                 return self._whole_division(node)
             case exp.Cast():
                 return self._cast(node)
-            case exp.Case() | exp.Coalesce() if found := for_finite_times(node, self.read):
+            case exp.Case() | exp.Coalesce() | exp.If() if found := for_finite_times(
+                node, self.read
+            ):
                 return found
             case exp.Case():
                 return self._case(node)

@@ -7,17 +7,20 @@ the result could have taken the removed branches.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+from itertools import combinations
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.inference import Inference
-from accel_dask.sql.bind.nodes import flat
 from accel_dask.sql.fallback.tree import Node
+from accel_dask.sql.folding import Folded, Folder, results_of, time_test
 from accel_dask.sql.types import common_type
 
+_MAX_TIMES: Final = 4
 _STRICT: Final = frozenset(
     ["abs", "add", "add_days", "cast", "div", "intdiv", "mul", "neg", "shift", "sub", "trunc"]
 )
@@ -26,41 +29,32 @@ _STRICT: Final = frozenset(
 
 def for_finite_times(node: exp.Expr, read: Callable[[exp.Expr], Node]) -> Node | None:
     """Compile the only branch of `node` that finite times reach, or return None."""
-    removed: list[exp.Expr] = []
-    kept = list(_reached(node, removed))
-    if len(kept) != 1 or not removed:
-        return None
-    value, types = read(kept[0]), Inference(Bindings())
-    finite = list(_finite_operands(value, is_finite=False))
-    if any(read(time) not in finite for one in removed for time in _tested_times(one.this)):
-        return None
-    kinds = [value.type, *(types.of(branch.args["true"]) for branch in removed)]
-    return value if common_type(kinds) == value.type else None
+    times: set[exp.Expr] = set()
 
-
-def _reached(node: exp.Expr, removed: list[exp.Expr]) -> Iterator[exp.Expr]:
-    """Yield the operands that can supply the value of `node`, and collect the other branches."""
-    if isinstance(node, exp.Paren | exp.Coalesce):
-        for operand in node.iter_expressions():
-            yield from _reached(operand, removed)
-    elif isinstance(node, exp.Case) and not node.this and _is_for_infinity(node):
-        removed += node.args["ifs"]
-        yield from _reached(node.args.get("default") or exp.Null(), removed)
-    elif not isinstance(node, exp.Null):
-        yield node
-
-
-def _is_for_infinity(case: exp.Case) -> bool:
-    tests = (test for branch in case.args["ifs"] for test in flat(branch.this, exp.Or))
-    return all(isinstance(test, exp.IsInf) for test in tests)
-
-
-def _tested_times(condition: exp.Expr) -> Iterator[exp.Expr]:
-    for test in flat(condition, exp.Or):
-        time = test.this
+    def assumed(nulls: Collection[exp.Expr], part: exp.Expr) -> Folded:
+        if (test := time_test(part)) is None or isinstance(part, exp.Is):
+            return part
+        time = test.time
         while isinstance(time, exp.Paren | exp.DateTrunc | exp.TimestampTrunc):
             time = time.this
-        yield time
+        times.add(time)
+        return test.if_null if time in nulls else test.if_finite
+
+    kept, results = Folder(partial(assumed, ())).fold(node), [*results_of(node)]
+    removed, tested = [one for one in results if one is not kept], [*times]
+    if not isinstance(kept, exp.Expr) or kept is node or len(removed) == len(results):
+        return None
+    if not 0 < len(tested) <= _MAX_TIMES:
+        return None
+    # The remaining branch is NULL if any of the times is.
+    subsets = (one for size in range(len(tested)) for one in combinations(tested, size + 1))
+    if any(Folder(partial(assumed, nulls)).fold(node) not in (None, kept) for nulls in subsets):
+        return None
+    value, types = read(kept), Inference(Bindings())
+    finite = list(_finite_operands(value, is_finite=False))
+    if len(times) > len(tested) or any(read(time) not in finite for time in tested):
+        return None
+    return value if common_type([value.type, *map(types.of, removed)]) == value.type else None
 
 
 def _finite_operands(node: Node, *, is_finite: bool) -> Iterator[Node]:

@@ -8,7 +8,7 @@ threshold of its operand at which the result crosses it. Times and intervals cou
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from fractions import Fraction
 from functools import partial, reduce
 from itertools import product
@@ -36,7 +36,7 @@ from accel_dask.sql.constants import (
     truncated,
     units_later,
 )
-from accel_dask.sql.folding import CONDITIONALS, Folded, Folder, time_test
+from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
 from accel_dask.sql.zone_rules import ZoneRules, Zones
@@ -72,6 +72,8 @@ _LIMITS: Final[dict[type[exp.Expr], list[tuple[str, int, bool]]]] = {
     exp.Between: [("low", -1, True), ("high", 1, False)],
 }
 """For each constant of a comparison, the side of its threshold, and whether it is a lower limit."""
+_UNTYPED: Final = (exp.And, exp.DPipe, exp.Literal, exp.Not, exp.Null, exp.Or)
+"""The nodes that DuckDB binds for all scalar operands."""
 _MAX_LIMITS: Final = 2
 _END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
 ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLENNIUM)
@@ -122,7 +124,7 @@ class Inverter:
 
     def _step(self, node: exp.Expr) -> Step | None:
         operands = [one for one in node.iter_expressions() if one.find(exp.Column)]
-        if isinstance(node, CONDITIONALS) or (operands[1:] and self.kind(node) == INTEGER):
+        if is_conditional(node) or (operands[1:] and self.kind(node) == INTEGER):
             return self.guard(node)
         kind, inner = self.kind(node), self.kind(operands[0]) if len(operands) == 1 else ""
         if not (kind and inner):
@@ -144,8 +146,6 @@ class Inverter:
 
         The special cases can be infinite times, NULL, and a constant for values outside a range.
         """
-        if node.find(exp.Table, exp.Placeholder, exp.Collate):
-            return None
         cases = _Cases(self)
         results = {
             sides: cases.fold(node, sides) for sides in product((False, True), repeat=_MAX_LIMITS)
@@ -153,7 +153,7 @@ class Inverter:
         ordinary = {x for x in results.values() if isinstance(x, exp.Expr) and x.find(exp.Column)}
         if len(ordinary) != 1 or (value := ordinary.pop()) is node or None in results.values():
             return None
-        if self.kind(value) != self.kind(node) or cases.limited - {value}:
+        if cases.limited - {value} or not self._can_replace(node, value, cases.checks):
             return None
         if Folder(partial(cases.if_null, value)).fold(node) is not None:
             return None
@@ -186,6 +186,43 @@ class Inverter:
             return threshold
 
         return Step(value, inverse, is_costly=False)
+
+    def _can_replace(self, node: exp.Expr, value: exp.Expr, checked: Container[int]) -> bool:
+        """Return whether the rest of `node` neither rounds `value` nor is invalid.
+
+        A rewrite depends on statistics, so removing an error could reveal those of hidden rows.
+        `checked` has the IDs of the nodes that each run validates.
+        """
+        outer, inner = map(self._names.type_of, (node, value))
+        is_same = (outer.name and outer.plain == inner.plain) or all(
+            one is value or isinstance(one, exp.Null) for one in results_of(node)
+        )
+        if not is_same and not self.kind(node) == self.kind(value) == INTEGER:
+            return False
+        pending, parts = [node], set(value.walk())
+        while pending:
+            part = unparenthesized(pending.pop())
+            if part in parts or id(part) in checked or self.is_time(part):
+                continue
+            operands, found = [*part.iter_expressions()], self._names.type_of(part)
+            if _is_cast(part):
+                operands = [part.this]
+                is_valid = found in _KINDS or found == types.VARCHAR or self.kind(part) == INTEGER
+            elif isinstance(part, (exp.Add, exp.Mul, exp.Neg, *_LIMITS)):
+                is_valid = _NUMBERS.issuperset(map(self.kind, operands))
+            elif test := time_test(part):
+                is_valid = self.kind(test.time) in TIMES
+            else:
+                is_valid = isinstance(part, _UNTYPED) or (is_conditional(part) and bool(found))
+            if not is_valid:
+                return False
+            pending += operands
+        return True
+
+    def is_time(self, node: exp.Expr) -> bool:
+        """Return whether `node` is a time column or a conversion of it."""
+        steps = self.steps(node) if self.kind(node) in TIMES and not is_conditional(node) else None
+        return steps is not None and all(step.is_total for step in steps)
 
     def _conversion(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
         """Return the step for a function from times to times."""
@@ -283,8 +320,7 @@ class _Cases:
     def _if_ordinary(self, sides: Sequence[bool], node: exp.Expr) -> Folded:
         inverter = self._inverter
         if test := time_test(node):
-            steps = inverter.steps(test.time)
-            if steps is None or not all(step.is_total for step in steps):
+            if not inverter.is_time(test.time):
                 constant = inverter.constant(test.time)
                 self.checks[id(node)] = lambda values: _value(constant(values), TIMES)
             return test.if_finite

@@ -33,7 +33,7 @@ from accel_dask.sql.constants import (
     ranges_for,
     units_later,
 )
-from accel_dask.sql.folding import CONDITIONALS
+from accel_dask.sql.folding import is_conditional
 from accel_dask.sql.rewrites.monotonic import EPSILON, INTERVAL, Inverse, Inverter, Step, number_as
 from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import VARCHAR
@@ -156,7 +156,7 @@ def filters_computed_time(names: Names) -> bool:
 def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
     """Return the format and the time of an expression that writes a time as text, or its start."""
     node = unparenthesized(node)
-    if isinstance(node, CONDITIONALS):
+    if is_conditional(node):
         guard = inverter.guard(node)
         inner = _text(guard.operand, inverter) if guard else None
         return inner._replace(guards=(guard, *inner.guards)) if guard and inner else None

@@ -109,6 +109,8 @@ def test_other_argument_types_are_not_sent(call: str) -> None:
     [
         ("coalesce(extract(year FROM d), (CASE WHEN isinf(d) THEN 0 END), NULL)", "year(d)"),
         ("CASE WHEN isinf(date_trunc('century', d)) THEN NULL ELSE -year(d) END", "-year(d)"),
+        ("CASE WHEN isfinite(d) THEN year(d) END", "year(d)"),
+        ("if(NOT isfinite(d), 0, year(d))", "year(d)"),
         ("CASE WHEN isinf(d) THEN 0 ELSE d - DATE '2020-01-01' END", "d - DATE '2020-01-01'"),
     ],
 )
@@ -124,6 +126,7 @@ def test_branch_for_infinite_times_is_removed(guarded: str, plain: str) -> None:
         "coalesce(year(d), CASE WHEN isinf(d) THEN 0.5 END)",
         "CASE WHEN isinf(d) THEN 0 ELSE year(DATE '2020-01-01') END",
         "CASE WHEN isinf(d) THEN 0 ELSE if(s = '', year(d), 1) END",
+        "CASE WHEN NOT isinf(d) THEN year(d) ELSE 0 END",  # NULL has the year 0.
         "CASE WHEN isinf(d) OR s = '' THEN 0 ELSE year(d) END",
     ],
 )

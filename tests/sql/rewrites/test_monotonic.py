@@ -181,6 +181,29 @@ def test_special_cases_select_the_same_rows(site: Site) -> None:
     assert replaced > 40
 
 
+@pytest.mark.parametrize(
+    "form", ["if(isinf(ts), {0}, {1})", "coalesce({1}, CASE WHEN isinf(ts) THEN {0} END)"]
+)
+@pytest.mark.parametrize("value", ["epoch(ts)", "epoch_ms(ts)", "epoch_ms(ts) * 0.00001"])
+def test_unreached_branch_keeps_its_rounding_and_errors(site: Site, form: str, value: str) -> None:
+    """Otherwise, success would also reveal that no hidden row has an infinite time."""
+
+    def outcome(sql: str) -> object:
+        try:
+            return site.oracle.sql(sql).fetchall()
+        except duckdb.Error as error:
+            return type(error)
+
+    for branch in [
+        "0::DECIMAL(38,0)", "1" * 37 + ".5", "sum(1)", "row_number() OVER ()", "0::DECIMAL(50,0)",
+        "(ts + ts)::BIGINT", "abs(ts)::BIGINT", "'a'", "ts::BIGINT", "if(ts, 1, 2)",
+        "(NOT ts)::BIGINT", "(ts || 1)::BIGINT", "if(ts > 1, 1, 2)", "coalesce(ts, 1)::BIGINT",
+        "(+ts)::BIGINT", "isinf('a')::BIGINT", "(ts AND 'a')::BIGINT", "CASE ts WHEN 1 THEN 2 END",
+    ]:  # fmt: skip
+        sql = f"SELECT count(*) FROM events WHERE {form.format(branch, value)} >= 17750016"
+        assert outcome(rewritten(site, sql)) == outcome(sql), sql
+
+
 @pytest.mark.parametrize("scaled", ["/ 1e85", "* 1e-85", "/ 1e12" * 7])
 def test_extreme_factors_select_the_same_rows(site: Site, scaled: str) -> None:
     sql = f"SELECT count(*) FROM events WHERE epoch_us(ts) {scaled} > 0"
