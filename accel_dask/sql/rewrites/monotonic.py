@@ -64,14 +64,6 @@ _MAX_STEPS, _MAX_DAYS = 32, 100_000
 """This many shifts of less than this many days cannot overflow."""
 _MAX_FACTORS, _MAX_FACTOR = 3, 10**12
 """This many multiplications or divisions of up to this size leave `EPSILON` negligible."""
-_LIMITS: Final[dict[type[exp.Expr], list[tuple[str, int, bool]]]] = {
-    exp.GTE: [("expression", -1, True)],
-    exp.GT: [("expression", 1, True)],
-    exp.LT: [("expression", -1, False)],
-    exp.LTE: [("expression", 1, False)],
-    exp.Between: [("low", -1, True), ("high", 1, False)],
-}
-"""For each constant of a comparison, the side of its threshold, and whether it is a lower limit."""
 _UNTYPED: Final = (exp.And, exp.DPipe, exp.Literal, exp.Not, exp.Null, exp.Or)
 """The nodes that DuckDB binds for all scalar operands."""
 _MAX_LIMITS: Final = 2
@@ -81,6 +73,25 @@ ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLE
 
 Inverse = Callable[[Fraction, Values], Fraction]
 """Maps a threshold, given the statement's parameters. It raises ValueError if it is not sure."""
+
+
+class Limit(NamedTuple):
+    """One end of the range that a comparison selects."""
+
+    is_lower: bool
+    is_after: bool
+    """Whether the limit lies after its constant, as for `>` and `<=`, rather than before it."""
+    constant: int = 0
+
+
+FROM, THROUGH = Limit(is_lower=True, is_after=False), Limit(is_lower=False, is_after=True)
+LIMITS: Final[dict[type[exp.Expr], tuple[Limit, ...]]] = {
+    exp.GTE: (FROM,),
+    exp.GT: (Limit(is_lower=True, is_after=True),),
+    exp.LT: (Limit(is_lower=False, is_after=False),),
+    exp.LTE: (THROUGH,),
+    exp.Between: (FROM, THROUGH._replace(constant=1)),
+}
 
 
 class Step(NamedTuple):
@@ -166,7 +177,7 @@ class Inverter:
             if x != value
         }
         checks, limits = [*cases.checks.values()], [*cases.limits.values()]
-        to_time = partial(_inverted, [step.inverse for step in inner])
+        to_time = partial(inverted, [step.inverse for step in inner])
 
         def inverse(threshold: Fraction, values: Values) -> Fraction:
             for check in checks:
@@ -208,7 +219,7 @@ class Inverter:
             if _is_cast(part):
                 operands = [part.this]
                 is_valid = found in _KINDS or found == types.VARCHAR or self.kind(part) == INTEGER
-            elif isinstance(part, (exp.Add, exp.Mul, exp.Neg, *_LIMITS)):
+            elif isinstance(part, (exp.Add, exp.Mul, exp.Neg, *LIMITS)):
                 is_valid = _NUMBERS.issuperset(map(self.kind, operands))
             elif test := time_test(part):
                 is_valid = self.kind(test.time) in TIMES
@@ -314,7 +325,7 @@ class _Cases:
         if test := time_test(node):
             finite = self._if_ordinary((), node)
             return test.if_null if test.time.find(exp.Column) else finite
-        is_limit = type(node) in _LIMITS and unparenthesized(node.this) == value
+        is_limit = type(node) in LIMITS and unparenthesized(node.this) == value
         return None if is_limit or node == value else node
 
     def _if_ordinary(self, sides: Sequence[bool], node: exp.Expr) -> Folded:
@@ -327,15 +338,15 @@ class _Cases:
         if _part(node) in {"year", "month"}:  # The difference of two times has neither.
             *_, interval = node.iter_expressions()
             if inverter.kind(interval) == INTERVAL and (steps := inverter.steps(interval)):
-                self.checks[id(node)] = partial(_inverted, [x.inverse for x in steps], EPSILON)
+                self.checks[id(node)] = partial(inverted, [x.inverse for x in steps], EPSILON)
                 return 0
-        is_limit = type(node) in _LIMITS and has_only(node, "this", "expression", "low", "high")
+        is_limit = type(node) in LIMITS and has_only(node, "this", "expression", "low", "high")
         if not is_limit or inverter.kind(node.this) != INTEGER:
             return node
         self.limited.add(unparenthesized(node.this))
-        holds = True
-        for key, side, is_lower in _LIMITS[type(node)]:
-            limit = node.args[key]
+        holds, keys = True, ("low", "high") if isinstance(node, exp.Between) else ("expression",)
+        for is_lower, is_after, index in LIMITS[type(node)]:
+            limit, side = node.args[keys[index]], 1 if is_after else -1
             self.limits[id(limit)] = inverter.constant(limit), side
             if len(self.limits) > _MAX_LIMITS:
                 return node
@@ -343,7 +354,8 @@ class _Cases:
         return int(holds)
 
 
-def _inverted(inverses: Sequence[Inverse], threshold: Fraction, values: Values) -> Fraction:
+def inverted(inverses: Sequence[Inverse], threshold: Fraction, values: Values) -> Fraction:
+    """Map `threshold` through `inverses`, from the outside in; see `Inverse` for errors."""
     return reduce(lambda at, inverse: inverse(at, values), inverses, threshold)
 
 

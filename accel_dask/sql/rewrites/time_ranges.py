@@ -34,7 +34,19 @@ from accel_dask.sql.constants import (
     units_later,
 )
 from accel_dask.sql.folding import is_conditional
-from accel_dask.sql.rewrites.monotonic import EPSILON, INTERVAL, Inverse, Inverter, Step, number_as
+from accel_dask.sql.rewrites.monotonic import (
+    EPSILON,
+    FROM,
+    INTERVAL,
+    LIMITS,
+    THROUGH,
+    Inverse,
+    Inverter,
+    Limit,
+    Step,
+    inverted,
+    number_as,
+)
 from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import VARCHAR
 from accel_dask.sql.zone_rules import ZoneRules
@@ -45,24 +57,10 @@ _Ranges = Sequence[tuple[int | Fraction, int | Fraction]]
 """For each constant of a comparison, the first and the last value that equals it."""
 
 
-class _Limit(NamedTuple):
-    """One end of the range that a comparison selects."""
-
-    is_lower: bool
-    is_after: bool
-    """Whether the limit lies after its constant, as for `>` and `<=`, rather than before it."""
-    constant: int = 0
-
-
-_FROM, _THROUGH = _Limit(is_lower=True, is_after=False), _Limit(is_lower=False, is_after=True)
-_LIMITS: Final[dict[type[exp.Expr], tuple[_Limit, ...]]] = {
-    exp.GTE: (_FROM,),
-    exp.GT: (_Limit(is_lower=True, is_after=True),),
-    exp.LT: (_Limit(is_lower=False, is_after=False),),
-    exp.LTE: (_THROUGH,),
-    exp.EQ: (_FROM, _THROUGH),
-    exp.Like: (_FROM, _THROUGH),
-    exp.Between: (_FROM, _THROUGH._replace(constant=1)),
+_LIMITS: Final[dict[type[exp.Expr], tuple[Limit, ...]]] = {
+    **LIMITS,
+    exp.EQ: (FROM, THROUGH),
+    exp.Like: (FROM, THROUGH),
 }
 COMPARISONS: Final = tuple(_LIMITS)
 _MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
@@ -235,7 +233,7 @@ def _terms(
     ranges: Callable[[Sequence[Constant]], _Ranges],
     inverses: Sequence[Inverse],
     is_decreasing: bool,
-    limits: Sequence[_Limit],
+    limits: Sequence[Limit],
     constants: Sequence[Evaluator],
     values: Values,
 ) -> list[Term] | None:
@@ -246,9 +244,7 @@ def _terms(
         for is_lower, is_after, index in limits if compared else ():
             first, last = compared[index]
             threshold = last + EPSILON if is_after else first - EPSILON
-            for inverse in inverses:
-                threshold = inverse(threshold, values)
-            at = math.ceil(threshold)
+            at = math.ceil(inverted(inverses, threshold, values))
             at += -at % DAY_MICROSECONDS if kind == DATE else 0
             if not is_in_calendar(at):
                 return None
