@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Self
@@ -18,8 +18,13 @@ import psutil
 
 from accel_dask.worker_plugin.enforcement.kernel_files import PROC, idle_seconds
 
-_SAMPLE_SECONDS: Final = 0.2
+_SAMPLE_SECONDS: Final = 1.0
 """The sampling interval. A thread's time between its last sample and its exit is not counted."""
+_PAUSE_SECONDS: Final = 0.002
+"""The pause after each thread that is sampled during a measurement.
+
+Without it, a sample occupies a core for tens of milliseconds and causes the slowest queries.
+"""
 _CLIENTS: Final = "clients"
 _ROLES: Final = (
     ("accel_dask.demo.drill.clients", _CLIENTS),
@@ -118,16 +123,17 @@ class RunDelay:
 
     def _run(self) -> None:
         while not self._done.wait(_SAMPLE_SECONDS):
-            self._sample()
+            self._sample(pause=_PAUSE_SECONDS)
 
-    def _sample(self, *, accumulate: bool = True) -> None:
+    def _sample(self, *, accumulate: bool = True, pause: float = 0.0) -> None:
         named = self._named()
         for process in descendants(self._roots()):
             pid = process.pid
             role = named.get(pid) or role_of(_command(process))
             if role is None:
                 continue
-            for thread, now in _threads(pid).items():
+            for thread, now in _threads(pid):
+                self._done.wait(pause)
                 before = self._before.get((pid, thread), CpuWait())
                 self._before[pid, thread] = now
                 if accumulate:
@@ -152,14 +158,8 @@ def _command(process: psutil.Process) -> str:
         return ""
 
 
-def _threads(pid: int) -> dict[int, CpuWait]:
-    found = {}
-    try:
+def _threads(pid: int) -> Iterator[tuple[int, CpuWait]]:
+    with suppress(OSError):
         for task in (PROC / str(pid) / "task").iterdir():
-            try:
-                found[int(task.name)] = parse_schedstat((task / "schedstat").read_text())
-            except (OSError, ValueError):  # The thread exited, or the kernel has no schedstat.
-                continue
-    except OSError:
-        pass
-    return found
+            with suppress(OSError, ValueError):  # The thread exited, or there is no schedstat.
+                yield int(task.name), parse_schedstat((task / "schedstat").read_text())
