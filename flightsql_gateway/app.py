@@ -195,7 +195,12 @@ class GatewayApp:
         self._metrics.registry.register(
             UpkeepCollector(self.pipeline.warmer, self.pipeline.verifier)
         )
-        self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
+        self._authenticator = Authenticator(
+            self.routing,
+            settings.token_seconds,
+            tenants=tenants,
+            pause=self.pipeline.compile_locks.pause,
+        )
         self._health = ProcessHealth(
             role="gateway",
             why_not_alive=self._why_not_alive,

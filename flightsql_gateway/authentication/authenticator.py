@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from accel_dask.errors import PermissionDenied, Unauthenticated
+from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from flightsql_gateway.authentication.credentials import (
     Credential,
@@ -40,6 +41,7 @@ class Authenticator:
         session_seconds: float,
         clock: Callable[[], float] = time.time,
         tenants: TenantStates | None = None,
+        pause: Callable[[TenantId], float] = lambda _: 0.0,
     ) -> None:
         """Create an authenticator for the users in `routing`.
 
@@ -48,11 +50,12 @@ class Authenticator:
             session_seconds: See `GatewaySettings.token_seconds`.
             clock: Returns the time in Unix seconds.
             tenants: Stores the state of each tenant's login rate limit.
+            pause: See `LoginRateLimiter`.
         """
         self._routing = routing
         self._users = UserDirectory(routing, clock)
         self._sessions = SessionTokens(routing.accepted_keys, session_seconds, clock)
-        self._limiter = LoginRateLimiter(tenants=tenants)
+        self._limiter = LoginRateLimiter(tenants=tenants, pause=pause)
 
     def for_endpoints(self) -> Authenticator:
         """Return an authenticator that also accepts the users who may only call endpoints."""

@@ -19,6 +19,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from accel_dask.errors import ResourceExhausted
@@ -35,6 +36,11 @@ For example, at a limit of 10 logins per second, a value of 2 admits 20 logins w
 MAX_WAIT_SECONDS: Final = 5.0
 MAX_WAITING: Final = 128
 """Maximum number of delayed logins per tenant. Each delayed login occupies a thread."""
+MAX_DEFERRED: Final = 5
+"""The number of turns by which a delayed login can be deferred for other tenants' queries.
+
+Deferring does not lower the rate, and at most doubles the delay.
+"""
 FAILED_PER_SECOND: Final = 20
 """The maximum number of failed logins per second, counted across all clients."""
 SUBJECT_SHARE: Final = 0.25
@@ -83,7 +89,14 @@ class LoginRateLimiter:
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], object] = time.sleep,
         tenants: TenantStates | None = None,
+        pause: Callable[[TenantId], float] = lambda _: 0.0,
     ) -> None:
+        """Create the limiter.
+
+        `pause` waits briefly while tenants other than the given one run queries, and returns the
+        seconds that it waited.
+        """
+        self._pause = pause
         self._clock = clock
         self._sleep = sleep
         self._lock = threading.Lock()
@@ -99,7 +112,8 @@ class LoginRateLimiter:
                 subjects.put(subject, bucket := subjects.get(subject) or _Bucket())
             message = f"User {subject} exceeds {rate:g} logins per second. Reuse connections"
             self._acquire(bucket, rate, message)
-        self._acquire(self._buckets[tenant], quota.logins_per_second, _limit_message(tenant, quota))
+        bucket, pause = self._buckets[tenant], partial(self._pause, tenant)
+        self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota), pause)
 
     def admit_handshake(self, tenant: TenantId, quota: Quota, subject: str = "") -> None:
         """Count a Flight handshake as one login of `tenant`.
@@ -135,7 +149,13 @@ class LoginRateLimiter:
         message = "Too many logins have failed at this gateway. Check the token"
         self._acquire(self._failures, FAILED_PER_SECOND, message)
 
-    def _acquire(self, bucket: _Bucket, per_second: float, message: str) -> None:
+    def _acquire(
+        self,
+        bucket: _Bucket,
+        per_second: float,
+        message: str,
+        pause: Callable[[], float] = lambda: 0.0,
+    ) -> None:
         with self._lock:
             now = self._clock()
             used_until = max(bucket.used_until, now)
@@ -149,6 +169,9 @@ class LoginRateLimiter:
             bucket.waiting += 1
         try:
             self._sleep(wait)
+            until = self._clock() + min(wait, MAX_DEFERRED / per_second)
+            while self._clock() < until and pause():
+                pass
         finally:
             with self._lock:
                 bucket.waiting -= 1

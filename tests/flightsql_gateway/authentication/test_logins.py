@@ -129,3 +129,19 @@ def test_number_of_waiting_logins_is_bounded() -> None:
     release.set()
     for thread in threads:
         thread.join()
+
+
+def test_only_delayed_logins_are_deferred_for_other_tenants() -> None:
+    clock, deferrals = Clock(), []
+
+    def pause(tenant: TenantId) -> float:
+        assert tenant == ACME
+        clock.now += 0.001
+        return 0.001
+
+    logins, start = LoginRateLimiter(lambda: clock.now, clock.waits.append, pause=pause), clock.now
+    for _ in range(BURST + 7):
+        logins.admit(ACME, QUOTA)
+        deferrals.append(clock.now - start)
+        clock.now = start
+    assert deferrals == pytest.approx([0] * BURST + [0.1, 0.2, 0.3, 0.4, 0.5, 0.5, 0.5], abs=0.002)
