@@ -28,8 +28,9 @@ _NUMBER: Final = re.compile(r"[0-9]+(?:\.[0-9]+)?(?:e[-+]?[0-9]+)?")
 class Composed(str):
     """SQL that is the concatenation of its `parts`."""
 
-    __slots__ = ("_source",)
+    __slots__ = ("_source", "_types")
     _source: Any
+    _types: frozenset[type]
 
     @classmethod
     def _new(cls, text: str, source: object) -> Self:
@@ -177,6 +178,13 @@ def listed_parts(parts: Sequence[str]) -> str:
     return Items._new("".join(parts), parts)  # noqa: SLF001
 
 
+def with_parts(sql: Composed, parts: Sequence[str]) -> str:
+    """Return the same kind of SQL as `sql`, with one of `parts` in place of each of its own."""
+    if isinstance(sql, Sql):
+        return type(sql)("{}" * len(parts), *parts)
+    return listed_parts(parts) if isinstance(sql, Items) else concatenated(*parts)
+
+
 def _separated(separator: str, items: Iterable[str]) -> list[str]:
     return [part for item in items for part in (separator, item)][1:]
 
@@ -195,13 +203,18 @@ def walk(sql: str) -> Iterator[str]:
             pending += part.parts
 
 
-def has_syntax(sql: str, pattern: re.Pattern[str]) -> bool:
-    """Return whether `pattern` occurs in `sql` outside of its names and literals."""
-    if pattern.search(sql) is None:
-        return False
-    leaves = [one for one in walk(sql) if isinstance(one, Atom) or not isinstance(one, Composed)]
-    syntax = "".join(["?" if isinstance(one, Atom) else one for one in reversed(leaves)])
-    return pattern.search(syntax) is not None
+def part_types(sql: str) -> frozenset[type]:
+    """Return the classes of `sql` and of all its composed parts. Each part is visited only once."""
+    pending = [sql] if isinstance(sql, Composed) else []
+    while pending:
+        if hasattr(outer := pending.pop(), "_types"):
+            continue
+        inner = [part for part in outer.parts if isinstance(part, Composed)]
+        if unknown := [part for part in inner if not hasattr(part, "_types")]:
+            pending += outer, *unknown
+        else:
+            outer._types = frozenset([type(outer)]).union(*map(part_types, inner))  # noqa: SLF001
+    return getattr(sql, "_types", frozenset())
 
 
 def excerpt(sql: str, start: int, end: int, replacements: Sequence[Replacement] = ()) -> Composed:

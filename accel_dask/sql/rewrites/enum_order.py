@@ -309,9 +309,7 @@ def _unwrapped(node: exp.Expr) -> exp.Expr:
 
 
 def _is_untyped(node: exp.Expr) -> bool:
-    """Return whether `node` is a string literal, a parameter, or a NULL of type VARCHAR."""
-    if isinstance(node, exp.Cast):  # the dialect translators write NULL this way next to a string
-        return isinstance(node.this, exp.Null) and node.to.is_type("text")
+    """Return whether `node` is a string literal or a parameter."""
     return isinstance(node, exp.Placeholder) or node.is_string
 
 

@@ -49,6 +49,10 @@ SELECT id FROM tickets ORDER BY coalesce(p, 'medium'), id
 SELECT max(CASE WHEN id = 1 THEN 'medium' ELSE p END) FROM tickets
 SELECT max(CASE WHEN k = 0 THEN p ELSE NULL END) FROM tickets
 SELECT count(*) FROM tickets WHERE p > (NULL)
+SELECT max(coalesce(NULL, p)), max(CASE WHEN k = 0 THEN p END) FROM tickets
+SELECT count(*) FROM tickets WHERE p NOT BETWEEN NULL AND 'medium' OR NULL < p
+SELECT max(x) FROM (SELECT NULL AS x UNION ALL SELECT p FROM tickets) u
+SELECT max(nullif(NULL, s)), max(nullif(p, NULL)) FROM tickets
 SELECT a.id, b.id FROM tickets a JOIN tickets b ON a.p < b.p ORDER BY 1, 2
 SELECT id FROM tickets WHERE p < (SELECT max(p) FROM tickets) ORDER BY id
 SELECT id FROM tickets t WHERE (SELECT min(p) FROM tickets u WHERE u.k = t.k) > 'low' ORDER BY id
@@ -60,9 +64,11 @@ SELECT max(p::text), min(coalesce(p, 'low')::text) FROM tickets
 SELECT id FROM tickets WHERE p::text >= 'low' ORDER BY id
 SELECT id FROM (SELECT id, p::text AS p FROM tickets) t WHERE p > 'low' ORDER BY id
 SELECT id, lag(p, 1, 'high') OVER (ORDER BY id) >= 'medium' FROM tickets ORDER BY id
+SELECT max(x) FROM (SELECT lag(p, 1, NULL) OVER (ORDER BY id) AS x FROM tickets) u
+SELECT max(greatest(p, NULL)) FROM tickets
 SELECT string_agg(id::text, ',' ORDER BY p, id), count(*) FILTER (WHERE p < 'high') FROM tickets
 SELECT (array_agg(p ORDER BY id))[1] > 'medium' FROM tickets
-SELECT max(x) FROM (SELECT unnest(ARRAY[p, 'medium']) AS x FROM tickets) u
+SELECT max(x) FROM (SELECT unnest(ARRAY[p, 'medium', NULL]) AS x FROM tickets) u
 SELECT x FROM (SELECT unnest(array_agg(p)) AS x FROM tickets) u WHERE x > 'low' ORDER BY x
 """.strip().splitlines()
 DUCKDB_ONLY = """
@@ -149,6 +155,8 @@ def test_parameters_and_aliases(layouts: list[SpreadWorld]) -> None:
         assert world.answer(generated, [1, "A"]).rows == ["('low',)"]
         assert world.answer(counted, ["medium", "high"]).rows == ["(4,)"]
         assert world.answer(aliased).rows == ["(0, 'high')", "(1, 'high')"]
+        typed = "SELECT max(coalesce(p, NULL::VARCHAR)) FROM tickets"
+        assert world.answer(typed).rows == ["('medium',)"]
         assert world.answer("SELECT max(coalesce(p, 'none')) FROM tickets").rows == ["('none',)"]
 
 

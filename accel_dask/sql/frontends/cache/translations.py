@@ -32,6 +32,7 @@ from accel_dask.sql.cache import (
 from accel_dask.sql.compose import Deferred, Sql, excerpt, joined
 from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
+from accel_dask.sql.frontends.constructs import Volatile, contains
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon, LiteralValue
 from accel_dask.sql.templates import SqlTemplate, marker
 
@@ -363,7 +364,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         """Translate a predicate, and try to compile it unless it is new to this clause."""
         sql = self._translate_predicate(predicate.tree, clause.scope, context, values)
         predicate.is_expensive = len(sql) > 4 * MAX_INLINE_LENGTH
-        if "random()" in sql:  # The rest of the query might repeat the condition.
+        if contains(sql, Volatile):  # The rest of the query might repeat the condition.
             raise NotSeparable
         variants = clause.compiled.get(predicate)
         if variants is None:

@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from accel_dask.sql.compose import Sql, joined, listed
+from accel_dask.sql.frontends.constructs import Aggregate
 from accel_dask.sql.frontends.mysql.coercions import (
     as_double,
     as_number,
@@ -51,7 +52,7 @@ class Rows(Struct, frozen=True):
     def call(self, name: str, kind: Type, *arguments: object) -> Value:
         distinct = "DISTINCT " if self.is_distinct else ""
         items = joined(", ", map(str, arguments))
-        return kind.value("{}({}{}){}{}", name, distinct, items, self.anchor, self.over)
+        return Value(Aggregate("{}({}{}){}{}", name, distinct, items, self.anchor, self.over), kind)
 
 
 def _count(rows: Rows, first: Value, *others: Value) -> Value:

@@ -14,6 +14,7 @@ from sqlglot import exp
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import did_you_mean
 from accel_dask.sql.compose import Sql, joined, listed, string
+from accel_dask.sql.frontends.constructs import Over
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.mysql import (
     aggregates,
@@ -412,7 +413,7 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     else:
         order, frame = _unordered(name, frame, scope)
     keyed = partition and "PARTITION BY " + partition, order and "ORDER BY " + order
-    over = Sql(" OVER ({})", joined(" ", filter(None, (*keyed, frame))))
+    over = Over(" OVER ({})", joined(" ", filter(None, (*keyed, frame))))
     return _aggregate(name, node.this.expressions, inner, over)
 
 

@@ -11,6 +11,7 @@ from sqlglot import exp
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
 from accel_dask.sql.compose import Sql, listed, number
+from accel_dask.sql.frontends.constructs import Aggregate
 from accel_dask.sql.frontends.mysql.calls import direction, sorted_by
 from accel_dask.sql.frontends.mysql.coercions import as_condition, as_integer, as_shown, comparable
 from accel_dask.sql.frontends.mysql.parse import WRITTEN, only, refused
@@ -187,7 +188,7 @@ def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[
     for column in scope.columns if keys else ():
         value, key = column.value, as_shown(column.value)
         if key != value and key in keys:
-            sql = Sql("min({})", value)
+            sql: str = Aggregate("min({})", value)
             if node.args["group"].args.get("rollup"):
                 sql = Sql("CASE WHEN grouping({}) = 0 THEN {} END", key, sql)
             found[value.sql] = Value(sql, value.type, shown=key.sql)

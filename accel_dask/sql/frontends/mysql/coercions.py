@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.sql.compose import Sql, string
+from accel_dask.sql.frontends.constructs import Reference
 from accel_dask.sql.frontends.mysql.collations import collated
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.values import (
@@ -25,8 +26,8 @@ from accel_dask.sql.frontends.mysql.values import (
     MOMENTS,
     NUMBERS,
     TEXT,
+    Conversion,
     Kind,
-    Reference,
     Type,
     Value,
     datetime,
@@ -227,7 +228,7 @@ def _double_as_text(value: Value) -> Value:
     text = Sql(form, value)
     if value.type.engine == FLOAT.engine:
         # MySQL prints six significant digits, but some expressions, such as IFNULL, print more.
-        if not value.is_table_column and not value.sql.endswith("AS FLOAT)"):
+        if not value.is_table_column and not isinstance(value.sql, Conversion):
             raise refused("this FLOAT expression where a string is expected", instead)
         large = Sql(form, Sql("CAST(printf('%.6g', {}) AS DOUBLE)", value))  # removes the exponent
         text = Sql(

@@ -11,6 +11,7 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.sql.compose import Sql, joined, listed
+from accel_dask.sql.frontends.constructs import NestedQuery, ScalarQuery
 from accel_dask.sql.frontends.mysql import calls, collations, numbers, strings, times
 from accel_dask.sql.frontends.mysql.casts import cast
 from accel_dask.sql.frontends.mysql.coercions import (
@@ -209,7 +210,7 @@ def _one_column(node: exp.Expr, scope: Scope) -> Relation:
 def _scalar(node: exp.Expr, scope: Scope) -> Value:
     rows = _one_column(node, scope)
     column = rows.columns[0].value("")
-    return Value(Sql("({})", rows.sql), column.type, collation=column.collation)
+    return Value(ScalarQuery("({})", rows.sql), column.type, collation=column.collation)
 
 
 def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
@@ -239,7 +240,7 @@ def _quantified(left: Value, operator: str, column: Value, rows: Relation) -> Va
         (left, right), _ = unified([left, right])
     is_bare = right.sql == rows.columns[0].value("s").sql
     sql = rows.sql if is_bare else Sql("SELECT {} FROM ({}) AS s", right, rows.sql)
-    return BOOLEAN.value("({} {} ({}))", left, operator, sql)
+    return Value(NestedQuery("({} {} ({}))", left, operator, sql), BOOLEAN)
 
 
 def _in(node: exp.Expr, scope: Scope) -> Value:
@@ -284,8 +285,8 @@ def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
     if isinstance(parent, exp.Where | exp.Having) and not node.args.get(
         "negate"
     ):  # NULL acts as FALSE
-        return BOOLEAN.value("({})", Sql(matches, rows.sql, test))
-    found, unknown = (Sql(matches, rows.sql, x) for x in (test, Sql("({}) IS NULL", test)))
+        return BOOLEAN.value("({})", NestedQuery(matches, rows.sql, test))
+    found, unknown = (NestedQuery(matches, rows.sql, x) for x in (test, Sql("({}) IS NULL", test)))
     return BOOLEAN.value("CASE WHEN {} THEN TRUE WHEN {} THEN NULL ELSE FALSE END", found, unknown)
 
 
@@ -390,8 +391,9 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Date: _call_rule("DATE", "this"),
     exp.Div: partial(_binary, numbers.divide),
     exp.Escape: _escaped,
-    exp.Exists: lambda node, scope: BOOLEAN.value(
-        "(EXISTS ({}))", scope.translator.query(node.this, scope, Use.STORED).sql
+    exp.Exists: lambda node, scope: Value(
+        NestedQuery("(EXISTS ({}))", scope.translator.query(node.this, scope, Use.STORED).sql),
+        BOOLEAN,
     ),
     exp.Extract: _extract,
     exp.GroupConcat: calls.group_concat,

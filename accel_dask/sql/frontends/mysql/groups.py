@@ -17,9 +17,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from accel_dask.sql.compose import Composed, Items, Sql, concatenated, listed_parts, walk
+from accel_dask.sql.compose import (
+    Composed,
+    Sql,
+    walk,
+    with_parts,
+)
+from accel_dask.sql.frontends.constructs import Aggregate, Reference
 from accel_dask.sql.frontends.mysql.coercions import as_shown
-from accel_dask.sql.frontends.mysql.values import Implicit, Reference, Value, guarded
+from accel_dask.sql.frontends.mysql.values import Implicit, Value, guarded
 
 _AMBIGUOUS: Final = (
     "a column that is not in GROUP BY has several values in one group; add it to GROUP BY, or use "
@@ -51,7 +57,7 @@ class Groups:
             exact = key.distinct_key.sql
             self._keys |= {sql: sql for sql in (exact, key.group_key) if sql}
             if exact != key.sql:
-                shown = Sql("min({})", key)
+                shown: str = Aggregate("min({})", key)
                 if is_rollup:
                     shown = Sql("CASE WHEN grouping({}) = 0 THEN {} END", exact, shown)
                 self._keys.setdefault(key.sql, shown)
@@ -72,7 +78,7 @@ class Groups:
         others: list[str] = []
         sql = self._substituted(value.sql, others)
         if others and not self.is_checked:
-            sql = Sql("min({})", value)
+            sql = Aggregate("min({})", value)
         elif others:
             if self._is_rollup:  # DuckDB rejects the column
                 return value
@@ -103,11 +109,10 @@ class Groups:
             return self._keys[sql]
         if isinstance(sql, Reference) and sql.table in self._tables:
             others.append(sql)
-            return Sql("min({})", sql)
+            return Aggregate("min({})", sql)
         if not isinstance(sql, Composed):
             return sql
-        parts = [self._substituted(part, others) for part in sql.parts]
-        new = listed_parts(parts) if isinstance(sql, Items) else concatenated(*parts)
+        new = with_parts(sql, [self._substituted(part, others) for part in sql.parts])
         return sql if new == sql else new
 
 
@@ -117,4 +122,4 @@ def _only_value(value: Value) -> Value:
     varies = Sql(
         "min({0}) <> max({0}) OR min({0}) IS NOT NULL AND bool_or({1} IS NULL)", key, value
     )
-    return guarded(value.type.value("min({})", value), varies, _AMBIGUOUS)
+    return guarded(Value(Aggregate("min({})", value), value.type), varies, _AMBIGUOUS)

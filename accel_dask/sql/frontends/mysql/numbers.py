@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from accel_dask.sql import compose
 from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.compose import Sql, excerpt
+from accel_dask.sql.frontends.constructs import Volatile
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.mysql.coercions import as_double, as_number, rounded_to
 from accel_dask.sql.frontends.mysql.parse import refused
@@ -25,7 +26,6 @@ from accel_dask.sql.frontends.mysql.values import (
     INTEGER,
     MAX_DIGITS,
     MOMENTS,
-    RANDOM,
     TEXT,
     Kind,
     Quotient,
@@ -41,6 +41,12 @@ _WORD: Final = 9
 """MySQL computes decimals in groups of this many digits."""
 _ZERO: Final = literal(0)
 _EXPONENTS: Final[dict[object, int]] = {10**exponent: exponent for exponent in range(_WORD)}
+
+
+class _Arithmetic(Sql):
+    """An operation that DuckDB computes with at least 64 bits if its result is an integer."""
+
+    __slots__ = ()
 
 
 def arithmetic(operator: str, left: Value, right: Value) -> Value:
@@ -69,7 +75,7 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
             if common == kind:
                 return remainder
             return replace(remainder.cast(kind), group_key=remainder.sql)
-    sql = Sql("({} {} {})", a, operator, Sql("nullif({}, 0)", b) if operator == "%" else b)
+    sql = _Arithmetic("({} {} {})", a, operator, Sql("nullif({}, 0)", b) if operator == "%" else b)
     if quotient:
         return _with_quotient(Value(sql, kind), quotient)
     keeps_groups = operator == "*" and kind.kind is Kind.DECIMAL and right.constant and not a.shown
@@ -86,11 +92,9 @@ def _shifted(number: Value, factor: Value) -> Quotient | None:
 def _wide(number: Value) -> Value:
     """Cast an integer to BIGINT, so that arithmetic on it has MySQL's 64-bit range.
 
-    Without the cast, DuckDB would compute in the operand's own type, which might be narrower. A
-    parenthesized expression needs no cast: it is the result of earlier arithmetic, whose operands
-    were cast.
+    Without the cast, DuckDB would compute in the operand's own type, which might be narrower.
     """
-    is_computed = number.sql.startswith("(") and not number.sql.startswith("(SELECT")
+    is_computed = isinstance(number.sql, _Arithmetic)
     return number.cast(INTEGER) if number.kind is Kind.INTEGER and not is_computed else number
 
 
@@ -101,7 +105,7 @@ def negative(value: Value) -> Value:
     if isinstance(number.constant, Decimal) and number.constant:
         return literal(number.constant.copy_negate())
     number = _wide(number)
-    return number.type.value("(- {})", number)
+    return Value(_Arithmetic("(- {})", number), number.type)
 
 
 def divide(left: Value, right: Value) -> Value:
@@ -359,7 +363,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "PI": lambda: Value("pi()", DOUBLE),
     "POW": partial(_binary_function, "pow"),
     "POWER": partial(_binary_function, "pow"),
-    "RAND": lambda: Value(RANDOM, DOUBLE),
+    "RAND": lambda: Value(Volatile("random()"), DOUBLE),
     "ROUND": partial(_rounded, "round"),
     "SIGN": lambda x: INTEGER.value("sign({})", as_number(x)),
     "TRUNCATE": partial(_rounded, "trunc"),

@@ -15,6 +15,7 @@ from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
 from accel_dask.sql import types as duckdb_types
 from accel_dask.sql.compose import Sql, concatenated, joined, listed, walk
+from accel_dask.sql.frontends.constructs import Aggregate, Over
 from accel_dask.sql.frontends.mysql import clauses, collations
 from accel_dask.sql.frontends.mysql.calls import compare
 from accel_dask.sql.frontends.mysql.coercions import MOMENT, as_number, as_shown, as_text, unified
@@ -277,7 +278,9 @@ class QueryTranslator:
             exact = clauses.selected(node, replace(scope, aliases=(), row_order=row_order))
             if any(row_order in walk(column.value.sql) for column in exact):
                 # Rows that tie must be returned in the order in which the windows saw them.
-                order = [(INTEGER.value("row_number() OVER (ORDER BY {})", row_order), "ASC")]
+                order = [
+                    (INTEGER.value("row_number(){}", Over(" OVER (ORDER BY {})", row_order)), "ASC")
+                ]
         if not (group_by or scope.usage.has_aggregates):  # HAVING acts as WHERE
             tests, having = [*tests, *having], []
         rest = [
@@ -317,7 +320,7 @@ class QueryTranslator:
         keys = []
         for key, how in order:
             value = source.columns[values.index(key)].value
-            keys.append((replace(value, sql=Sql("min({})", value)), how))
+            keys.append((replace(value, sql=Aggregate("min({})", value)), how))
         suffix = clause("ORDER BY", clauses.ordering(keys, ())) + limit
         return _grouped(source.columns[: len(outputs)], source.sql, suffix)
 
@@ -569,7 +572,9 @@ def _grouped(
     """
     keys = listed(column.value.distinct_key.sql for column in columns)
     outputs = [
-        column._replace(value=replace(column.value, sql=Sql("min({}){}", column.value, only_if)))
+        column._replace(
+            value=replace(column.value, sql=Aggregate("min({}){}", column.value, only_if))
+        )
         if _has_spellings([column.value])
         else column
         for column in columns

@@ -13,9 +13,10 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import did_you_mean, folded
+from accel_dask.sql.frontends.constructs import Reference
 from accel_dask.sql.frontends.mysql.groups import Groups
 from accel_dask.sql.frontends.mysql.rounding import Rounding, Use
-from accel_dask.sql.frontends.mysql.values import Collation, Constant, Reference, Type, Value
+from accel_dask.sql.frontends.mysql.values import Collation, Constant, Type, Value
 from accel_dask.sql.lexer.fingerprint import LiteralValue
 
 

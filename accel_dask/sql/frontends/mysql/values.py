@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 import math
-import re
 from collections.abc import Callable
 from decimal import Decimal
 from enum import IntEnum, StrEnum
@@ -16,7 +15,15 @@ from msgspec.structs import astuple, replace
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
-from accel_dask.sql.compose import Name, Sql, has_syntax, joined, number, string, walk
+from accel_dask.sql.compose import Sql, joined, number, string, walk
+from accel_dask.sql.frontends.constructs import (
+    Aggregate,
+    NestedQuery,
+    Over,
+    Reference,
+    Volatile,
+    contains,
+)
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.raised_errors import failing_cast
 
@@ -32,20 +39,12 @@ _QUOTE_SUBSTITUTES: Final = {"\u2018": "\u2039", "\u2019": "\u203a", "“": "«_
 Each substitute is a rare string that sorts in the right place. None has more bytes than its mark,
 because a longer replacement would need a barrier under a row policy.
 """
-_AGGREGATE: Final = re.compile(r"\b(?:count|sum|min|max)\b")
-_SUBQUERY: Final = re.compile("SELECT")
-_WINDOW: Final = re.compile(" OVER ")
-RANDOM: Final = Sql("random()")
 
 
-class Reference(Sql):
-    """A column, qualified with the alias of its table or subquery."""
+class Conversion(Sql):
+    """A CAST to the type of its value."""
 
     __slots__ = ()
-
-    @property
-    def table(self) -> str:
-        return self.parts[1]
 
 
 class Implicit(Sql):
@@ -240,20 +239,20 @@ class Value(Struct, frozen=True):
     @property
     def is_table_column(self) -> bool:
         """Whether the value is a column of a table, and not of a subquery or a CTE."""
-        return isinstance(self.sql, Reference) and isinstance(self.sql.parts[-1], Name)
+        return isinstance(self.sql, Reference) and self.sql.is_named
 
     @property
     def has_subquery(self) -> bool:
-        return has_syntax(self.sql, _SUBQUERY)
+        return contains(self.sql, NestedQuery)
 
     @property
     def has_window(self) -> bool:
-        return has_syntax(self.sql, _WINDOW)
+        return contains(self.sql, Over)
 
     @property
     def random_calls(self) -> int:
-        parts = walk(self.sql) if RANDOM in self.sql else ()
-        return sum(type(part) is str and part == RANDOM for part in parts)
+        parts = walk(self.sql) if contains(self.sql, Volatile) else ()
+        return sum(isinstance(part, Volatile) for part in parts)
 
     @property
     def is_repeatable(self) -> bool:
@@ -269,7 +268,7 @@ class Value(Struct, frozen=True):
 
         An aggregate has only one value per group, so longer SQL would only take longer to plan.
         """
-        return self.is_repeatable and (self.has_window or not has_syntax(self.sql, _AGGREGATE))
+        return self.is_repeatable and (self.has_window or not contains(self.sql, Aggregate))
 
     def narrowly(self, rounding: Callable[[Value], Value]) -> Value:
         """Apply `rounding` to this decimal, with 64-bit arithmetic in the rows where it fits.
@@ -345,7 +344,7 @@ class Value(Struct, frozen=True):
         )
 
     def cast(self, to: Type) -> Value:
-        return to.value("CAST({} AS {})", self.sql, to.engine)
+        return Value(Conversion("CAST({} AS {})", self.sql, to.engine), to)
 
     def __str__(self) -> str:
         return self.sql

@@ -6,6 +6,7 @@ import datetime as dt
 
 import pytest
 from assembled_trees import checked_assemble
+from marked_constructs import unmarked
 from mysql_cases import T, cases
 
 from accel_dask.sql.compose import Composed, identifier, walk
@@ -51,6 +52,11 @@ def test_names_are_never_syntax():
     for sql in (sql for section in cases().values() for sql in section):
         syntax = (part for part in walk(translated(sql)) if not isinstance(part, Composed))
         assert not any(DISTINCTIVE in part for part in syntax), sql
+
+
+def test_constructs_are_marked():
+    for sql in (sql for section in cases().values() for sql in section):
+        assert not [*unmarked(translated(sql))], sql
 
 
 def test_assembled_trees_equal_those_of_the_parser(parsed):

@@ -8,6 +8,7 @@ from typing import Any
 import duckdb
 import pytest
 from assembled_trees import checked_assemble
+from marked_constructs import unmarked
 from postgres_oracle import cases, query
 from postgres_world import KINDS
 
@@ -54,5 +55,6 @@ def test_translation_assembles_from_patterns_without_names(
         translation = PostgresTranslator().translate(query(case), context)
         assert isinstance(translation.sql, Composed), case
         assert translation.reads_catalog or checked_assemble(translation.sql), case
+        assert not [*unmarked(translation.sql)], case
     assert syntax
     assert not [one for one in syntax if NAME_OR_DATE.search(one) and not INTERPRETED.search(one)]

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.sql.compose import Sql, joined
+from accel_dask.sql.frontends.constructs import Aggregate, RowCount
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import (
@@ -45,8 +46,10 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     check_repeatable,
     composed,
     constant,
+    marked,
     null,
     sql_list,
+    with_untyped_nulls,
 )
 
 SIGNATURES: Final[dict[str, list[Signature]]] = {}
@@ -190,12 +193,12 @@ def invoke(
             else f"({_INTERVAL_SUM} / CAST(count({{0}}){{tail}} AS DOUBLE))"
         )
         span = convert(context, arguments[0], types.INTERVAL)
-        return composed(template, types.INTERVAL, span, tail=clauses[2])
+        return marked(composed(template, types.INTERVAL, span, tail=clauses[2]), Aggregate)
     if name in ("lag", "lead") and len(arguments) == 3:
         value, default = unified(context, arguments[::2])
         if value.type == types.NUMERIC:  # DuckDB casts the default to the first argument's type
             value = to_decimal(value, value.type)
-        arguments = value, arguments[1], default
+        arguments = value, arguments[1], with_untyped_nulls([value, default])[1]
     if name == "array_position" and len(arguments) == 2 and arguments[1].type == types.UNKNOWN:
         element = arguments[0].type.element or types.TEXT
         arguments = arguments[0], convert(context, arguments[1], element)
@@ -204,7 +207,8 @@ def invoke(
     given, arguments = arguments, signature.converted(context, arguments)
     before, after, tail = clauses
     inside = sql_list(arguments) or ("*" if name == "count" else "")
-    call = Sql("{}({}{}{}){}", name, before, inside, after, tail)
+    construct = RowCount if inside == "*" else Aggregate if name in OVER_ROWS else Sql
+    call = construct("{}({}{}{}){}", name, before, inside, after, tail)
     result = signature.write(context, arguments, call)
     if name == "to_timestamp" and given[0].type == types.NUMERIC and not given[0].type.scale:
         return replace(result, group_key=given[0].group_key)  # whole seconds convert exactly
@@ -214,7 +218,7 @@ def invoke(
 def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
     match name, arguments:
         case "coalesce" | "greatest" | "least", [_, *_]:
-            values = unified(context, arguments)
+            values = with_untyped_nulls(unified(context, arguments))
             if name != "coalesce" and values[0].type == types.INTERVAL:
                 # DuckDB's greatest() ranks 1 day above 36 hours. Its list functions do not, and
                 # they return the last of several equal values.

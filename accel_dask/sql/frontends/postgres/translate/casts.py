@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from accel_dask.sql.compose import Sql, number, string
+from accel_dask.sql.compose import Number, Sql, number, string
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import TypeName
@@ -29,6 +29,7 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     constant,
     raising,
     with_fast_paths,
+    with_untyped_nulls,
 )
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.time_zones import time_zone
@@ -168,7 +169,7 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
         replace(value, sql=constant(value.text, types.TIMESTAMP).sql)
         if value.is_constant and value.type == types.TIMESTAMPTZ
         else value.bare
-        for value in values
+        for value in with_untyped_nulls(values)
     ]
 
 
@@ -505,7 +506,7 @@ def _to_numeric(value: Value) -> Value:
     if source in (*types.INTEGERS, *types.OIDS):
         digits = 19 if source == types.INT8 else 10
         exact = composed(f"CAST({{0}} AS DECIMAL({digits},0))", types.NUMERIC, value)
-        if value.sql.isdecimal():  # GROUP BY would read the key as a position
+        if isinstance(value.sql, Number):  # GROUP BY would read the key as a position
             return exact
         return replace(exact, group_key=value.sql, unscaled=value.sql, magnitude=10.0**digits)
     if source in (types.FLOAT4, types.FLOAT8):

@@ -16,7 +16,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql.compose import Sql, has_syntax, joined, listed, string
+from accel_dask.sql.compose import Sql, String, joined, listed, string, walk
+from accel_dask.sql.frontends.constructs import Now, Reference, contains
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import unit_name, zone_name
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -99,8 +100,6 @@ _FORMAT: Final = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 """Matches one piece of a format. In English, the prefix TM only removes padding, as FM does."""
-_NOW: Final = re.compile(r"now\(\)")
-_TABLE_ALIAS: Final = re.compile(r"\b_t\d")
 _DAY: Final = 86_400_000_000
 _JUSTIFIED: Final = (
     "CASE WHEN epoch_us({0}) >= 0 THEN normalized_interval({0}) "
@@ -215,9 +214,11 @@ def _is_finite(value: Value) -> bool:
     """Return whether a date or timestamp can be assumed to be finite."""
     if value.is_constant:
         return "infinity" not in (value.text or "")
-    is_current_time = has_syntax(value.sql, _NOW) and not has_syntax(value.sql, _TABLE_ALIAS)
+    if not contains(value.sql, Now) or contains(value.sql, Reference):
+        return value.is_volatile
     # A constant can make the result infinite, as in greatest(now(), 'infinity').
-    return (is_current_time and "infinity" not in value.sql) or value.is_volatile
+    strings = (part for part in walk(value.sql) if isinstance(part, String))
+    return value.is_volatile or not any("infinity" in one.lower() for one in strings)
 
 
 def _failure(message: str, kind: str, *operands: str) -> str:
@@ -273,7 +274,7 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
         )
     if context.zone == "UTC":
         moved = in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
-        if not has_syntax(span.sql, _TABLE_ALIAS):  # the planner can evaluate only the casts
+        if not contains(span.sql, Reference):  # the planner can evaluate only the casts
             return moved
         plain = composed("make_timestamp(epoch_us({0}))", types.TIMESTAMP, value)
         fast = Sql("make_timestamptz(epoch_us({}))", Sql(template, plain.sql, span.sql))
@@ -307,7 +308,7 @@ def _justified_hours(_: Context, span: Value) -> Value:
 
 
 def _now(kind: PgType, context: Context) -> Value:
-    return convert(context, Value("now()", types.TIMESTAMPTZ), kind)
+    return convert(context, Value(Now("now()"), types.TIMESTAMPTZ), kind)
 
 
 def _age(context: Context, *moments: Value) -> Value:

@@ -8,8 +8,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from accel_dask.sql.compose import Sql, concatenated, has_syntax, joined, listed, walk
+from accel_dask.sql.compose import Sql, concatenated, joined, listed, walk
 from accel_dask.sql.frontends.cache.layouts import MARKER
+from accel_dask.sql.frontends.constructs import (
+    Aggregate,
+    NestedQuery,
+    Over,
+    RowCount,
+    ScalarQuery,
+    Unnest,
+    contains,
+)
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -65,11 +74,13 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     composed,
     constant,
     counted_interval,
+    marked,
     null,
     numeric_literal,
     only_if,
     raising,
     sql_list,
+    with_untyped_nulls,
 )
 
 Subqueries = Callable[[QueryTree, Scope], Relation]
@@ -79,7 +90,6 @@ _DOUBLE_PLACES: Final = 6
 
 With more decimal places, the comparison would lose accuracy.
 """
-_COUNT_ROWS: Final = re.compile(r"count\(\*\)")
 _CONCATENATING: Final = ("array_agg", "string_agg", *JSON_AGGREGATES)
 _SET_RETURNING: Final = (
     "unnest", "generate_series", "regexp_matches", "regexp_split_to_table", "string_to_table",
@@ -236,7 +246,7 @@ class Expressions:
         if value.sql not in self._dependent:
             return value
         self._unmovable += 1
-        return composed(_DEPENDENT, value.type, value)
+        return Value(Aggregate(_DEPENDENT, value.sql), value.type)
 
     def _function(self, node: Call) -> Value:
         unmovable = self._unmovable
@@ -248,6 +258,7 @@ class Expressions:
             )
         self._unmovable += node.window is not None
         if node.name in _SET_RETURNING:
+            value = marked(value, Unnest)
             self._unnested.add(value.sql)
         return value
 
@@ -273,7 +284,7 @@ class Expressions:
             owner.usage.needs_positions |= bool(position)
         if anchor or position:
             value = inner.call(node, anchor, position)
-        self._unmovable += not levels or has_syntax(value.sql, _COUNT_ROWS)
+        self._unmovable += not levels or contains(value.sql, RowCount)
         owner.usage.aggregates.append(value)
         return value
 
@@ -332,7 +343,7 @@ class Expressions:
                 if without_enum(self._context, found) is found or all(i.is_constant for i in items):
                     return found
                 # A cast would drop an ENUM's order.
-                return replace(found, sql=Sql("[{}]", sql_list(items)))
+                return replace(found, sql=Sql("[{}]", sql_list(with_untyped_nulls(items))))
             case "in", (Operation("row") as row, *rows):
                 return self.value(
                     Operation("or", tuple(Operation("=", (row, other)) for other in rows))
@@ -442,7 +453,7 @@ class Expressions:
         sql = rows.sql if right.sql == column.sql else rows.projected(right.sql, alias)
         words = f"{node.operator} {node.quantifier}"
         words = "IN" if words == "= ANY" else words
-        return Value(Sql("({} {} ({}))", left.sql, words, sql), types.BOOL)
+        return Value(NestedQuery("({} {} ({}))", left.sql, words, sql), types.BOOL)
 
     def _one_column(self, query: QueryTree) -> Relation:
         rows = self._subquery(query, self.scope)
@@ -453,12 +464,12 @@ class Expressions:
     def _subquery_value(self, node: Subquery) -> Value:
         if node.kind == "exists":
             rows = self._subquery(node.query, self.scope)
-            return Value(Sql("(EXISTS ({}))", rows.sql), types.BOOL)
+            return Value(NestedQuery("(EXISTS ({}))", rows.sql), types.BOOL)
         rows = self._one_column(node.query)
         kind = rows.outputs[0].value.type
         if node.kind == "array":
-            return Value(Sql("ARRAY({})", rows.sql), types.array_of(kind))
-        return null(kind) if rows.is_empty else Value(Sql("({})", rows.sql), kind)
+            return Value(NestedQuery("ARRAY({})", rows.sql), types.array_of(kind))
+        return null(kind) if rows.is_empty else Value(ScalarQuery("({})", rows.sql), kind)
 
     def _case(self, node: Case) -> Value:
         subject = node.subject
@@ -468,9 +479,8 @@ class Expressions:
             self.condition(when if subject is None else Operation("=", (subject, when)))
             for when, _ in node.branches
         ]
-        otherwise, *results = unified(
-            self._context, self._values((node.otherwise, *(then for _, then in node.branches)))
-        )
+        values = self._values((node.otherwise, *(then for _, then in node.branches)))
+        otherwise, *results = with_untyped_nulls(unified(self._context, values))
         pairs = zip(tests, results, strict=True)
         branches = [part for test, one in pairs for part in (" WHEN ", test, " THEN ", one.sql)]
         sql = concatenated("CASE", *branches, " ELSE ", otherwise.sql, " END")
@@ -489,26 +499,27 @@ class Expressions:
         match node:
             case Call("count", (Operation("row", parts),), True) if parts:
                 row = sql_list(resolved(self._context, part) for part in self._values(parts))
-                return Value(Sql("count(DISTINCT row({})){}", row, tail), types.INT8)
+                return Value(Aggregate("count(DISTINCT row({})){}", row, tail), types.INT8)
             case Call("count", (only,)) if whole := self.scope.whole_row(only):
                 columns, marker = whole
                 counted = "*" if marker == "true" else marker
                 if node.is_distinct:
                     row = sql_list(self.column(value) for _, value in columns)
                     counted = Sql("DISTINCT CASE WHEN {} THEN row({}) END", marker, row)
-                return Value(Sql("count({}){}", counted, tail), types.INT8)
+                count = RowCount if counted == "*" else Aggregate
+                return Value(count("count({}){}", counted, tail), types.INT8)
             case _:
                 pass
         if node.is_distinct and node.name in _CONCATENATING and not order:
             # PostgreSQL removes duplicates by sorting, and queries rely on the resulting order.
             order = tuple(SortKey(first, False, False) for first in node.arguments[:1])
-        order_by = f" ORDER BY {position}" if position else self._order(order)
+        order_by = " ORDER BY " + position if position else self._order(order)
         clauses = "DISTINCT " if node.is_distinct else "", order_by, tail
         name = "bool_and" if node.name == "every" else node.name
         arguments = [self._argument(node, argument) for argument in node.arguments]
         if name in JSON_AGGREGATES and len(arguments) == 1:
             item = member(self._context, arguments[0])
-            call = Sql("array_agg({}{}{}){}", clauses[0], item.sql, order_by, tail)
+            call = Aggregate("array_agg({}{}{}){}", clauses[0], item.sql, order_by, tail)
             return Value(Sql("to_json({})", call), document_type(name))
         if node.is_distinct or name in ("min", "max"):
             arguments = [sortable(argument) for argument in arguments]
@@ -567,13 +578,13 @@ class Expressions:
         key = node.within_group[0]
         value = sortable(resolved(self._context, self._argument(node, key.value)))
         order = "" if value.is_constant else " ORDER BY " + sort_key(value.sql, key)
-        return Value(Sql("mode({}{}){}", value.sql, order, tail), value.type)
+        return Value(Aggregate("mode({}{}){}", value.sql, order, tail), value.type)
 
     def _filter_and_over(self, node: Call, anchor: str) -> str:
         written = self.condition(node.filter) if node.filter else ""
         tests = joined(" AND ", filter(None, (written, anchor)))
         clause = Sql(" FILTER (WHERE {})", tests) if tests else ""
-        return Sql("{} OVER ({})", clause, self._window(node.window)) if node.window else clause
+        return Over("{} OVER ({})", clause, self._window(node.window)) if node.window else clause
 
     def _order(self, keys: Sequence[SortKey], keyword: str = " ORDER BY ") -> str:
         pairs = ((sortable(self.value(key.value)), key) for key in keys)

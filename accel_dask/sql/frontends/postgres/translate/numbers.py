@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.sql.compose import Sql, number
+from accel_dask.sql.frontends.constructs import Volatile
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -248,7 +249,8 @@ NUMERIC_FUNCTIONS: Final = (
         raising("abs({0}) > 1 AND NOT isnan({0})", "input is out of range", "{name}({0})"),
     ),
     *declare("atan2", "float8 float8 > float8"),
-    *declare("pi random", "> float8"),
+    *declare("pi", "> float8"),
+    *declare("random", "", lambda _: Value(Volatile("random()"), types.FLOAT8)),
     *declare("exp", "T > T", each=_DOUBLES),
     *declare("sqrt", "T > T", _SQUARE_ROOT, _DOUBLES),
     *declare("|/", "float8 > float8", _SQUARE_ROOT),

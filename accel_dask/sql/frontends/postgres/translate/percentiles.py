@@ -14,6 +14,7 @@ from fractions import Fraction
 from msgspec import Struct
 
 from accel_dask.sql.compose import Sql, number
+from accel_dask.sql.frontends.constructs import Aggregate
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import coerce, convert, resolved
@@ -38,7 +39,7 @@ class _Rows(Struct, frozen=True):
 
     @property
     def count(self) -> str:
-        return Sql("count({}){}", self.key.sql, self.tail)
+        return Aggregate("count({}){}", self.key.sql, self.tail)
 
     def at(self, row: str) -> Value:
         """Return the value in the row number `row`, counted from 1."""

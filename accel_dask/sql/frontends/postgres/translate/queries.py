@@ -44,7 +44,12 @@ from accel_dask.sql.frontends.postgres.translate.selects import (
 )
 from accel_dask.sql.frontends.postgres.translate.system import NAMED_BY, name_of_oid
 from accel_dask.sql.frontends.postgres.translate.tables import Tables
-from accel_dask.sql.frontends.postgres.translate.values import Value, null, sql_list
+from accel_dask.sql.frontends.postgres.translate.values import (
+    Value,
+    null,
+    sql_list,
+    with_untyped_nulls,
+)
 from accel_dask.sql.frontends.postgres.types import Field
 
 SESSION_FUNCTIONS: Final = {
@@ -226,7 +231,9 @@ class _Queries:
                 "All rows of a VALUES list or set operation must have the same number of "
                 f"columns, and no row can have more than {MAX_COLUMNS} columns."
             )
-        columns = [unified(self._context, column) for column in zip(*rows, strict=True)]
+        columns = [
+            with_untyped_nulls(unified(self._context, column)) for column in zip(*rows, strict=True)
+        ]
         return list(zip(*columns, strict=True))
 
     def _combined(self, operator: str, sides: Sequence[Relation], is_chain: bool) -> Relation:

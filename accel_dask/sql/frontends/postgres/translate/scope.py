@@ -11,6 +11,7 @@ from msgspec import Struct, field
 from accel_dask.errors import InvalidQuery, UnknownTable
 from accel_dask.model.names import quoted
 from accel_dask.sql.compose import Sql, listed
+from accel_dask.sql.frontends.constructs import Reference
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -48,7 +49,7 @@ class Relation(Struct, frozen=True):
 
     def seen_as(self, alias: str) -> tuple[Output, ...]:
         return tuple(
-            Output(name, Value(Sql("{}._{}", alias, at), value.type))
+            Output(name, Value(Reference("{}._{}", alias, at), value.type))
             for at, (name, value) in enumerate(self.outputs, 1)
         )
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
@@ -12,6 +11,7 @@ from msgspec.structs import astuple
 
 from accel_dask.errors import InvalidQuery, QueryError, TextLimit
 from accel_dask.sql.compose import Sql, concatenated, joined, listed, walk
+from accel_dask.sql.frontends.constructs import Reference
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import (
@@ -44,9 +44,7 @@ from accel_dask.sql.frontends.postgres.translate.scope import (
 )
 from accel_dask.sql.frontends.postgres.translate.system import expands_nothing
 from accel_dask.sql.frontends.postgres.translate.values import Value, composed, null, raising
-from accel_dask.sql.lexer.rules import QUOTED_NAME
 
-_TABLE_COLUMN: Final = re.compile(rf"(_t\d+)\.{QUOTED_NAME}")
 _GROUPINGS: Final = {
     "rollup": "ROLLUP ",
     "cube": "CUBE ",
@@ -122,14 +120,12 @@ class SelectWriter:
         """
         if not self._keys or has_grouping_sets(self._node):
             return frozenset()
-        own = {value.sql for columns in self._source.tables.values() for _, value in columns}
-        grouped = map(_TABLE_COLUMN.fullmatch, own.intersection(self._keys))
-        tables = {found[1] for found in grouped if found}
-        return frozenset(
-            sql
-            for sql in self._expressions.columns
-            if (found := _TABLE_COLUMN.fullmatch(sql)) and found[1] in tables
-        ).difference(*map(walk, self._keys))
+        own = (value.sql for columns in self._source.tables.values() for _, value in columns)
+        named = [sql for sql in own if isinstance(sql, Reference) and sql.is_named]
+        keys, used = set(self._keys), self._expressions.columns
+        tables = {sql.table for sql in named if sql in keys}
+        columns = frozenset(sql for sql in named if sql.table in tables and sql in used)
+        return columns.difference(*map(walk, keys))
 
     def _typed(self, value: Value) -> Value:
         """Give an output column its final type. A value whose type is still unknown becomes text.

@@ -10,7 +10,16 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from accel_dask.sql.compose import Sql, has_syntax, number
+from accel_dask.sql.compose import Sql, number
+from accel_dask.sql.frontends.constructs import (
+    Aggregate,
+    NestedQuery,
+    Over,
+    Reference,
+    Series,
+    Unnest,
+    contains,
+)
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import read_interval
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
@@ -20,7 +29,6 @@ from accel_dask.sql.frontends.postgres.translate.signatures import declare
 from accel_dask.sql.frontends.postgres.translate.values import Value, cast, null, raising, sql_list
 
 MAX_VALUES: Final = 100_000
-_READS_DATA: Final = re.compile(r"\b_t\d|\(SELECT |count\(\*\)|OVER \(")
 _TOO_LONG: Final = (
     f"generate_series with these bounds is limited to {MAX_VALUES:,} values. Use a larger step or "
     "narrower bounds"
@@ -38,17 +46,19 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
         )
     is_local = is_instant and context.zone != "UTC" and bool(re.search("month|day", text or ""))
     # Catalog queries bypass the planner, so its restriction on series does not apply to them.
-    reads_data = not context.reads_catalog and has_syntax(sql_list(bounds), _READS_DATA)
+    reads_data = not context.reads_catalog and contains(
+        sql_list(bounds), Reference, NestedQuery, Aggregate, Over
+    )
     if not (is_local or reads_data):
         arguments = sql_list(one.bare for one in bounds)
-        return Value(Sql("unnest(generate_series({}))", arguments), start.type)
+        return Value(Series("unnest({})", Sql("generate_series({})", arguments)), start.type)
     if step and step.known("a step of generate_series") is None:
-        return Value(Sql("unnest({})", null(types.array_of(start.type)).sql), start.type)
+        return Value(Unnest("unnest({})", null(types.array_of(start.type)).sql), start.type)
     if start.type in types.INTEGERS:
         rows = _integers(context, start, stop, int(text or 0))
     else:
         rows = _moments(context, start, stop, text or "", context.zone if is_local else "UTC")
-    return Value(Sql("unnest(ARRAY({}))", rows), start.type)
+    return Value(Unnest("unnest(ARRAY({}))", rows), start.type)
 
 
 def _steps(context: Context, start: Value, stop: Value, last: str, fails: str = "false") -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from accel_dask.sql.compose import Sql, joined, string
+from accel_dask.sql.frontends.constructs import Unnest
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.contents import (
     DATABASE,
@@ -287,7 +288,9 @@ def _array_function(name: str, arguments: Sequence[Value]) -> Value | None:
             kept = "list_filter({0}, lambda _e: _e IS DISTINCT FROM {1})"
             return composed(kept, items.type, items, constant(item.text, types.TEXT))
         case "generate_subscripts", [items, axis] if axis.text == "1":
-            subscripts = "CAST(unnest(generate_series(1, len({0}))) AS INTEGER)"
-            return composed(subscripts, types.INT4, items) if items.type.element else None
+            rows = Value(Unnest("unnest(generate_series(1, len({})))", items.sql), types.INT8)
+            return (
+                composed("CAST({0} AS INTEGER)", types.INT4, rows) if items.type.element else None
+            )
         case _:
             return None

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
 from accel_dask.model.system_tables import system_table
-from accel_dask.sql.compose import Sql, excerpt, identifier, joined, number
+from accel_dask.sql.compose import Sql, identifier, joined, number
+from accel_dask.sql.frontends.constructs import Reference, Series, Unnest
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.catalog.contents import DATABASE, rows_query
 from accel_dask.sql.frontends.postgres.catalog.relations import (
@@ -101,7 +102,7 @@ class Tables:
             # The marker's name is longer than the name of any column.
             marker = "_" * max((len(own) for own, _ in found.columns), default=0) + "_row"
             sql = Sql("(SELECT *, true AS {} FROM {}) AS {}", marker, found.sql, alias)
-            found, presence = replace(found, sql=sql), Presence(f"{alias}.{marker}")
+            found, presence = replace(found, sql=sql), Presence(Reference("{}.{}", alias, marker))
         columns = renamed(found.columns, node.columns)
         self._context.spend(50 * len(columns))
         qualifiable = frozenset() if node.alias else found.qualifiable
@@ -167,14 +168,14 @@ class Tables:
             return self._catalog_rows(None, alias, EXPANDING_FUNCTIONS[call.name])
         value = Expressions(self._context, scope, self._subquery).value(call)
         sql = value.sql if call.name == "unnest" else Sql("(SELECT {})", value.sql)
-        if value.sql.startswith("unnest(generate_series("):
-            sql = excerpt(value.sql, len("unnest("), len(value.sql) - 1)
-        elif node.has_ordinality and value.sql.startswith("unnest("):
+        if isinstance(value.sql, Series):
+            sql = value.sql.table_function
+        elif node.has_ordinality and isinstance(value.sql, Unnest):
             sql = value.sql
-        columns = [Output(node.alias or call.name, Value(f"{alias}._1", value.type))]
+        columns = [Output(node.alias or call.name, Value(Reference("{}._1", alias), value.type))]
         if not node.has_ordinality:
             return Source(Sql("{} AS {}(_1)", sql, alias), tuple(columns))
-        columns.append(Output("ordinality", Value(f"{alias}._2", types.INT8)))
+        columns.append(Output("ordinality", Value(Reference("{}._2", alias), types.INT8)))
         return Source(Sql("{} WITH ORDINALITY AS {}(_1, _2)", sql, alias), tuple(columns))
 
     def _join(self, node: Join, outer: Scope, lateral: Scope) -> Source:
@@ -231,12 +232,12 @@ def _derived(sql: str, alias: str, rows: Relation) -> Source:
     if not rows.is_sorted:
         return source
     numbered = Sql("(SELECT *, row_number() OVER () AS _0 FROM {}) AS {}", sql, alias)
-    return replace(source, numbered=NumberedRows(numbered, f"{alias}._0"))
+    return replace(source, numbered=NumberedRows(numbered, Reference("{}._0", alias)))
 
 
 def _table(sql: str, alias: str, kinds: Mapping[str, PgType]) -> Source:
     columns = (
-        Output(name, Value(Sql("{}.{}", alias, identifier(name)), kind))
+        Output(name, Value(Reference("{}.{}", alias, identifier(name)), kind))
         for name, kind in kinds.items()
     )
     return Source(Sql("{} AS {}", sql, alias), tuple(columns))

@@ -14,7 +14,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from accel_dask.errors import TextLimit
-from accel_dask.sql.compose import Sql, concatenated, excerpt, has_syntax, listed, number, string
+from accel_dask.sql.compose import Sql, concatenated, excerpt, listed, number, string
+from accel_dask.sql.frontends.constructs import (
+    Aggregate,
+    NestedQuery,
+    Over,
+    Reference,
+    ScalarQuery,
+    Unnest,
+    Volatile,
+    contains,
+)
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import (
     read_array,
@@ -32,20 +42,15 @@ from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.translate.tracing import string_literal, traceable
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.frontends.raised_errors import failing_cast
-from accel_dask.sql.lexer.rules import QUOTED_NAME
 from accel_dask.sql.time_zones import time_zone
 
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
-_COLUMN: Final = re.compile(rf"_t\d+\.(?:_\d+|{QUOTED_NAME})")
-_USES_COLUMN: Final = re.compile(r"^(?!\(SELECT ).*_t\d+\.", re.DOTALL)
-_RANDOM: Final = re.compile(r"random\(\)")
 _ISO: Final = re.compile(
     r"\d{4}-\d\d-\d\d(?:[ T](?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d(?:\.0{1,6})?(?:Z|\+00(?::00)?)?)?",
     re.ASCII,
 )
 """Matches a date, or a timestamp in whole seconds that is local or in UTC."""
-_NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|avg|min|max)\(")
 
 
 class Value(Struct, frozen=True):
@@ -118,12 +123,14 @@ class Value(Struct, frozen=True):
     @property
     def uses_columns(self) -> bool:
         """Whether the value refers to a column, other than as a scalar subquery."""
-        return not self.is_constant and has_syntax(self.sql, _USES_COLUMN)
+        return not (self.is_constant or isinstance(self.sql, ScalarQuery)) and contains(
+            self.sql, Reference
+        )
 
     @property
     def is_volatile(self) -> bool:
         """Whether the value calls `random()`."""
-        return has_syntax(self.sql, _RANDOM)
+        return contains(self.sql, Volatile)
 
     def is_worth_repeating(self, max_length: int) -> bool:
         """Return whether `sql` is cheap and safe to repeat in the generated SQL.
@@ -131,7 +138,9 @@ class Value(Struct, frozen=True):
         It must be short, and must not contain a subquery, an aggregate, a window function, `unnest`
         or `random()`.
         """
-        return len(self.sql) <= max_length and not has_syntax(self.sql, _NOT_PER_ROW)
+        return len(self.sql) <= max_length and not contains(
+            self.sql, NestedQuery, Aggregate, Over, Unnest, Volatile
+        )
 
     def known(self, what: str) -> str | None:
         """Return the value of a constant in text format, or None for NULL.
@@ -184,6 +193,12 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
     return Value(Sql(template, *fragments, **pieces), kind, template=template)
 
 
+def marked(value: Value, construct: type[Sql]) -> Value:
+    """Return `value` with a record that its SQL is the given `construct`."""
+    is_marked = isinstance(value.sql, construct)
+    return value if is_marked else replace(value, sql=construct("{}", value.sql))
+
+
 def check_repeatable(value: Value) -> None:
     """Raise UnsupportedQuery if evaluating `value` twice could give two different results."""
     if value.is_volatile:
@@ -203,7 +218,7 @@ def with_fast_paths(
     its template must have the same result as `general`. The paths are used only if the operand is a
     column, because DuckDB would compute any other operand several times.
     """
-    if not _COLUMN.fullmatch(operand.sql):
+    if not isinstance(operand.sql, Reference):
         return general
     branches = " ".join(f"WHEN {condition} THEN {sql}" for condition, sql in paths.items())
     sql = Sql(f"CASE {branches} ELSE {{1}} END", operand.sql, general.sql, **pieces)
@@ -236,6 +251,18 @@ def cast(sql: str, kind: PgType) -> str:
 def null(kind: PgType) -> Value:
     kind = types.widened(kind)
     return Value("NULL" if kind == types.UNKNOWN else cast("NULL", kind), kind, True)
+
+
+def with_untyped_nulls(values: Sequence[Value]) -> list[Value]:
+    """Remove the cast from each NULL among strings, if another of `values` determines the type.
+
+    That value might be an ENUM, which a NULL of type VARCHAR would turn into a string.
+    """
+    has_type = any(one.type.category == "S" and not one.is_constant for one in values)
+    return [
+        replace(one, sql="NULL") if has_type and one.is_constant and one.text is None else one
+        for one in values
+    ]
 
 
 @traceable
