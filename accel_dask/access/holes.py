@@ -19,6 +19,8 @@ COLUMN: Final = "v"
 CLAIM: Final = "c"
 LITERAL: Final = "l"
 """Marks a hole that stands for a literal. The hole's name is the position of the literal."""
+FILTERS: Final = "f"
+"""Marks a hole that stands for adjacent filters of a WHERE clause."""
 _HOLE: Final = re.compile("\0(.)([^\0]*)\0")
 
 

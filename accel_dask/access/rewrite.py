@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -34,7 +34,7 @@ from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
 from accel_dask.sql.bind.unknown_columns import check_columns
-from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.calls import is_aggregate, is_simple_in_filter
 from accel_dask.sql.compose import (
     Sql,
     concatenated,
@@ -86,6 +86,17 @@ class Rewritten:
     """The one statement that was rewritten, as composed SQL with placeholders. It keeps that
     statement's tree in memory, so a cache must drop it.
     """
+    filters: frozenset[tuple[int, int]] = frozenset()
+    """The spans of that statement's filters, with and without their parentheses.
+
+    A filter is a conjunct of WHERE that the rewrite leaves unchanged, and that has no effect on how
+    the rest of any statement with the same FROM clause is rewritten.
+    """
+
+    @property
+    def reusable(self) -> Rewritten:
+        """A copy without the fields that describe only the statement that was rewritten."""
+        return replace(self, parts="", filters=frozenset())
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
         """Return the statement's SQL with all placeholders filled in.
@@ -183,7 +194,7 @@ class _Rewriter:
         edits: list[Edit] = []
         renaming: list[Edit] = []
         conditions: dict[int, list[str]] = defaultdict(list)
-        has_barrier, barriers = False, set[int]()
+        has_barrier, is_merged, barriers = False, True, set[int]()
         for table in self._tables:
             needs_barrier = table.relation.hides_rows
             if needs_barrier and self._has_safe_aggregates(table.relation):
@@ -193,6 +204,7 @@ class _Rewriter:
             has_barrier |= needs_barrier
             merged = None if needs_barrier else merge(table, self._text)
             if merged is None:
+                is_merged &= table.relation.is_plain
                 edits.append(table_edit(table.reference, self._subquery(table, needs_barrier)))
                 continue
             edits += merged.edits
@@ -208,12 +220,39 @@ class _Rewriter:
         has_barrier |= bool(barriers)
         edits, literals = [*self._text.edits, *edits], set(map(id, self._literals))
         sql = plain(SplicedText(self._parsed, edits).all())
-        parts = SplicedText(self._parsed, [one for one in edits if id(one) not in literals]).all()
+        edits = [one for one in edits if id(one) not in literals]
+        parts = SplicedText(self._parsed, edits).all()
         labels = self._parsed.literals if self._casts.depends_on_values else ()
         fixed = (*self._parsed.fixed, *(one.number for one in labels))
         assumptions = tuple(self._conditions.assumptions.values())
         lists_labels = bool(self._casts.types) or any(t.relation.lists_labels for t in self._tables)
-        return Rewritten(sql, has_barrier, fixed, assumptions, lists_labels, parts)
+        filters = frozenset(self._filters(edits) if is_merged and not has_barrier else ())
+        return Rewritten(sql, has_barrier, fixed, assumptions, lists_labels, parts, filters)
+
+    def _filters(self, edits: Sequence[Edit]) -> Iterator[tuple[int, int]]:
+        """Yield `Rewritten.filters` of a statement into which `edits` merge all definitions.
+
+        Each conjunct of such a statement has passed the checks for barriers and for merging.
+        """
+        parsed, where = self._parsed, self._parsed.tree.args.get("where")
+        has_subqueries = len(parsed.find_all(exp.Query)) > 1
+        if where is None or has_subqueries or parsed.marks or self._casts.depends_on_values:
+            return
+        for condition in conjuncts_of(where.this):
+            node = condition.parent if isinstance(condition, exp.Or) else condition
+            span = self._text.span(condition)
+            if span is None or any(one.start < span[1] and span[0] < one.end for one in edits):
+                continue
+            if all(map(self._is_independent, condition.walk())):
+                while node and node.unnest() is condition and (span := self._text.span(node)):
+                    yield span
+                    node = node.parent
+
+    def _is_independent(self, node: exp.Expr) -> bool:
+        """Return whether the checks of `node` depend on no alias and on no computed value."""
+        if isinstance(node, exp.Column):
+            return self._names.table_column(node) is not None
+        return is_simple_in_filter(node) and id(node) not in self._conditions.assumptions
 
     def _end_of_leakproof_subquery(self, table: Table) -> int | None:
         """Return the offset at which a barrier can end the subquery that aggregates `table`."""

@@ -15,32 +15,20 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import quoted
-from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import is_simple_in_filter
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.optional_filters import has_optional_filters
 from accel_dask.sql.rewrites.pull_up import required_span
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, parameter_of
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, parameter_of
 from accel_dask.sql.types import Kind, Type
 
 _MAX_CONJUNCTS: Final = 16
-_SIMPLE: Final = frozenset(
-    [
-        exp.Select, exp.From, exp.Join, exp.Table, exp.TableAlias, exp.Where, exp.Column,
-        exp.Identifier, exp.Literal, exp.Boolean, exp.Null, exp.Paren, exp.Not, exp.And, exp.Or,
-        exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Is, exp.Like,
-        exp.ILike, exp.Escape, exp.Neg, exp.Cast, exp.DataType, exp.DataTypeParam, exp.Collate,
-        exp.Var, exp.Coalesce, exp.Lower, exp.Upper,
-    ]
-)  # fmt: skip
-"""The nodes that have no effect on how the rest of a statement is compiled."""
-_COLLATING: Final = frozenset([SORT_KEY, "strip_accents"])
-"""The functions that have no such effect either. They compare strings regardless of case."""
 _KINDS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.TEXT])
 """Time is missing, because a rollup is matched with the tile's period and its buckets together."""
 
@@ -152,8 +140,7 @@ def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | No
 def filter_of(names: Names, pruning: Pruning) -> Filter | None:
     """Return the WHERE clause of a statement as a filter, or None if it is not simple enough."""
     parsed, select = names.parsed, names.parsed.tree
-    calls = [called(node) for node in parsed.nodes if type(node) not in _SIMPLE]
-    if not _COLLATING.issuperset(calls) or parsed.edits or parsed.marks:
+    if not all(map(is_simple_in_filter, parsed.nodes)) or parsed.edits or parsed.marks:
         return None
     if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
         return None

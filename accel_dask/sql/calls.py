@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from sqlglot import exp
 
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.tree import called
@@ -18,6 +19,18 @@ _AGGREGATES: Final = frozenset(
     name for name, row in FUNCTIONS.items() if row.is_aggregate and row is not FUNCTIONS["grouping"]
 )
 _WITHOUT_CALLS: Final = (exp.Identifier, exp.Literal, exp.DataType, exp.Query)
+_SIMPLE: Final = frozenset(
+    [
+        exp.Select, exp.From, exp.Join, exp.Table, exp.TableAlias, exp.Where, exp.Column,
+        exp.Identifier, exp.Literal, exp.Boolean, exp.Null, exp.Paren, exp.Not, exp.And, exp.Or,
+        exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Is, exp.Like,
+        exp.ILike, exp.Escape, exp.Neg, exp.Cast, exp.DataType, exp.DataTypeParam, exp.Collate,
+        exp.Var, exp.Coalesce, exp.Lower, exp.Upper,
+    ]
+)  # fmt: skip
+"""The nodes that have no effect on how the rest of a statement is compiled."""
+_COLLATING: Final = frozenset([SORT_KEY, "strip_accents"])
+"""The functions that have no such effect either. They compare strings regardless of case."""
 
 
 def function_of(call: exp.Expr) -> exp.Expr:
@@ -127,3 +140,8 @@ def returns_rows(node: exp.Expr) -> bool:
 def calls_in(part: exp.Expr) -> list[exp.Expr]:
     """Return the aggregate calls in `part`, excluding those in subqueries."""
     return [node for node in calls_and_columns(part) if not isinstance(node, exp.Column)]
+
+
+def is_simple_in_filter(node: exp.Expr) -> bool:
+    """Return whether `node` can be part of a filter that is compiled apart from its statement."""
+    return type(node) in _SIMPLE or called(node) in _COLLATING

@@ -36,6 +36,7 @@ from accel_dask.sql.cache import BoundedCache, CacheBudget, StatementCache
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
+from flightsql_gateway.pipeline.authorized_tiles import AuthorizedTiles
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.local import explained, joins_others
@@ -79,6 +80,15 @@ class _Tables(NamedTuple):
             controlling=schema.controlling(relations),
             is_plain=all(relation.is_plain for relation in relations),
         )
+
+
+class _Inputs(NamedTuple):
+    """What the rewrite of a statement depends on, apart from its fingerprint and fixed literals."""
+
+    schema: int
+    literal_classes: Sequence[object]
+    parameters: tuple[Constant | None, ...] = ()
+    missing_claims: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -141,7 +151,7 @@ class AuthorizationStage:
         full = self._snapshot(tenant, pinned).schema
         schema, quota = self._schema(principal, full), table.quota_of(tenant)
         lock = self._compile_locks.of(tenant, is_cancelled, len(source.text), principal.user)
-        known = self._tables(schema, source, quota, lock)
+        known = self._tables(principal, schema, source, quota, lock)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if principal.is_restricted and options.limits and _depends_on_hidden(known, pinned):
             limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
@@ -300,15 +310,32 @@ class AuthorizationStage:
             schemas.put((full.serial_number, roles), schema, min(size, self._budget.bytes // 8))
         return schema
 
+    def _tiles(
+        self, principal: Principal, schema: Schema, statement: Statement
+    ) -> AuthorizedTiles[_Tables]:
+        classes = literal_classes(statement.fingerprint) if principal.is_restricted else ()
+        cache = self._statements[schema.tenant]
+        return AuthorizedTiles(cache, statement, schema.serial_number, classes)
+
     def _tables(
-        self, schema: Schema, statement: Statement, quota: Quota, compile_lock: CompileLock
+        self,
+        principal: Principal,
+        schema: Schema,
+        statement: Statement,
+        quota: Quota,
+        compile_lock: CompileLock,
     ) -> _Tables:
         cache, fingerprint = self._statements[schema.tenant], statement.fingerprint
-        tables = cache.get(_Tables, schema.serial_number, fingerprint)
-        if tables is None:
+        if tables := cache.get(_Tables, schema.serial_number, fingerprint):
+            return tables
+        tiles = self._tiles(principal, schema, statement)
+        if combined := tiles.combined():
+            tables, rewritten = combined
+            _store(cache, rewritten, _Inputs(schema.serial_number, tiles.classes), statement)
+        else:
             with compile_lock:
                 tables = _Tables.of(statement.parsed(schema.tenant, quota), schema)
-            cache.put(tables, schema.serial_number, fingerprint, (), 2 * len(fingerprint.text))
+        cache.put(tables, schema.serial_number, fingerprint, (), 2 * len(fingerprint.text))
         return tables
 
     def _rewritten(
@@ -324,9 +351,9 @@ class AuthorizationStage:
         """Return the rewrite of `statement`, and its result for the user's `claims`."""
         cache, fingerprint = self._statements[schema.tenant], statement.fingerprint
         parameters = _parameters(query, tables.parameter_count)
-        classes = literal_classes(fingerprint) if query.principal.is_restricted else ()
+        tiles = self._tiles(query.principal, schema, statement)
         missing, values = tables.claims.difference(claims), fingerprint.literals
-        inputs = schema.serial_number, classes, parameters, missing
+        inputs = _Inputs(schema.serial_number, tiles.classes, parameters, missing)
 
         def rewrite_anew() -> Rewritten:
             parsed = statement.parsed(schema.tenant, quota)
@@ -336,12 +363,20 @@ class AuthorizationStage:
         if rewritten is None or not all(one.holds(values) for one in rewritten.assumptions):
             with compile_lock:
                 rewritten = rewrite_anew()
-            size = 2 * (len(fingerprint.text) + len(rewritten.sql))
-            cache.put(replace(rewritten, parts=""), inputs, fingerprint, rewritten.fixed, size)
+            _store(cache, rewritten, inputs, statement)
+            if not missing:
+                tiles.add(statement.parsed(schema.tenant, quota), tables, rewritten)
         return rewritten, Statement(
             rewritten.filled(values, claims),
             lambda: (rewritten if rewritten.parts else rewrite_anew()).composed(values, claims),
         )
+
+
+def _store(
+    cache: StatementCache, rewritten: Rewritten, inputs: _Inputs, statement: Statement
+) -> None:
+    size = 2 * (len(statement.text) + len(rewritten.sql))
+    cache.put(rewritten.reusable, inputs, statement.fingerprint, rewritten.fixed, size)
 
 
 def _may_name_view(query: Query, table: RoutingTable) -> bool:

@@ -65,6 +65,11 @@ class Conjuncts:
         """Return the statement with a placeholder instead of each run of conjuncts."""
         return self._part(tuple(runs))
 
+    def span_of(self, alone: Part) -> Span:
+        """Return the offsets in the statement's text of the conjunct that `alone` was made from."""
+        _, (_, start, _), (end, _, _) = self.replacements(alone.selection)
+        return start, end
+
     def template(self, first: int, last: int) -> SqlTemplate:
         """Return a run of conjuncts. Its slots are the indexes of the statement's literals."""
         start, end = self.spans[first][0], self.spans[last][1]

@@ -117,17 +117,21 @@ def test_statement_is_parsed_at_most_once(
         "('2024-03-21' IS NULL OR sold >= '2024-03-21')",
     ],
 )
-def test_new_combination_of_known_filters_is_not_parsed(parsed: list[str], period: str) -> None:
+@pytest.mark.parametrize("role", ["none", "policy"])
+def test_new_combination_of_known_filters_is_not_parsed(
+    parsed: list[str], period: str, role: str
+) -> None:
     filters = ["store IN (1, 3)", "(product < 2 OR product > 4)", "region <> 'it''s'"]
-    with planning_gateway(1, ROLLUPS) as gateway:
+    visible = "sold >= '2024-03-21'" + " AND region = 'east'" * (role == "policy")
+    with planning_gateway(1, ROLLUPS, ACCESS) as gateway:
         for number, chosen in enumerate([filters, *itertools.permutations(filters, 2)]):
             sql = TILE.format(alias="a", table="sales", conditions=" AND ".join([*chosen, period]))
             parsed.clear()
-            plan = gateway.plan(sql)
+            plan = gateway.plan(sql, user=USERS[role])
             assert not (number and parsed)
             assert [(used.shards, used.rollup) for used in plan.datasets] == [(2, "daily")]
-            expected = gateway.world.plain.sql(sql.replace(period, "sold >= '2024-03-21'"))
-            assert gateway.world.relation(plan).fetchall() == expected.fetchall()
+            expected = gateway.world.plain.sql(sql.replace(period, visible))
+            assert sorted(gateway.world.relation(plan).fetchall()) == sorted(expected.fetchall())
 
 
 @pytest.mark.parametrize("role", USERS)
