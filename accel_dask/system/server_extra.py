@@ -19,6 +19,7 @@ PACKAGES: Final = (
     "pyiceberg",
     "pyiceberg_core",
     "mmh3",
+    "blake3",
     "obstore",
     "fsspec",
     "urllib3",

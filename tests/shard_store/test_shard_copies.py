@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import threading
@@ -11,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from blake3 import blake3
 from object_store import ObjectStore
 from waiting import wait_until
 
@@ -45,7 +45,7 @@ def manifest_of(content: bytes, shard_id: ShardId = SHARD) -> ShardManifest:
         shard_id=shard_id,
         rows=4,
         file_bytes=len(content),
-        file_sha256=hashlib.sha256(content).hexdigest(),
+        file_digest=blake3(content).hexdigest(),
         row_checksum="1",
         columns=(),
         stats=(),
@@ -304,7 +304,7 @@ def test_file_that_was_damaged_in_memory_is_not_spread(site: Site) -> None:
     host = site.host("a", is_started=False)
     host.build()
     host.file.write_bytes(CONTENT[::-1])
-    assert "SHA-256" in site.host("b").why_not_fetched()
+    assert "digest" in site.host("b").why_not_fetched()
     host.uploads.start()
     wait_until(lambda: host.files.manifest(SHARD) is None)
     assert not site.store.list()

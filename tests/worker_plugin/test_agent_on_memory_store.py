@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from blake3 import blake3
 from free_ports import free_port
 from http_requests import fetch
 from memory_store import MemoryStore
@@ -251,7 +251,7 @@ class Site:
             shard_id=shard_id,
             rows=4,
             file_bytes=len(content),
-            file_sha256=hashlib.sha256(content).hexdigest(),
+            file_digest=blake3(content).hexdigest(),
             row_checksum="1",
             columns=(),
             stats=(),
@@ -344,7 +344,7 @@ def test_damaged_file_fails_a_ready_replica(site: Site) -> None:
 
     found = wait_for("FAILED", reported)
     assert (found.error_code, found.retryable, found.attempt) == ("SHARD_DAMAGED", True, 0)
-    assert "SHA-256" in found.reason
+    assert "digest" in found.reason
     assert found.worker_incarnation == site.incarnation()
     assert not site.shard_dir.shard_file(shard_id).exists()
 

@@ -561,7 +561,7 @@ def test_two_loaders_of_one_shard_agree(tmp_path: Path) -> None:
 
     with ThreadPoolExecutor(3) as threads:
         manifests = list(threads.map(run_loader, [order] * 3))
-    assert len({manifest.file_sha256 for manifest in manifests}) == 1
+    assert len({manifest.file_digest for manifest in manifests}) == 1
     assert ShardDir(Path(order.shard_dir)).verify(SHARD) in manifests
     assert left_in(order) == [f"{SHARD}.duckdb", f"{SHARD}.json"]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import shutil
 import time
 from collections.abc import Iterator
@@ -10,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from blake3 import blake3
 from simulated_world import World, make_dataset
 from waiting import wait_until
 
@@ -95,7 +95,7 @@ class Host:
             shard_id=shard_id,
             rows=1,
             file_bytes=FILE_BYTES,
-            file_sha256=hashlib.sha256(content).hexdigest(),
+            file_digest=blake3(content).hexdigest(),
             row_checksum="1",
             columns=(),
             stats=(),

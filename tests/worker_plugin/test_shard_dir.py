@@ -17,7 +17,7 @@ from accel_dask.worker_plugin.loader import shard_dir as module
 from accel_dask.worker_plugin.loader.shard_dir import (
     ShardDir,
     default_shard_dir,
-    file_sha256,
+    file_digest,
     is_live_loader,
     is_memory_fs,
 )
@@ -40,7 +40,7 @@ def publish(shards: ShardDir, shard_id: str, content: bytes = b"content") -> Sha
         shard_id=ShardId(shard_id),
         rows=1,
         file_bytes=len(content),
-        file_sha256=file_sha256(temporary),
+        file_digest=file_digest(temporary),
         row_checksum="0",
         columns=(),
         stats=(),

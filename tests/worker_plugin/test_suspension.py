@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import os
 import signal
@@ -18,6 +17,7 @@ from typing import Any
 import psutil
 import pytest
 from authorities import Authority
+from blake3 import blake3
 from executor_builders import EPOCH, make_shard, make_ticket, signed
 from executor_results import ResultReader
 from memory_store import MemoryStore
@@ -78,7 +78,7 @@ class Host:
             shard_id=self.shard,
             rows=ROWS,
             file_bytes=len(content),
-            file_sha256=hashlib.sha256(content).hexdigest(),
+            file_digest=blake3(content).hexdigest(),
             row_checksum="1",
             columns=(),
             stats=(),

@@ -19,7 +19,7 @@ from accel_dask.model.datasets.snapshot import (
 )
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
-SHARD_FORMAT: Final = 3
+SHARD_FORMAT: Final = 4
 """The version of the shard file format.
 
 The version is part of every shard ID. Changing the version therefore reloads all shards.
@@ -226,7 +226,8 @@ class ShardManifest:
     shard_id: ShardId
     rows: int
     file_bytes: int
-    file_sha256: str
+    file_digest: str
+    """The BLAKE3 hash of the file, in hexadecimal."""
     row_checksum: str
     """An order-independent checksum of all rows, used to compare replicas."""
     columns: tuple[Column, ...]

@@ -40,7 +40,7 @@ from accel_dask.worker_plugin.loader.build_shard import (
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.rollup_files import load_rollups
-from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
+from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_digest
 from accel_dask.worker_plugin.loader.validate import Loaded
 
 _PROGRESS_SECONDS: Final = 0.5
@@ -123,7 +123,7 @@ def _manifest(task: LoadTask, loaded: Loaded, file: Path, started: float) -> Sha
         shard_id=task.shard_id,
         rows=loaded.rows,
         file_bytes=file.stat().st_size,
-        file_sha256=file_sha256(file),
+        file_digest=file_digest(file),
         row_checksum=loaded.row_checksum,
         columns=task.columns,
         stats=loaded.stats,

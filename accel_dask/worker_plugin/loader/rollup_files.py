@@ -35,7 +35,7 @@ from accel_dask.worker_plugin.loader.build_shard import (
 )
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, RollupOutcome
-from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
+from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_digest
 from accel_dask.worker_plugin.loader.validate import distinct_values
 
 _UNLIMITED_BYTES: Final = 2**62
@@ -142,7 +142,7 @@ def _build(
         shard_id=wanted.shard_id,
         rows=rows,
         file_bytes=file_bytes,
-        file_sha256=file_sha256(file),
+        file_digest=file_digest(file),
         row_checksum="",
         columns=table.columns,
         stats=(),

@@ -19,6 +19,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
+from blake3 import blake3
+
 from accel_dask.errors import ConfigError, MalformedData, ShardDamaged
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import ShardManifest
@@ -90,7 +92,7 @@ class ShardDir:
         return manifest
 
     def verify(self, shard_id: str) -> ShardManifest:
-        """Verify the size and SHA-256 of a shard file, and return its manifest.
+        """Verify the size and digest of a shard file, and return its manifest.
 
         Raises:
             ShardDamaged: If the file does not match the manifest, or either of them is missing.
@@ -104,11 +106,11 @@ class ShardDir:
                     f"Shard file {shard_id} has {found_bytes} bytes, but its manifest records "
                     f"{manifest.file_bytes}."
                 )
-            digest = file_sha256(file)
+            digest = file_digest(file)
         except OSError as error:
             raise ShardDamaged(f"Shard file {shard_id} cannot be read: {error}") from error
-        if digest != manifest.file_sha256:
-            raise ShardDamaged(f"Shard file {shard_id} does not match the SHA-256 in its manifest.")
+        if digest != manifest.file_digest:
+            raise ShardDamaged(f"Shard file {shard_id} does not match the digest in its manifest.")
         return manifest
 
     def changed_at(self) -> int:
@@ -225,21 +227,22 @@ def _delete(file: Path) -> None:
         file.unlink(missing_ok=True)
 
 
-def file_sha256(file: Path) -> str:
-    """Return the SHA-256 of a file's contents in hexadecimal."""
+def file_digest(file: Path) -> str:
+    """Return the BLAKE3 hash of a file's contents in hexadecimal."""
     with file.open("rb") as opened:
-        return hashlib.file_digest(opened, "sha256").hexdigest()
+        # The stubs of blake3 lack an attribute that `file_digest` does not use.
+        return hashlib.file_digest(opened, blake3).hexdigest()  # type: ignore[type-var]
 
 
 def verified_chunks(chunks: Iterable[_Chunk], manifest: ShardManifest) -> Iterator[_Chunk]:
-    """Yield the chunks of a shard file, and then raise `ShardDamaged` if their SHA-256 is wrong."""
-    digest = hashlib.sha256()
+    """Yield the chunks of a shard file, and then raise `ShardDamaged` if their digest is wrong."""
+    digest = blake3()
     for chunk in chunks:
         digest.update(chunk)
         yield chunk
-    if digest.hexdigest() != manifest.file_sha256:
+    if digest.hexdigest() != manifest.file_digest:
         raise ShardDamaged(
-            f"Shard file {manifest.shard_id} does not match the SHA-256 in its manifest."
+            f"Shard file {manifest.shard_id} does not match the digest in its manifest."
         )
 
 
