@@ -273,6 +273,9 @@ def viewers(setup: Setup) -> Iterator[Measurement]:
             cpu[name] += used * bool(step)
             if failed := sum(bool(error_of(request.response)) for request in requests):
                 note(f"{name}: {failed} of {len(requests)} tiles failed in step {step}")
+            waits = [1000 * (request.received_at - request.due_at) for request in requests]
+            *_, median, _, _, _, slow = statistics.quantiles(waits, n=10)
+            note(f"{name}: step {step}: median {median:.0f} ms, 90th percentile {slow:.0f} ms")
             wrong += check_sample(requests, setup.tables.plain) if name == THIS and step else 0
     setup.note_rollup_use(1000)
     ms = {name: 1000 * seconds / tiles for name, seconds in cpu.items()}
