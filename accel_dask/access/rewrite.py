@@ -87,7 +87,7 @@ class Rewritten:
     statement's tree in memory, so a cache must drop it.
     """
     filters: frozenset[tuple[int, int]] = frozenset()
-    """The spans of that statement's filters, with and without their parentheses.
+    """The spans of the filters in `ParsedQuery.text`, and of any parentheses around a filter.
 
     A filter is a conjunct of WHERE that the rewrite leaves unchanged, and that has no effect on how
     the rest of any statement with the same FROM clause is rewritten.
@@ -249,7 +249,7 @@ class _Rewriter:
                     node = node.parent
 
     def _is_independent(self, node: exp.Expr) -> bool:
-        """Return whether the checks of `node` depend on no alias and on no computed value."""
+        """Return whether `node` is as safe in another tile, and with other values of its class."""
         if isinstance(node, exp.Column):
             return self._names.table_column(node) is not None
         return is_simple_in_filter(node) and id(node) not in self._conditions.assumptions

@@ -6,7 +6,8 @@ rest of it, the tile. Any cached filter with the same FROM clause can then take 
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Container, Hashable, Mapping, Sequence
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
@@ -17,16 +18,19 @@ from accel_dask.query_planner.filters import split
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.conjuncts import Part
+from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import ParsedQuery
 
 _T = TypeVar("_T")
 
 
 class _Filter(NamedTuple):
+    sql: SqlTemplate
+    """The condition. Its slots are indexes of the part's own literals."""
     fixed: Sequence[int]
     """The indexes of the part's own literals that the rewrite depends on."""
     keywords: frozenset[str]
-    """The words that could refer to an alias of another tile; see `names_of`."""
+    """The keywords that might be column references if a tile had such an alias, as in `AS "is"`."""
 
 
 class _Tile(NamedTuple, Generic[_T]):
@@ -45,63 +49,75 @@ class AuthorizedTiles(NamedTuple, Generic[_T]):
     statement: Statement
     schema: Hashable
     classes: Sequence[object]
-    """The statement's `literal_classes`. It is empty if the user has no hidden rows."""
+    """The statement's `literal_classes`. It is empty if the user is not restricted."""
 
     def add(self, parsed: ParsedQuery, tables: _T, rewritten: Rewritten) -> None:
         """Cache the parts of the statement, given its tree, its tables and its rewrite."""
-        # The spans of the filters refer to the tree's text, whose whitespace can differ.
-        if not rewritten.filters or parsed.text != self.statement.fingerprint.text:
-            return
         conjuncts, sql = self.statement.conjuncts, rewritten.sql
-        parts = split(conjuncts, lambda part: conjuncts.span_of(part) in rewritten.filters)
-        if parts is None:
+        if not rewritten.filters:
+            return
+        # The rewrite was made from the tree's text, whose whitespace is normalized.
+        is_same = parsed.text == conjuncts.statement.text
+        own = conjuncts if is_same else Statement(parsed.text).conjuncts
+        if len(own.spans) != len(conjuncts.spans):
+            return
+        parts = split(conjuncts, lambda part: own.span_of(part) in rewritten.filters)
+        if parts is None or isinstance(runs := parts.tile.selection, int):
             return
         values = self._holes(rewritten.fixed)
-        for place, template in parts.replaced.items():
-            if sql.count(filters := template.fill(values)) != 1:
+        for place, run in zip(parts.replaced, runs, strict=True):
+            if sql.count(filters := own.template(*run).fill(values)) != 1:
                 return
             sql = sql.replace(filters, holes.hole(holes.FILTERS, place))
         for _, part in parts.filters:
-            fixed = _places(part, rewritten.fixed)
-            self._put(_Filter(fixed, parsed.omitted.operands), part, fixed, 0)
+            assert isinstance(part.selection, int)
+            pieces, slots = own.template(part.selection, part.selection)
+            template, fixed = (
+                SqlTemplate(pieces, _places(part, slots)),
+                _places(part, rewritten.fixed),
+            )
+            self._put(_Filter(template, fixed, parsed.omitted.operands), part, fixed, 0)
         rest = replace(rewritten.reusable, sql=sql)
         tile = _Tile(tables, rest, parts.tile.literals, frozenset(parsed.identifiers))
         self._put(tile, parts.tile, _places(parts.tile, rewritten.fixed), 2 * len(sql))
 
     def combined(self) -> tuple[_T, Rewritten] | None:
         """Return the statement's tables and its rewrite, or None unless all parts are cached."""
-        whole, fixed, keywords = self.statement.fingerprint, list[int](), set[str]()
+        whole, filters = self.statement.fingerprint, dict[Part, _Filter]()
 
         def is_filter(part: Part) -> bool:
             if known := self.cache.get(_Filter, self._inputs(part), part.of(whole)):
-                fixed.extend(n for at in known.fixed if (n := part.literals[at]) is not None)
-                keywords.update(known.keywords)
+                filters[part] = known
             return known is not None
 
         parts = split(self.statement.conjuncts, is_filter)
         tile = parts and self.cache.get(_Tile, self._inputs(parts.tile), parts.tile.of(whole))
-        if not parts or not tile or keywords & tile.identifiers:
+        if not (parts and tile) or any(one.keywords & tile.identifiers for one in filters.values()):
             return None
         pairs = zip(tile.literals, parts.tile.literals, strict=True)
         numbers = {old: new for old, new in pairs if old is not None and new is not None}
-        rewritten = tile.rewritten
-        fixed += [numbers[old] for old in rewritten.fixed if old in numbers]
+        rewritten, conditions = tile.rewritten, defaultdict[str, str](str)
+        fixed = {numbers.get(old) for old in rewritten.fixed}
+        fixed.update(part.literals[at] for part, one in filters.items() for at in one.fixed)
         values = self._holes(fixed)
+        for (place, separator), part in parts.filters:
+            own = [values[number] for number in part.literals if number is not None]
+            conditions[str(place)] += separator + filters[part].sql.fill(own)
         sql = holes.filled(rewritten.sql, holes.LITERAL, lambda old: values[numbers[int(old)]])
         return tile.tables, replace(
             rewritten,
-            sql=holes.filled(sql, holes.FILTERS, lambda at: parts.replaced[int(at)].fill(values)),
-            fixed=tuple(sorted(set(fixed))),
+            sql=holes.filled(sql, holes.FILTERS, conditions.__getitem__),
+            fixed=tuple(number for number in range(len(values)) if number in fixed),
             assumptions=tuple(_renumbered(one, numbers) for one in rewritten.assumptions),
         )
 
-    def _holes(self, fixed: Sequence[int]) -> list[str]:
-        """Return how `Rewritten.sql` has each literal of the statement."""
+    def _holes(self, fixed: Container[int | None]) -> list[str]:
+        """Return each literal's SQL if it is `fixed`, and otherwise its hole."""
         literals = enumerate(self.statement.fingerprint.literals)
         return [sql if n in fixed else holes.hole(holes.LITERAL, n) for n, sql in literals]
 
     def _inputs(self, part: Part) -> Hashable:
-        # The empty string distinguishes the place of a filter from a number in the statement.
+        # In a tile, the literal 1 replaces the filters. It must differ from a 1 that was written.
         classes = self.classes
         return self.schema, *["" if n is None else classes and classes[n] for n in part.literals]
 
@@ -109,9 +125,9 @@ class AuthorizedTiles(NamedTuple, Generic[_T]):
         self.cache.put(entry, self._inputs(part), part.of(self.statement.fingerprint), fixed, size)
 
 
-def _places(part: Part, numbers: Sequence[int]) -> list[int]:
+def _places(part: Part, numbers: Sequence[int]) -> tuple[int, ...]:
     """Return the indexes at which `part` has the whole statement's literals `numbers`."""
-    return [place for place, number in enumerate(part.literals) if number in numbers]
+    return tuple(place for place, number in enumerate(part.literals) if number in numbers)
 
 
 def _renumbered(assumption: Assumption, numbers: Mapping[int, int]) -> Assumption:

@@ -55,7 +55,7 @@ class Over(Sql):
 
 
 class Unnest(Sql):
-    """A call of `unnest`, which returns a set of rows."""
+    """A call of a set-returning function, which DuckDB computes with `unnest`."""
 
     __slots__ = ()
 

@@ -21,6 +21,7 @@ GRANTS: Final = {
     "policy": Grant(table="sales", where="region = claim('region')"),
     "mask": Grant(table="sales", masks=(Mask(column="store", expression="store % 2"),)),
     "columns": Grant(table="sales", where="id > 5", columns=("sold", "store", "product", "price")),
+    "mapping": Grant(table="sales", where="product IN (SELECT p.product FROM products p)"),
     "view": Grant(table="eastern", where="store > 0"),
 }
 ACCESS: Final = TenantAccess.of(
@@ -39,16 +40,16 @@ USERS: Final = [
 ]
 TILES: Final = (
     "SELECT store, sum(price) FROM {table} s WHERE {where} GROUP BY 1 LIMIT {n}",
-    "SELECT 1 / store AS x, price AS note FROM {table} s WHERE ({where})",
+    "SELECT 1 / store AS x, price AS note FROM {table} s WHERE\n  ({where});",
     'SELECT 1 / store AS "is" FROM {table} s WHERE {where}',
-    "SELECT count(*) FROM {table} s JOIN products p ON s.product = p.product WHERE {where}",
+    "SELECT 1 FROM {table} s JOIN products p ON s.product = p.product AND store>{n} WHERE {where}",
 )
 FILTERS: Final = (
     "s.product = {n}",
     "(price < {n} OR price IS NULL)",
     "store IN ({n}, 7)",
     "sold >= '{day}'",
-    "NOT price BETWEEN {n} AND 9",
+    "NOT  price\nBETWEEN {n} AND 9",
     "coalesce(s.product, {n}) = 1",
 )
 OTHERS: Final = (

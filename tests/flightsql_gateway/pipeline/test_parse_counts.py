@@ -125,7 +125,9 @@ def test_new_combination_of_known_filters_is_not_parsed(
     visible = "sold >= '2024-03-21'" + " AND region = 'east'" * (role == "policy")
     with planning_gateway(1, ROLLUPS, ACCESS) as gateway:
         for number, chosen in enumerate([filters, *itertools.permutations(filters, 2)]):
-            sql = TILE.format(alias="a", table="sales", conditions=" AND ".join([*chosen, period]))
+            sql = TILE.format(
+                alias="a", table="sales", conditions="\n  AND ".join([*chosen, period])
+            )
             parsed.clear()
             plan = gateway.plan(sql, user=USERS[role])
             assert not (number and parsed)

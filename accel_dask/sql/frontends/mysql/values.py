@@ -42,7 +42,7 @@ because a longer replacement would need a barrier under a row policy.
 
 
 class Conversion(Sql):
-    """A CAST to the type of its value."""
+    """The CAST that `Value.cast` writes."""
 
     __slots__ = ()
 

@@ -194,7 +194,7 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
 
 
 def marked(value: Value, construct: type[Sql]) -> Value:
-    """Return `value` with a record that its SQL is the given `construct`."""
+    """Wrap the SQL of `value` in the class `construct`, unless it already has that class."""
     is_marked = isinstance(value.sql, construct)
     return value if is_marked else replace(value, sql=construct("{}", value.sql))
 
