@@ -97,7 +97,9 @@ class Accel(Server):
                     cpu["gateway"] += seconds
                 else:
                     # Executors are forked from the zygote, which inherits their times at exit.
-                    is_executor = "accel_dask.executor.zygote" in process.cmdline()
+                    # An exiting executor has no command line, so its parent is examined first.
+                    family = filter(None, (process.parent(), process))
+                    is_executor = any("accel_dask.executor.zygote" in p.cmdline() for p in family)
                     cpu["executors" if is_executor else "others"] += seconds
         return cpu
 
