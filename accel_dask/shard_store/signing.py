@@ -10,8 +10,8 @@
 | The tag: an AES-GMAC of the shard file | 16 |
 
 Without the cluster's key, a writer of the store can neither alter a copy nor substitute another
-copy for it. The file has a GMAC because that is faster to verify than a hash.
-Each GMAC key is derived from a signature, and so is used for only one file.
+copy for it. The file has a GMAC because that is faster to verify than a hash. Each GMAC key is
+derived from a signature, and so is used for only one file.
 """
 
 from __future__ import annotations
