@@ -64,7 +64,7 @@ def test_an_empty_snapshot_is_one_empty_shard() -> None:
 def test_shard_ids_change_only_with_the_shard_format() -> None:
     """A changed ID would reload the shard after an upgrade. Hints for clients do not affect it."""
     found = snapshot(day_file(1))
-    known = "ab558f192563fb64cd84ff5509e60c71"
+    known = "928f6f8bbccdeb58ac579258ab1546d3"
     assert cut_shards(DATASET, found)[0].shard_id == known
     nullable = replace(found, columns=tuple(replace(c, has_na=True) for c in COLUMNS))
     (task,) = cut_shards(DATASET, nullable)

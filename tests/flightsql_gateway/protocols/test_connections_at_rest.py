@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 
 import pytest
 from gateway_world import World, flights
 
 from flightsql_gateway.authentication.authenticator import Authenticator
-from flightsql_gateway.routing.cache import RoutingCache
-from flightsql_gateway.tenant_state import TenantStates
 
 pytestmark = pytest.mark.conformance
 
@@ -25,11 +24,7 @@ def test_adbc_connection_works_after_hours_idle(monkeypatch: pytest.MonkeyPatch)
     """The driver logs in once and never renews its session token."""
     clock = Clock()
 
-    def authenticator(
-        routing: RoutingCache, session_seconds: float, tenants: TenantStates
-    ) -> Authenticator:
-        return Authenticator(routing, session_seconds, clock, tenants)
-
+    authenticator = partial(Authenticator, clock=clock)
     monkeypatch.setattr("flightsql_gateway.app.Authenticator", authenticator)
     world = World()
     token = world.tenant("acme")
