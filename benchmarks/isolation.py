@@ -159,8 +159,8 @@ def undisturbed(result: LoadResult, stalls: StallMonitor) -> list[float]:
 
 def stall_report(policy: Policy, rounds: Sequence[Round], stalls: StallMonitor) -> Iterator[str]:
     for number, measured in enumerate(rounds, 1):
-        alone = percentile(undisturbed(measured[0].alone, stalls), 0.99)
         for one in measured:
+            alone = percentile(undisturbed(one.alone, stalls), 0.99)
             start = one.victim.started
             times = stalls.between(start, start + one.victim.seconds)
             longest = max((end - begin for begin, end in times), default=0.0) * 1000

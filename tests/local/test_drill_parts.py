@@ -87,6 +87,14 @@ def test_victim_p99_is_compared_with_baseline() -> None:
     assert str(missed) == "FAILED: during flood, the victim's p99 is 1.31 x baseline (<= 1.3 x)"
 
 
+def test_baseline_combines_two_load_tests() -> None:
+    before = load_result(10.0, started=100.0, failures={"timeout": 1})
+    both = before.followed_by(load_result(20.0, started=125.0, failures={"timeout": 2}))
+    assert (both.percentile(0.25), both.percentile(0.75)) == (10.0, 20.0)
+    assert (both.per_second, both.failed) == (10.0, 3)
+    assert both.started + both.sent_at[100] == 125.0
+
+
 def test_unrelated_load_causes_warning() -> None:
     quiet = during(Attack.FLOOD, 99.0, waits=Waits(10.0, {}, 0.1))
     assert noise_warning([quiet, during(Attack.HEAVY, 99.0)]) == ""

@@ -102,6 +102,16 @@ class LoadResult:
         """Return a latency quantile in milliseconds. `share` is between 0 and 1."""
         return percentile(self.latencies_ms, share)
 
+    def followed_by(self, later: LoadResult) -> LoadResult:
+        """Return the queries of both load tests. `seconds` excludes the pause between them."""
+        return LoadResult(
+            started=self.started,
+            seconds=self.seconds + later.seconds,
+            latencies_ms=self.latencies_ms + later.latencies_ms,
+            sent_at=self.sent_at + [later.started - self.started + at for at in later.sent_at],
+            failures=dict(Counter(self.failures) + Counter(later.failures)),
+        )
+
 
 class RunningLoad:
     """A load test that runs in a child process.

@@ -39,7 +39,10 @@ class Plan:
 
 
 def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Iterator[Measurement]:
-    """Yield a baseline measurement, and then a measurement for each attack in `plan`.
+    """Yield a measurement without overload, and then a measurement for each attack in `plan`.
+
+    The speed of a machine can change within minutes. The baseline of each attack therefore consists
+    of the queries that ran without overload just before it and just after it.
 
     Raises:
         AccelError: If the cluster is unreachable or an attack cannot be run.
@@ -48,8 +51,8 @@ def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Ite
     on_step("warming up", warm_up)
     dashboards(site, warm_up, plan.rate).wait()
     on_step("measuring the victim alone", plan.seconds)
-    alone, waits = _measure_victim(site, plan)
-    yield Measurement(attack=None, victim=alone, alone=alone, waits=waits)
+    before, waits = _measure_victim(site, plan)
+    yield Measurement(attack=None, victim=before, alone=before, waits=waits)
     for attack in plan.attacks:
         noisy_alone = None
         if attack.is_measured_alone:
@@ -59,6 +62,9 @@ def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Ite
             noisy_alone = outcome.load
         on_step(f"measuring the victim during: {attack.text}", plan.seconds + _LEAD_SECONDS)
         victim, waits, outcome = _measure_during(site, plan, attack)
+        on_step("measuring the victim alone", plan.seconds)
+        after, _ = _measure_victim(site, plan)
+        alone, before = before.followed_by(after), after
         yield Measurement(
             attack=attack,
             victim=victim,

@@ -54,19 +54,18 @@ def plot(measured: Sequence[Measurement], limits: Limits, file: Path, caption: s
 def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
     """Draw one point per query, with the measurements side by side."""
     start = 0.0
-    alone = measured[0].victim.percentile(0.99)
     ticks, names = [], []
     for step in measured:
         length = max(step.victim.sent_at, default=1.0)
         color = _CALM if step.attack is None else _BUSY
         times = [start + at for at in step.victim.sent_at]
         axes.scatter(times, step.victim.latencies_ms, s=7, alpha=0.55, color=color, linewidths=0)
-        p99 = step.victim.percentile(0.99)
+        p99, alone = step.victim.percentile(0.99), step.alone.percentile(0.99)
+        axes.plot((start, start + length), (alone, alone), color=_CALM, linewidth=1, linestyle=":")
         axes.plot((start, start + length), (p99, p99), color=_LINE, linewidth=1.4)
         ticks.append(start + length / 2)
         names.append(step.name if step.attack is None else f"during {step.name}")
         start += length + _GAP_SECONDS
-    axes.axhline(alone, color=_CALM, linewidth=1, linestyle=":")
     axes.set_yscale("log")
     axes.yaxis.set_major_formatter(lambda value, _: f"{value:g}")
     axes.yaxis.set_minor_formatter(lambda value, _: f"{value:g}" if f"{value:e}"[0] in "25" else "")
@@ -75,7 +74,7 @@ def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
     axes.tick_params(axis="x", length=0)
     axes.margins(x=0.01)
     axes.set_title(
-        "solid: 99th percentile; dotted: 99th percentile alone",
+        "solid: 99th percentile; dotted: the same alone, before and after",
         fontsize=9,
         loc="right",
         color=_BUSY,

@@ -90,6 +90,7 @@ def _measurement_data(step: Measurement) -> dict[str, Any]:
     return {
         "attack": str(step.attack) if step.attack else None,
         "victim": _load_data(step.victim),
+        "baseline": _load_data(step.alone),
         "p99_ratio": round(step.ratio, 3),
         "noisy": _load_data(step.noisy) if step.noisy else None,
         "noisy_alone": _load_data(step.noisy_alone) if step.noisy_alone else None,

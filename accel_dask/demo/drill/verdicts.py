@@ -37,6 +37,7 @@ class Measurement:
     attack: Attack | None
     victim: LoadResult
     alone: LoadResult
+    """The victim's queries without overload, before and after this step."""
     waits: Waits | None = None
     noisy: LoadResult | None = None
     noisy_alone: LoadResult | None = None
