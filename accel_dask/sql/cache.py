@@ -124,7 +124,7 @@ class Memo(dict[_K, _V]):
 
 
 class StatementCache:
-    """The compiled statements of one tenant. Thread-safe.
+    """The translated, authorized and compiled statements of one tenant. Thread-safe.
 
     An entry serves all statements that have the same fingerprint and the same fixed literals. Each
     step of compilation stores its own type of entry, and all steps share one budget.
@@ -132,7 +132,8 @@ class StatementCache:
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         # A statement takes two entries. The first one says which of its literals are fixed.
-        self._entries = BoundedCache[Any, Any](CacheBudget(2 * budget.entries, budget.bytes))
+        self.entries: Final = BoundedCache[Any, Any](CacheBudget(2 * budget.entries, budget.bytes))
+        """All entries. A translator uses its own keys, each of which starts with its lexicon."""
 
     def get(self, kind: type[_V], inputs: Hashable, statement: Fingerprint) -> _V | None:
         """Return the entry of type `kind` for `statement`, or None if there is none.
@@ -140,10 +141,10 @@ class StatementCache:
         `inputs` stands for everything else that the entry depends on, such as the user's roles.
         """
         key = kind, inputs, statement.key
-        fixed = self._entries.get(key)
+        fixed = self.entries.get(key)
         if fixed is None:
             return None
-        return self._entries.get((key, fixed, *map(statement.literals.__getitem__, fixed)))
+        return self.entries.get((key, fixed, *map(statement.literals.__getitem__, fixed)))
 
     def put(
         self,
@@ -159,5 +160,5 @@ class StatementCache:
         """
         key, fixed = (type(entry), inputs, statement.key), tuple(fixed)
         key_size, values = 2 * len(statement.text), [statement.literals[n] for n in fixed]
-        if self._entries.put((key, fixed, *values), entry, size + key_size):
-            self._entries.put(key, fixed, key_size)
+        if self.entries.put((key, fixed, *values), entry, size + key_size):
+            self.entries.put(key, fixed, key_size)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property
 from typing import Any, Final, NamedTuple, TypeVar, cast
@@ -150,13 +150,13 @@ class Omitted(NamedTuple):
         )
 
 
-class _Owner:
-    """Frees a tree as soon as no `ParsedQuery` has it; see `ParsedQuery.owning_tree`."""
+class TreeOwner:
+    """Frees a tree when the last reference to this object ends; see `ParsedQuery.owning_tree`."""
 
     __slots__ = ("nodes",)
 
-    def __init__(self) -> None:
-        self.nodes: Sequence[exp.Expr] = ()
+    def __init__(self, nodes: Iterable[exp.Expr] = ()) -> None:
+        self.nodes = tuple(nodes)
 
     def __del__(self) -> None:
         for node in self.nodes:
@@ -191,7 +191,7 @@ class ParsedQuery:
     """The literals that can be parameters. Only `parse_fingerprint` finds them."""
     fixed: tuple[int, ...] = ()
     """The indexes in `Fingerprint.literals` of all other literals, such as a LIMIT count."""
-    _owner: _Owner = field(default_factory=_Owner, repr=False, compare=False)
+    _owner: TreeOwner = field(default_factory=TreeOwner, repr=False, compare=False)
     """The copies that `dataclasses.replace` makes share this object."""
 
     def owning_tree(self) -> ParsedQuery:
@@ -214,7 +214,7 @@ class ParsedQuery:
             tables=tuple([replace(one, node=copies[id(one.node)]) for one in self.tables]),
             series=tuple([copies[id(call)] for call in self.series]),
             literals=tuple([replace(one, node=copies[id(one.node)]) for one in self.literals]),
-            _owner=_Owner(),
+            _owner=TreeOwner(),
         ).owning_tree()
 
     @property

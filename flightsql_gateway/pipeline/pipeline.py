@@ -120,8 +120,8 @@ class Pipeline:
         self.compile_locks: Final = CompileLocks(
             tenants, parts.compile_share, others_have_slots=parts.admission.others_have_slots
         )
-        # Both `with_clock` and the planner store an entry for every statement.
-        compilations = CacheBudget(2 * budget.entries, budget.split(4, 3).bytes)
+        # The translator, `with_clock` and the planner each store an entry for every statement.
+        compilations = CacheBudget(3 * budget.entries, budget.split(16, 15).bytes)
         statements = TenantLocal(tenants, lambda _: StatementCache(compilations))
         self.planner: Final = Planner(
             routing, parts.observations.heat, self.compile_locks, statements
@@ -130,7 +130,7 @@ class Pipeline:
             self.compile_locks, statements, tenants, budget.split(32)
         )
         self.translation: Final = TranslationStage(
-            routing, self.planner, self.access, self.compile_locks, tenants, budget.split(6)
+            routing, self.planner, self.access, self.compile_locks, tenants
         )
         self.results: Final = ResultCache(
             routing, parts.observations, tenants, is_enabled=parts.caches_results

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
-from accel_dask.sql.cache import CacheBudget
+from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.mysql.translator import MySqlTranslator
 from accel_dask.sql.frontends.postgres.translator import PostgresTranslator
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock
@@ -23,11 +23,11 @@ D_co = TypeVar("D_co", covariant=True)
 
 
 class Translators:
-    """The translators of one tenant, with their caches."""
+    """The translators of one tenant."""
 
-    def __init__(self, budget: CacheBudget) -> None:
-        self.postgres: Final = PostgresTranslator(budget)
-        self.mysql: Final = MySqlTranslator(budget)
+    def __init__(self, cache: StatementCache) -> None:
+        self.postgres: Final = PostgresTranslator(cache)
+        self.mysql: Final = MySqlTranslator(cache)
 
 
 class TranslationContext(NamedTuple):

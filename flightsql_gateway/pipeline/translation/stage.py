@@ -10,7 +10,6 @@ from typing import TypeVar
 from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
-from accel_dask.sql.cache import CacheBudget
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
@@ -30,7 +29,7 @@ D = TypeVar("D")
 
 
 class TranslationStage:
-    """Translates requests, with a cache for each tenant. Thread-safe."""
+    """Translates the requests of all tenants. Thread-safe."""
 
     def __init__(
         self,
@@ -39,9 +38,8 @@ class TranslationStage:
         access: AuthorizationStage,
         compile_locks: CompileLocks,
         tenants: TenantStates,
-        budget: CacheBudget,
     ) -> None:
-        self._translators = TenantLocal(tenants, lambda _: Translators(budget))
+        self._translators = TenantLocal(tenants, lambda tenant: Translators(planner.caches[tenant]))
         self.now = utc_now
         """The clock that statements read."""
         self.clocks = TenantLocal(tenants, lambda _: Clock(lambda: self.now()))  # noqa: PLW0108 - `now` can be replaced

@@ -193,7 +193,7 @@ def test_evicted_statement_leaves_no_garbage_for_full_collection(
         gateway.plan(sql, dialect, USERS[role])
 
     def evict() -> None:
-        gateway.app.pipeline.planner.caches[ACME]._entries._entries.clear()
+        gateway.app.pipeline.planner.caches[ACME].entries._entries.clear()
 
     plan(f"first_{role}_{dialect}")
     evict()

@@ -23,6 +23,7 @@ from accel_dask.errors import AccelError, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
+from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.compose import identifier
 from accel_dask.sql.frontends.mysql import queries as mysql_queries
 from accel_dask.sql.frontends.mysql import scope
@@ -160,7 +161,8 @@ def assert_same_in_mysql(
 
 @pytest.mark.parametrize("sql", SHARED)
 def test_other_literals_and_comments(sql: str) -> None:
-    rng, postgres, mysql = random.Random(1), PostgresTranslator(), MySqlTranslator()
+    cache = StatementCache()  # As in a gateway, the dialects share it.
+    rng, postgres, mysql = random.Random(1), PostgresTranslator(cache), MySqlTranslator(cache)
     for number in range(60):
         share = 0.25 if number else 0
         variant = commented(rng, mutated(rng, POSTGRES, sql, share))

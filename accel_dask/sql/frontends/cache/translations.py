@@ -22,13 +22,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 from accel_dask.errors import AccelError
-from accel_dask.sql.cache import (
-    DEFAULT_BUDGET,
-    MAX_INLINE_LENGTH,
-    BoundedCache,
-    CacheBudget,
-    LockProvider,
-)
+from accel_dask.sql.cache import MAX_INLINE_LENGTH, LockProvider, StatementCache
 from accel_dask.sql.compose import Deferred, Sql, excerpt, joined
 from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
@@ -143,8 +137,9 @@ class CachingTranslator(ABC, Generic[_C, _R]):
     _NOT_INPUTS: ClassVar[frozenset[str]]
     """The attributes of the context that are outputs, or that `_inputs` covers."""
 
-    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
-        self._cache = BoundedCache[Hashable, Any](budget)
+    def __init__(self, cache: StatementCache | None = None) -> None:
+        """Create a translator that stores its work in the tenant's `cache`, or in a new one."""
+        self._cache = (cache or StatementCache()).entries
         self._latest = threading.local()
 
     @abstractmethod
@@ -217,7 +212,8 @@ class CachingTranslator(ABC, Generic[_C, _R]):
 
     def _divide(self, fingerprint: Fingerprint, *, is_locked: bool) -> _Divided | None:
         """Return the parts of a query, if it has a layout that the parser confirms."""
-        divided: _Divided | None = self._cache.get(fingerprint.key)
+        key = self._LEXICON, _Divided, fingerprint.key
+        divided: _Divided | None = self._cache.get(key)
         if divided is None:
             if not is_locked:
                 raise _NeedsLock
@@ -230,7 +226,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
                 self._query(undivided(fingerprint.text), (), is_locked=True)
             # The entry keeps its predicates alive, but usually shares them with other entries.
             size = _TREE_BYTES * len(fingerprint.text) // 4
-            self._cache.put(fingerprint.key, divided, _ENTRY_BYTES + size)
+            self._cache.put(key, divided, _ENTRY_BYTES + size)
         return divided if divided.predicates else None
 
     def _confirm(self, layout: Layout, fingerprint: Fingerprint) -> _Divided:
@@ -251,7 +247,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
     def _query(self, layout: Layout, literals: Sequence[str], *, is_locked: bool) -> _Query:
         """Return the parsed query of `layout`, without its predicates."""
         rest, has_markers = layout.rest, bool(layout.conditions)
-        key = _Query, has_markers, rest.key, *[literals[number] for number in rest.literals]
+        key = self._LEXICON, _Query, has_markers, rest.key, *[literals[n] for n in rest.literals]
         query: _Query | None = self._cache.get(key)
         if query is None:
             if not is_locked:
@@ -266,14 +262,15 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         self, part: Part, fingerprint: Fingerprint, values: Values, *, is_locked: bool
     ) -> Predicate:
         """Return the parsed predicate `part`, whose literals have the given values."""
-        found: Predicate | None = self._cache.get(part.key)
+        key = self._LEXICON, Predicate, part.key
+        found: Predicate | None = self._cache.get(key)
         if found is None or any(values[index] != value for index, value in found.fixed):
             if not is_locked:
                 raise _NeedsLock
             text, indexes = part.text(fingerprint.literals)
             found = self._parse_predicate(text, indexes, values)
             found.fixed = [(n, values[n]) for n in indexes.values() if n not in found.replaceable]
-            self._cache.put(part.key, found, _ENTRY_BYTES + _TREE_BYTES * len(text))
+            self._cache.put(key, found, _ENTRY_BYTES + _TREE_BYTES * len(text))
         return found
 
     def _bind(

@@ -33,6 +33,7 @@ from accel_dask.sql.frontends.mysql.scope import Context, Named, Output, Relatio
 from accel_dask.sql.frontends.mysql.values import BOOLEAN, Constant, Value
 from accel_dask.sql.frontends.mysql.variables import NO_LIMIT
 from accel_dask.sql.lexer.fingerprint import MYSQL, LiteralValue
+from accel_dask.sql.tree import TreeOwner
 
 _LITERAL_PARENTS: Final = (
     exp.Add, exp.Anonymous, exp.Between, exp.Cast, exp.Div, exp.EQ, exp.GT, exp.GTE, exp.In,
@@ -66,6 +67,7 @@ class _Query(NamedTuple):
     """The offsets of the parameters."""
     grouped: frozenset[str]
     """The names of the query's columns, if it has GROUP BY."""
+    owner: TreeOwner
 
 
 class _Predicate(NamedTuple):
@@ -77,6 +79,7 @@ class _Predicate(NamedTuple):
     """The columns that the predicate can restrict to one value, as an operand of AND and as a whole
     clause. If a column has an index, that value is a list, which must have a single item.
     """
+    owner: TreeOwner
 
 
 class _Inputs(NamedTuple):
@@ -198,7 +201,8 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         is_grouped = has_markers and "group" in text.lower()
         columns = tree.find_all(exp.Column) if is_grouped else ()
         parameters = marks(tree) if "?" in text else []
-        return _Query(tree, parameters, frozenset(folded(column.name) for column in columns))
+        grouped = frozenset(folded(column.name) for column in columns)
+        return _Query(tree, parameters, grouped, TreeOwner(tree.walk()))
 
     def _parse_predicate(
         self, text: str, indexes: Mapping[int, int], values: Sequence[LiteralValue]
@@ -224,7 +228,8 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
             [(name, lists.get(node)) for name, node in fixed_columns(tree, lists, is_clause=flag)]
             for flag in (False, True)
         ]
-        predicate = _Predicate(tree, marks(tree) if "?" in text else [], literals, fixed)
+        parameters = marks(tree) if "?" in text else []
+        predicate = _Predicate(tree, parameters, literals, fixed, TreeOwner(tree.walk()))
         return Predicate(
             predicate, {index for _, index in literals}, isinstance(tree, _CONNECTIVES)
         )
