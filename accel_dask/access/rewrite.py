@@ -265,8 +265,6 @@ class _Rewriter:
         )
         if span is None or not (is_source or isinstance(owner, exp.CTE)):
             return None
-        if self._parsed.text[span[1] - 1] == ",":  # The gate would read OFFSET as a grouping key.
-            return None
         # The conditions of a CTE are outside of `select`, but could be moved into it.
         reads_datasets = all(id(one) in self._names.scans for one in select.find_all(exp.Table))
         is_closed = reads_datasets and self._names.is_closed(select)

@@ -495,7 +495,7 @@ def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) 
     ("inner", "is_grouped_first"),
     [
         ("SELECT code, count(*) AS n FROM orders WHERE id > 1 GROUP BY code ORDER BY n", True),
-        ("SELECT code, count(*) AS n FROM orders GROUP BY code,", False),
+        ("SELECT code, count(*) AS n FROM orders GROUP BY code,", True),
         ("SELECT code, count(*) AS n FROM orders WHERE code::INT > 1 GROUP BY code", False),
         ("SELECT code, count(*) AS n FROM orders GROUP BY code HAVING code::INT > 1", False),
         ("SELECT code, count(*) AS n FROM orders JOIN c USING (customer) GROUP BY code", False),

@@ -278,10 +278,13 @@ class Merge:
         elif block.keys:
             yield f"GROUP BY {', '.join(f'{KEY}{n}' for n in range(len(block.keys)))}"
         if is_grouped:
-            yield from map(self._merge_sql, clauses_of(select, "having", "qualify", "order"))
-            yield from (f", {position}" for position in tie_breakers(select, self._names))
-        elif self._order:
-            yield f"ORDER BY {', '.join(key for _, key in self._order)}"
+            yield from map(self._merge_sql, clauses_of(select, "having", "qualify"))
+            order = [*map(self._merge_sql, sort_elements(select))]
+            order += map(str, tie_breakers(select, self._names))
+        else:
+            order = [key for _, key in self._order]
+        if order:
+            yield f"ORDER BY {', '.join(order)}"
         yield from map(self._merge_sql, clauses_of(select, "limit", "offset"))
 
     def _part_sql(self, node: exp.Expr) -> str:

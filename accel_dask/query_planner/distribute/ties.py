@@ -91,7 +91,7 @@ def tie_edits(text: SplicedText, names: Names) -> Iterator[Edit]:
         more = "".join(f", {position}" for position in tie_breakers(query, names))
         if _may_have_more(query, names):
             more += ", *"
-        span = text.span(query.args["order"]) if more else None
+        span = text.span(query.args["order"].expressions[-1]) if more else None
         if span is not None:
             yield Edit(start=span[1], end=span[1], replacement=more)
 

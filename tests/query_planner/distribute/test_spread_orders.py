@@ -57,6 +57,14 @@ SELECT carrier, count(*) FROM flights GROUP BY carrier UNION ALL SELECT leg, cou
 SELECT x, carrier FROM flights ORDER BY *
 SELECT * FROM hops ORDER BY *
 SELECT x FROM hops ORDER BY *
+SELECT x FROM hops ORDER BY x, LIMIT 3
+SELECT x FROM hops ORDER BY x DESC, OFFSET 3
+SELECT x FROM hops, OFFSET 0
+SELECT carrier, count(*), FROM flights GROUP BY carrier, LIMIT 1000
+SELECT carrier, max(x), rank() OVER w FROM flights GROUP BY carrier, WINDOW w AS (ORDER BY carrier)
+SELECT carrier, sum(x) FROM flights GROUP BY carrier, ORDER BY 2 DESC, 1, LIMIT 2
+SELECT count(*) FROM (SELECT leg FROM hops GROUP BY leg, LIMIT 2)
+SELECT x FROM hops UNION ALL SELECT 1, LIMIT 1000
 SELECT x, leg FROM hops ORDER BY * DESC
 SELECT leg, count(*) FROM hops GROUP BY leg ORDER BY *
 SELECT * EXCLUDE (label) FROM hops ORDER BY ALL
@@ -259,6 +267,7 @@ select l, x as carrier from flights order by carrier % 3
 select f.name, a.label from flights f join airlines a using (carrier) order by a.kind
 select carrier, count(*) from flights group by carrier order by count(*)
 select name, count(*) as n from flights group by name order by n desc
+select name, count(*) as n, from flights group by name, order by n desc,
 select leg % 2 as g, max(label) from hops group by x, leg order by g
 select distinct leg, x from hops order by leg
 select x, rank() over (order by leg) as r from hops order by r

@@ -115,7 +115,7 @@ class Parser(SpanParser):
     def _parse_table(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         # Inside parentheses, joins and other clauses are added to the node later.
         first, is_enclosed = self._index, self._prev.token_type is TokenType.L_PAREN
-        node = super()._parse_table(*args, **kwargs)
+        node = None if self._is_end_of_list() else super()._parse_table(*args, **kwargs)
         is_source = isinstance(node, exp.Table | exp.Subquery) and not is_enclosed
         return self._with_span(first, node) if is_source else node
 

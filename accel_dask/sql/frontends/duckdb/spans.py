@@ -10,7 +10,7 @@ A node has no span only if no text corresponds to it. For example, sqlglot repre
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
 from sqlglot import exp
@@ -36,6 +36,12 @@ _BITWISE: Final = frozenset(
 )
 """DuckDB reads `a || b & c` as `a || (b & c)`, so sqlglot's `a || b` must not have a span."""
 _KEYWORDS: Final = frozenset([exp.Boolean, exp.Null])
+_LATER_CLAUSES: Final = frozenset([TokenType.LIMIT, TokenType.OFFSET, TokenType.WINDOW])
+"""The keywords of clauses that sqlglot also accepts as names."""
+_CLAUSE_STARTS: Final = frozenset([
+    TokenType.ALL, TokenType.IDENTIFIER, TokenType.L_PAREN, TokenType.NUMBER, TokenType.PARAMETER,
+    TokenType.PLACEHOLDER, TokenType.VAR,
+])  # fmt: skip
 
 
 class SpanParser(LookaheadParser):
@@ -97,6 +103,22 @@ class SpanParser(LookaheadParser):
 
     def _parse_unary(self) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_unary())
+
+    def _parse_csv(
+        self, parse_method: Callable[[], Any], sep: TokenType = TokenType.COMMA
+    ) -> list[Any]:
+        items = [parse_method()]
+        while self._match(sep) and not self._is_end_of_list():
+            items.append(parse_method())
+        return [item for item in items if item is not None]
+
+    def _is_end_of_list(self) -> bool:
+        """Return whether a clause such as `LIMIT 10` follows a trailing comma."""
+        return (
+            self._curr.token_type in _LATER_CLAUSES
+            and self._prev.token_type is TokenType.COMMA
+            and self._next.token_type in _CLAUSE_STARTS
+        )
 
     def _parse_exponent(self) -> exp.Expr | None:
         """Parse `a ** b`. In DuckDB, AT TIME ZONE binds more tightly than `**` and `*`."""
