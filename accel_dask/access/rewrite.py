@@ -92,11 +92,13 @@ class Rewritten:
     A filter is a conjunct of WHERE that the rewrite leaves unchanged, and that has no effect on how
     the rest of any statement with the same FROM clause is rewritten.
     """
+    edits: Sequence[Edit] = ()
+    """The edits that turn `ParsedQuery.text` into `sql`."""
 
     @property
     def reusable(self) -> Rewritten:
         """A copy without the fields that describe only the statement that was rewritten."""
-        return replace(self, parts="", filters=frozenset())
+        return replace(self, parts="", filters=frozenset(), edits=())
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
         """Return the statement's SQL with all placeholders filled in.
@@ -218,16 +220,18 @@ class _Rewriter:
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
         edits += (Edit(start=end, end=end, replacement=" OFFSET 0") for end in barriers)
         has_barrier |= bool(barriers)
-        edits, literals = [*self._text.edits, *edits], set(map(id, self._literals))
-        sql = plain(SplicedText(self._parsed, edits).all())
-        edits = [one for one in edits if id(one) not in literals]
+        with_holes, literals = [*self._text.edits, *edits], set(map(id, self._literals))
+        sql = plain(SplicedText(self._parsed, with_holes).all())
+        edits = [one for one in with_holes if id(one) not in literals]
         parts = SplicedText(self._parsed, edits).all()
         labels = self._parsed.literals if self._casts.depends_on_values else ()
         fixed = (*self._parsed.fixed, *(one.number for one in labels))
         assumptions = tuple(self._conditions.assumptions.values())
         lists_labels = bool(self._casts.types) or any(t.relation.lists_labels for t in self._tables)
         filters = frozenset(self._filters(edits) if is_merged and not has_barrier else ())
-        return Rewritten(sql, has_barrier, fixed, assumptions, lists_labels, parts, filters)
+        return Rewritten(
+            sql, has_barrier, fixed, assumptions, lists_labels, parts, filters, with_holes
+        )
 
     def _filters(self, edits: Sequence[Edit]) -> Iterator[tuple[int, int]]:
         """Yield `Rewritten.filters` of a statement into which `edits` merge all definitions.

@@ -16,10 +16,12 @@ from accel_dask.access.leakproof import Assumption
 from accel_dask.access.rewrite import Rewritten
 from accel_dask.query_planner.filters import split
 from accel_dask.sql.cache import StatementCache
+from accel_dask.sql.compose import plain
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.conjuncts import Part
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 _T = TypeVar("_T")
 
@@ -53,22 +55,24 @@ class AuthorizedTiles(NamedTuple, Generic[_T]):
 
     def add(self, parsed: ParsedQuery, tables: _T, rewritten: Rewritten) -> None:
         """Cache the parts of the statement, given its tree, its tables and its rewrite."""
-        conjuncts, sql = self.statement.conjuncts, rewritten.sql
         if not rewritten.filters:
             return
+        conjuncts = self.statement.conjuncts
         # The rewrite was made from the tree's text, whose whitespace is normalized.
         is_same = parsed.text == conjuncts.statement.text
         own = conjuncts if is_same else Statement(parsed.text).conjuncts
-        if len(own.spans) != len(conjuncts.spans):
+        has_same_literals = own.statement.literals == conjuncts.statement.literals
+        if not has_same_literals or len(own.spans) != len(conjuncts.spans):
             return
         parts = split(conjuncts, lambda part: own.span_of(part) in rewritten.filters)
-        if parts is None or isinstance(runs := parts.tile.selection, int):
+        if parts is None:
             return
-        values = self._holes(rewritten.fixed)
-        for place, run in zip(parts.replaced, runs, strict=True):
-            if sql.count(filters := own.template(*run).fill(values)) != 1:
-                return
-            sql = sql.replace(filters, holes.hole(holes.FILTERS, place))
+        runs = zip(parts.replaced, own.replacements(parts.tile.selection), strict=True)
+        edits = [
+            Edit(start=start, end=end, replacement=holes.hole(holes.FILTERS, place))
+            for place, (start, end, _) in runs
+        ]
+        sql = plain(SplicedText(parsed, rewritten.edits).all(edits))
         for _, part in parts.filters:
             assert isinstance(part.selection, int)
             pieces, slots = own.template(part.selection, part.selection)

@@ -59,9 +59,11 @@ class SplicedText:
         ]
         return self._composed(start, end, [*within, *more])
 
-    def all(self) -> str:
-        """Return the whole statement with all edits applied."""
-        return self._composed(0, len(self.parsed.text), self.edits)
+    def all(self, more: Collection[Edit] = ()) -> str:
+        """Return the whole statement with all edits applied. See `cut` for `more`."""
+        replaced = {(edit.start, edit.end) for edit in more}
+        kept = [edit for edit in self.edits if (edit.start, edit.end) not in replaced]
+        return self._composed(0, len(self.parsed.text), [*kept, *more])
 
     def _composed(self, start: int, end: int, edits: list[Edit]) -> str:
         parsed = self.parsed

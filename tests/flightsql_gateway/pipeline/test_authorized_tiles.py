@@ -117,3 +117,39 @@ def test_computed_constant_is_checked_at_its_new_position(
 
     assert not has_barrier("store = 1", 1)
     assert has_barrier("store = 1 AND store = 2024 AND store = 2 AND store = 1", 31)
+
+
+_SAME: Final = "coalesce(quantity, 1) = product"
+
+
+@pytest.mark.parametrize(
+    ("tile", "first", "second"),
+    [
+        ("SELECT 'product IN (1)' FROM sales WHERE {}", "product IN\n(1, 2)", "'a' IS NULL"),
+        ("SELECT 'product = 1' FROM sales WHERE {} AND id > store", "product = 1", "id = 3"),
+        ("SELECT max(store IN\n(1, 2)) FROM sales WHERE {}", "product = 2", "quantity = 1"),
+        (
+            "SELECT 'coalesce(product IN (1,  2), true)' FROM sales WHERE {}",
+            "coalesce(product IN (1,  2), true)",
+            "'a' IS NULL",
+        ),
+        ("SELECT max(price) FROM sales WHERE id > store AND {}", "2", "quantity = 1"),
+        (f"SELECT 1 FROM sales WHERE id + {_SAME} AND {{}}", f"{_SAME} AND {_SAME}", "id = 3"),
+    ],
+)
+@pytest.mark.parametrize("user", [user for user, _ in USERS[:2]], ids=["policy", "mask"])
+def test_filters_replace_only_the_filters_of_a_tile(
+    gateways: tuple[PlanningGateway, PlanningGateway],
+    monkeypatch: pytest.MonkeyPatch,
+    user: Principal,
+    tile: str,
+    first: str,
+    second: str,
+) -> None:
+    """The text of a filter can also occur elsewhere, and whitespace can change its literals."""
+    other = "SELECT min(id) FROM sales WHERE {}"
+    pairs = (tile, first), (other, second), (tile, second), (other, first)
+    statements = [sql.format(f"{filters} AND store = store") for sql, filters in pairs]
+    found = [authorized(gateways[0], sql, user) for sql in statements]
+    monkeypatch.setattr(AuthorizedTiles, "combined", lambda _: None)
+    assert found == [authorized(gateways[1], sql, user) for sql in statements]
