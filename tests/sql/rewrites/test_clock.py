@@ -151,7 +151,9 @@ def test_random_expressions_keep_value_and_type(site: Site) -> None:
         "SELECT age(ts) AS x FROM events WHERE ts < now()",
         "SELECT current_time AS x FROM events WHERE d < current_date",
         # Every run would have to be parsed.
-        "SELECT now() - ts AS x FROM events WHERE ts < now()",
+        "SELECT now() - ts AS x, count(*) FROM events WHERE ts < now() GROUP BY 1",
+        "SELECT max(now() - ts) AS x FROM events WHERE ts < now()",
+        "FROM (SELECT now() - ts AS x FROM events WHERE ts < now())",
     ],
 )
 def test_left_unchanged(site: Site, sql: str) -> None:
@@ -223,6 +225,27 @@ def test_constants_prune_without_parsing(site: Site, condition: str) -> None:
         (used,) = plan_query(sql, site.context, cache, turn).datasets
         assert 0 < used.shards < used.total_shards
     assert len(turns) <= 2
+
+
+@pytest.mark.parametrize(
+    "select",
+    [
+        "SELECT now() - max(tz) AS lag FROM events {}",
+        "SELECT now() AS t, k % 2 AS parity, count(*) FROM events {} GROUP BY 2 ORDER BY 2",
+        "SELECT k, localtimestamp - ts AS age FROM events {} ORDER BY age",
+    ],
+)
+def test_clock_in_a_result_column_is_a_parameter(site: Site, select: str) -> None:
+    cache, turn = StatementCache(), Mock(return_value=nullcontext())
+    for tick in range(5):
+        now = NOW + dt.timedelta(seconds=tick / 7)
+        sql = as_of(site, select.format("WHERE ts > localtimestamp - INTERVAL 7 DAY"), now)
+        assert sql is not None
+        plan = plan_query(sql, site.context, cache, turn)
+        assert 0 < plan.datasets[0].shards < plan.datasets[0].total_shards
+        assert now.isoformat(" ") in plan.fragments[-1].sql
+        assert site.differs(sql) == ""
+    assert turn.call_count <= 2
 
 
 @pytest.mark.parametrize("column", ["d", "ts", "tz"])

@@ -19,7 +19,7 @@ from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.calls import is_in_aggregate
+from accel_dask.sql.calls import calls_and_columns, is_in_aggregate
 from accel_dask.sql.compose import Composed
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
@@ -225,8 +225,11 @@ def is_value(node: exp.Expr) -> bool:
     It can if it is an operand of a condition, as in `x > 5`, or part of a constant operand, as in
     `d > DATE '2024-01-01' + INTERVAL '3 days'`. The operand can also be a list of such constants,
     or the sort key of one. The arguments of a function of a column cannot change, because a rollup
-    can store that function, and their values could affect validation.
+    can store that function, and their values could affect validation. A time in a named result
+    column can change too; see `_is_result_time`.
     """
+    if _is_result_time(node):
+        return True
     operand = _largest_constant(node)
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
         operand = operand.parent
@@ -264,6 +267,25 @@ def _is_time(constant: exp.Expr) -> bool:
         called(node) in CLOCK_KINDS or (isinstance(node, exp.DataType) and node.this in _TIMES)
         for node in constant.walk()
     )
+
+
+def _is_result_time(node: exp.Expr) -> bool:
+    """Return whether `node` is the clock or a typed time in a result column, as in `now() AS at`.
+
+    The column must have an alias, and must not be able to match a grouping key or a stored measure.
+    """
+    if isinstance(node, exp.Literal):
+        is_time = isinstance(node.parent, exp.Cast) and node.parent.to.this in _TIMES
+    else:
+        is_time = any(called(one) in CLOCK_KINDS for one in node.walk())
+    select = _naming_select(node) if is_time and not is_in_aggregate(node) else None
+    if select is None or select.parent is not None:
+        return False
+    item = node.find_ancestor(exp.Alias)
+    assert item is not None
+    has_keys = select.args.get("group") or select.args.get("distinct")
+    reads_rows = item.find(exp.Query) or exp.Column in map(type, calls_and_columns(item))
+    return not (has_keys and reads_rows)
 
 
 def _aggregating_select(comparison: exp.Expr) -> exp.Select | None:
