@@ -564,10 +564,16 @@ def _is_safe_cast(cast: exp.Cast, source: Type) -> bool:
     if target == BIGINT:
         return source == BOOLEAN or (is_integer and source.name != "UBIGINT")
     if target.kind is Kind.DECIMAL and is_integer:
-        is_part = called(cast.this.unnest()) in _PART_FUNCTIONS
-        digits = _PART_DIGITS if is_part else len(str(source.integers.stop))
+        digits = _PART_DIGITS if _is_date_part(cast.this) else len(str(source.integers.stop))
         return digits <= target.precision - target.scale
-    return False
+    return target == INTEGER and is_integer and _is_date_part(cast.this)
+
+
+def _is_date_part(integer: exp.Expr) -> bool:
+    integer = integer.unnest()
+    if isinstance(integer, exp.Trunc):
+        return _is_date_part(integer.this)
+    return called(integer) in _PART_FUNCTIONS
 
 
 def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # noqa: PLR0911
@@ -579,7 +585,7 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
     if (row := FUNCTIONS.get(name)) is not None and row.leakproof and len(arguments) == 1:
         return arguments[0], row.leakproof
     match node, arguments:
-        case exp.Collate() | exp.Encode(), _:
+        case (exp.Collate() | exp.Encode(), _) | (exp.StrPosition(), [_, exp.Literal()]):
             return node.this, [VARCHAR]
         case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if _is_part(part):
             return time, [*NATIVE_TIMES, _NANOSECONDS]

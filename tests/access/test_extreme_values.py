@@ -32,7 +32,10 @@ NUMBERS = {
 FAMILIES = {
     "numbers": (
         NUMBERS,
-        ["{}", "{}::DOUBLE", "{}::BIGINT", "coalesce({}, 9999::BIGINT)", "{}::DECIMAL(20,1)"],
+        [
+            "{}", "{}::DOUBLE", "{}::BIGINT", "coalesce({}, 9999::BIGINT)", "{}::DECIMAL(20,1)",
+            "trunc({})", "trunc({})::INTEGER",
+        ],
         [
             "-1", "9" * 19, f"{'9' * 19}.{'9' * 18}", f"-0.{'0' * 17}1", "0.5", "9999::SMALLINT",
             "0.5::DOUBLE", "'1'",
@@ -54,6 +57,8 @@ FAMILIES = {
             "extract(epoch FROM {})", "date_part('dow', {})", "date_part('epoch', {})",
             "epoch_us({})::DOUBLE / 1000", "epoch_us({})::DOUBLE / 1.5",
             "extract(doy FROM {})", "epoch_us({})::DOUBLE / 1e6", "strftime({}, '%Y-%m-%d %H')",
+            "year({})::INTEGER", "trunc(extract(year FROM {}))::INTEGER",
+            "trunc(extract(epoch FROM {}))::INTEGER", "date_part('epoch', {})::INTEGER",
             "({} + INTERVAL 10 YEAR)", "({} - INTERVAL '2 hours')", "({} - 4000)",
         ],
         [
@@ -69,7 +74,8 @@ FAMILIES = {
             "{}", "lower({})", "upper({})", "trim({})", "{}::VARCHAR", "({} COLLATE NOACCENT)",
             "substring({}, 9999, 9999)", "right({}, 0)", "replace({}, '%', '')", "length({})",
             "strip_accents({})", "icu_sort_key({}, 'und-u-ks-level1')",
-            "octet_length(encode({}))", "TRY_CAST({} AS DOUBLE)",
+            "octet_length(encode({}))", "TRY_CAST({} AS DOUBLE)", "strpos({}, '')",
+            "position('%' IN {})",
         ],
         [
             "'x'", "'\\'", "'2026-01-01'", "lower('X')", "icu_sort_key('x', 'und-u-ks-level1')",

@@ -400,6 +400,7 @@ LEAKPROOF = [
     "customer IN (SELECT customer FROM customers WHERE name = 'c1')",
     "true GROUP BY region HAVING sum(code::INTEGER) > 5",
     "id = ?",
+    "CAST(trunc(extract(year FROM day)) AS INTEGER) = 2026 AND strpos(lower(code), 'a') > 0",
     "code LIKE '%' || 'a' || '%' AND id::VARCHAR = concat('1', lower('A'))",
     "dayofweek(day) IN (1, 2) AND epoch(day) > 5 AND strftime(day, '%Y-%m') = '2026-01'",
     "day + INTERVAL 2 HOUR > (SELECT DATE '2026-01-01') AND CASE WHEN id = 1 THEN false END",
@@ -409,6 +410,8 @@ LEAKPROOF = [
     "extract(day FROM day) = 1 AND day::TIMESTAMP > DATE '2026-01-01' ORDER BY day DESC NULLS LAST",
 ]
 MAY_FAIL = [
+    "CAST(trunc(extract(epoch FROM day)) AS INTEGER) = 2026",
+    "CAST(extract(year FROM day) AS SMALLINT) = 2026",
     "day + 1 + 1 > DATE '2026-01-01'",
     "day + 1000000 > DATE '2026-01-01'",
     "day > (SELECT DATE '2026-02-30')",

@@ -275,6 +275,12 @@ class RollupMatch:
         if isinstance(node, _REFUSED):
             raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
+            if self._select.args.get("offset") and not self._select.args.get("limit"):
+                raise NoMatch(
+                    "the table is read in a subquery with OFFSET, which is also the barrier "
+                    "between a row policy and a condition that could fail",
+                    "under a row policy, use only leakproof conditions",
+                )
             raise NoMatch("the query selects all columns with *", _AGGREGATE)
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not

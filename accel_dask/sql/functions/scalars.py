@@ -77,7 +77,7 @@ SCALAR_ROWS: Final = (
     *_numbers("round", results.rounded, in_measures=((DOUBLE,), (DOUBLE, INTEGER))),
     *_numbers("round_even/roundbankers", lambda kinds: DOUBLE if kinds[0] == DOUBLE else NUMBER,
         in_measures=((DOUBLE, INTEGER),)),
-    *_numbers("trunc", results.rounded),
+    *_numbers("trunc", results.rounded, leakproof=(BIGINT, DOUBLE)),
     *_numbers("add", results.operator("+")),
     *_numbers("subtract", results.operator("-")),
     *_numbers("multiply", results.operator("*")),
