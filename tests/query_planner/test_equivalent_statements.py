@@ -105,6 +105,26 @@ def test_layout_does_not_hide_a_period(gateway: PlanningGateway, condition: str)
     assert gateway.world.relation(plan).fetchall() == expected.fetchall()
 
 
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_alias_does_not_change_the_plan(hosts: int) -> None:
+    items = [
+        "percentile_cont(0.5) WITHIN GROUP (ORDER BY quantity)",
+        "percentile_disc(ARRAY[0.5, .9]) WITHIN GROUP (ORDER BY quantity DESC) FILTER (store = 1)",
+        "quantile_cont(quantity, [0.5, 0.9])",
+        "list(quantity ORDER BY quantity)[5]",
+        "sum(quantity) // 1e3 ** 2",
+        "count(*) FILTER (WHERE store IS DISTINCT FROM 1)",
+        "avg(sum(quantity)) OVER (ORDER BY store ROWS BETWEEN 6 PRECEDING AND CURRENT ROW)",
+    ]
+    with planning_gateway(hosts, {"sales": ["counts: store, quantity; count(*)"]}) as gateway:
+        for item in items:
+            sql = "SELECT store, {} FROM sales GROUP BY store ORDER BY store"
+            plan, named = (gateway.plan(sql.format(one)) for one in (item, f"{item} AS m"))
+            assert Decisions.of(plan) == Decisions.of(named), item
+            assert Decisions.of(plan).rollups or hosts > 1, item
+            assert gateway.world.run(plan) == gateway.world.expected(sql.format(item))
+
+
 def reduced(
     gateway: PlanningGateway,
     statement: Statement,

@@ -145,7 +145,7 @@ string_agg has additional arguments | select string_agg(name, ',' order by name)
 max has additional arguments | select max(name, 2) from flights
 x is not a dimension | select count(distinct x) from flights
 delay is not a dimension | select sum(price) filter (where delay > 2) as s from flights
-name of a result column | select count(*) filter (where flag IS TRUE) from flights
+name of a result column | select count(*) filter (where flag ISNULL) from flights
 not a measure | select sum(coalesce(price, 1)) from airlines left join flights using (carrier)
 finer grain | select sum(case when "at" = '2013-01-01 10:00' then price end) from flights
 join | select count(*) from flights natural join airlines

@@ -88,6 +88,17 @@ cast(null as varchar(3)[])
 case when x > 1 then 'a' end
 case x when 1 then 2 when 3 then 4 else day end::bigint
 max(t) > date '2024-01-01' or max(t) < timestamp '2024-01-01'
+max(t) - INTERVAL '1 day' > TimestampTZ '2024-01-01'
+percentile_cont(0.5) WITHIN GROUP (ORDER BY x)
+Percentile_Disc(.5) within group (order by x + 1 desc nulls first) filter (x > 1)
+percentile_cont(ARRAY[0.5, 0.9]) within group (order by x asc)
+quantile_cont(x, [0.5, 9e-1])[1]
+(list(distinct x order by x desc))[2]
+string_agg(x::text, ',' order by t, x)
+sum(x // 2 * 3) // 2.
+2 * -sum(x) ^ 2 ** -.5
+count(*) filter (where x is true or day is not false)
+count(*) filter (where x is distinct from 1 and day is not distinct from x + 1)
 """
 
 
@@ -117,6 +128,10 @@ def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: st
         "rank() over (order by x, day asc)",
         "Last(x) over (partition by day)",
         "mode(x) over ()",
+        "sum(x) over (order by x rows 1 preceding)",
+        "avg(sum(x)) over (order by t rows between 6 preceding and current row)",
+        "sum(x) over (rows between unbounded preceding and unbounded following)",
+        "first(x order by t) over (partition by day)",
     ],
 )
 def test_derived_name_of_a_window_call_matches_duckdb(
@@ -128,8 +143,12 @@ def test_derived_name_of_a_window_call_matches_duckdb(
 @pytest.mark.parametrize(
     "text",
     [
-        "sum(x) over (order by x rows 1 preceding)",
-        "x // 2",
+        "sum(x) over (order by x range 1 preceding)",
+        "sum(x) over (order by x rows 1 preceding exclude ties)",
+        "x << 2",
+        "x in ((select 1))",
+        "mode() within group (order by x)",
+        "t + interval '1' day",
         "x::timestamp with time zone",
         "x::struct(a int)",
         "x::float(3)",

@@ -63,7 +63,10 @@ years yes zone
 KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
 """DuckDB's keywords. DuckDB puts quotes around a name that is one of these words."""
 
-_SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
+_SHOWN: Final = {
+    "coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY",
+    "percentile_cont": "quantile_cont", "percentile_disc": "quantile_disc",
+}  # fmt: skip
 """The functions that DuckDB prints under another name, such as `ifnull` as `COALESCE`."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
 """The functions for which `derived_name` cannot predict the name of the result column.
@@ -118,13 +121,13 @@ _SHOWN_TYPES: Final = {
 For example, DuckDB names the column `x::int` as `CAST(x AS INTEGER)`. A type that is not listed
 here keeps the spelling that the query uses.
 """
-_NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
+_NUMBER: Final = re.compile(r"(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?")
 
 _TOKEN: Final = re.compile(
-    rf"""\s*(?:(?P<number>\d+(?:\.\d+)?)(?![\w.])|(?P<text>{STRING}|\$\d+)
+    rf"""\s*(?:(?P<number>{_NUMBER.pattern})(?![\w.])|(?P<text>{STRING}|\$\d+)
     |(?P<name>(?:[^\W\d][\w$]*|{QUOTED_NAME})(?:\.(?:[^\W\d][\w$]*|{QUOTED_NAME}))*)
-    |(?P<symbol>::|\|\||\[\]|->>|<>|[<>!=]=|->(?=\s*(?:{STRING}|\d+)\s*(?:->|\)|$))
-    |[-+*/%(),<>=\[\]]))""",
+    |(?P<symbol>::|//|\*\*|\|\||\[\]|->>|<>|[<>!=]=|->(?=\s*(?:{STRING}|\d+)\s*(?:->|\)|$))
+    |[-+*/%^(),<>=\[\]]))""",
     re.VERBOSE,
 )
 _PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -201,9 +204,7 @@ class _Reader:
         if self._next() in _COMPARISONS:
             name = f"({name} {_COMPARISONS[self._take()]} {self._concatenation()})"
         elif self._skip("is"):
-            negation = "NOT " * self._skip("not")
-            self._expect("null")
-            name = f"({name} IS {negation}NULL)"
+            name = self._tested(name)
         else:
             is_not = self._skip("not")
             if self._next().lower() in _LIKES:
@@ -215,16 +216,32 @@ class _Reader:
                 name = f"({name} BETWEEN {lower} AND {self._sum()})"
             elif self._skip("in"):
                 self._expect("(")
-                is_query = self._next().lower() == "select"
-                name = f"({name} {'= ANY' if is_query else 'IN '}({self._list_or_query()}))"
+                name = f"({name} {self._list_or_query()})"
                 self._expect(")")
             elif is_not:
                 raise _Unnamed
             name = f"(NOT {name})" if is_not else name
         return name
 
+    def _tested(self, name: str) -> str:
+        """Parse what follows `name IS`."""
+        is_not = self._skip("not")
+        if self._skip("distinct"):
+            self._expect("from")
+            return f"({name} IS {'NOT ' * is_not}DISTINCT FROM {self._concatenation()})"
+        if self._next().lower() in {"true", "false"}:
+            operator = f"IS {'NOT ' * (not is_not)}DISTINCT FROM"
+            return f"(CAST({name} AS BOOLEAN) {operator} {self._take().lower()})"
+        self._expect("null")
+        return f"({name} IS {'NOT ' * is_not}NULL)"
+
     def _list_or_query(self) -> str:
-        return self._query() if self._next().lower() == "select" else self._listed(self.expression)
+        """Parse the operand of IN, and return it with its operator."""
+        if self._next().lower() == "select":
+            return f"= ANY({self._query()})"
+        if (items := self._listed(self.expression)).startswith("(SELECT "):
+            raise _Unnamed  # DuckDB reads `IN ((SELECT ...))` as a subquery, not as a list.
+        return f"IN ({items})"
 
     def _listed(self, read: Callable[[], str]) -> str:
         items = [read()]
@@ -247,9 +264,7 @@ class _Reader:
             name += f" GROUP BY {self._listed(self.expression)}"
         if self._skip("having"):
             name += f" HAVING {self.expression()}"
-        if self._skip("order"):
-            self._expect("by")
-            name += f" ORDER BY {self._listed(self._ordered)}"
+        name += self._order()
         for word in ("limit", "offset"):
             if self._skip(word):
                 name += f" {word.upper()} {self._sum()}"
@@ -298,6 +313,13 @@ class _Reader:
         self._at += 1
         return f"{name} AS {_column(text)}"
 
+    def _order(self) -> str:
+        """Parse an optional ORDER BY clause."""
+        if not self._skip("order"):
+            return ""
+        self._expect("by")
+        return f" ORDER BY {self._listed(self._ordered)}"
+
     def _ordered(self) -> str:
         name = self.expression()
         for word in ("asc", "desc"):
@@ -310,27 +332,23 @@ class _Reader:
         return name
 
     def _concatenation(self) -> str:
-        name = self._sum()
-        while self._next() in {"||", "->", "->>"}:
-            name = f"({name} {self._take()} {self._sum()})"
-        return name
+        return self._chain({"||", "->", "->>"}, self._sum)
 
     def _sum(self) -> str:
-        name = self._product()
-        while self._next() in {"+", "-"}:
-            name = f"({name} {self._take()} {self._product()})"
-        return name
+        return self._chain({"+", "-"}, self._product)
 
     def _product(self) -> str:
-        name = self._factor()
-        while self._next() in {"*", "/", "%"}:
-            name = f"({name} {self._take()} {self._factor()})"
+        return self._chain({"*", "/", "//", "%"}, lambda: self._chain({"^", "**"}, self._factor))
+
+    def _chain(self, operators: set[str], read: Callable[[], str]) -> str:
+        name = read()
+        while self._next() in operators:
+            name = f"({name} {self._take()} {read()})"
         return name
 
     def _factor(self) -> str:
-        is_name = self._tokens[self._at][0] == "name" and self._next().lower() != "case"
         name = self._operand()
-        while is_name and self._skip("["):
+        while self._skip("["):
             name = f"{name}[{self.expression()}]"
             self._expect("]")
         while self._skip("::"):
@@ -345,19 +363,34 @@ class _Reader:
         if kind == "symbol":
             if text in {"+", "-"}:
                 return self._signed(text)
-            if text != "(":
+            if text not in {"(", "["}:
                 raise _Unnamed
-            is_query = self._next().lower() == "select"
-            name = f"({self._query()})" if is_query else self.expression()
-            self._expect(")")
-            return name
+            return self._parenthesized() if text == "(" else f"list_value({self._elements()})"
         if text.lower() == "case":
             return self._case()
+        if text.lower() == "array" and self._skip("["):
+            return f"(ARRAY[{self._elements()}])"
         if self._next() == "(":
             return self._call(text)
-        if text.lower() in {"date", "timestamp"} and self._next().startswith("'"):
+        if text.lower() in {
+            "date",
+            "interval",
+            "timestamp",
+            "timestamptz",
+        } and self._next().startswith("'"):
             return f"CAST({self._take()} AS {_SHOWN_TYPES.get(text.lower(), text)})"
         return _SHOWN_CONSTANTS.get(text.lower()) or _column(text)
+
+    def _parenthesized(self) -> str:
+        name = f"({self._query()})" if self._next().lower() == "select" else self.expression()
+        self._expect(")")
+        return name
+
+    def _elements(self) -> str:
+        """Parse the elements of a list, and its closing bracket."""
+        elements = self._listed(self.expression)
+        self._expect("]")
+        return elements
 
     def _case(self) -> str:
         operand = "" if self._next().lower() == "when" else self.expression()
@@ -408,7 +441,7 @@ class _Reader:
         called = self._called(name)
         if self._skip("filter"):
             self._expect("(")
-            self._expect("where")
+            self._skip("where")
             called += f" FILTER (WHERE {self.expression()})"
             self._expect(")")
         if not self._skip("over"):
@@ -417,15 +450,25 @@ class _Reader:
         return f"{name}({called.partition('(')[2]} OVER ({self._window()})"
 
     def _window(self) -> str:
-        """Parse a window that has neither a name nor a frame."""
+        """Parse a window that has no name, and no frame other than ROWS."""
         self._expect("(")
         clauses = []
         for word, read in (("partition", self.expression), ("order", self._ordered)):
             if self._skip(word):
                 self._expect("by")
                 clauses.append(f"{word.upper()} BY {self._listed(read)}")
+        if self._skip("rows"):
+            has_end, start, end = self._skip("between"), self._bound(), "CURRENT ROW"
+            if has_end:
+                self._expect("and")
+                end = self._bound()
+            clauses.append(f"ROWS BETWEEN {start} AND {end}")
         self._expect(")")
         return " ".join(clauses)
+
+    def _bound(self) -> str:
+        is_word = self._next().lower() in {"current", "unbounded"}
+        return f"{self._take().upper() if is_word else self._sum()} {self._take().upper()}"
 
     def _called(self, name: str) -> str:
         if name not in FUNCTIONS or name in _CALLED_OTHERWISE:
@@ -449,7 +492,13 @@ class _Reader:
             self._at += 1
             head = "DISTINCT "
         arguments = "" if self._next() == ")" else self._listed(self.expression)
+        arguments += self._order()
         self._expect(")")
+        if name.startswith("percentile_"):
+            for word in ("within", "group", "("):
+                self._expect(word)
+            arguments += self._order()
+            self._expect(")")
         shown = _SHOWN.get(name) or _quoted_if_needed(name)
         return f"{shown}({head}{arguments})"
 
