@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -112,8 +113,12 @@ class Star:
         require(not RollupMatch(select, self._scans[fact], text, names).correlated)
         require(names.bindings.keeps_rows(self._scans[fact].reference.node, select))
         self._select, self._scope = select, SelectScope(select, names)
-        clauses = clauses_of(select, "from_", "joins")
-        require(all((join.text("side"), join.text("kind")) in _JOIN_TYPES for join in clauses))
+        self._clauses = clauses_of(select, "from_", "joins")
+        for at, join in enumerate(self._clauses):
+            # `a RIGHT JOIN fact` at the start of FROM is `fact LEFT JOIN a`.
+            is_mirrored = at == 1 and join.this is self._scans[fact].reference.node
+            side = "LEFT" if is_mirrored and join.text("side") == "RIGHT" else join.text("side")
+            require((side, join.text("kind")) in _JOIN_TYPES)
         require(self._scope.is_known and where_offset(select, text) and not is_part_of_name(select))
         require(all(id(key) in names.bindings.item_names for key in outer_sort_keys(select)))
         self._numbers = {
@@ -259,9 +264,11 @@ class Star:
             scan = self._scans[key[0]]
             own = scan.reference.node.parent
             assert own is not None
+            if own is self._clauses[0] and self._clauses[1].text("side") == "RIGHT":
+                own = self._clauses[1]
             is_inner = not own.text("side")
             terms = len(_conditions(own)) + len(own.args.get("using") or ())
-            # A left join must have no other condition, and USING has no text to keep one in.
+            # An outer join must have no other condition, and USING has no text to keep one in.
             is_whole = clause is own and terms == 1
             is_plain = is_inner and not clause.text("side") and not own.args.get("using")
             is_first = own.arg_key == "from_" and clause.this is self._scans[parent].reference.node
@@ -303,48 +310,49 @@ class Star:
                 edits.append(_edit(node, qualified(owner, column[1])))
         marks = numbered_marks(names.parsed)
         aliases = list(name_edits(select, edits, SplicedText(names.parsed, marks), names))
+        kept = [one for one in self._clauses if self._numbers.get(id(one.this)) not in removed]
+        # The first remaining table loses its JOIN, so its conditions also move to WHERE.
+        dropped = [one for one in self._clauses if not any(one is k for k in kept[1:])]
+        moved = [condition for one in dropped for condition in _conditions(one)]
+        require(not any(condition.find(exp.Query) for condition in moved))
+        # Any USING that disappears must be the join of a removed table.
+        using = sum(len(one.args.get("using") or ()) for one in dropped)
+        require(using == sum(self.joins[table].condition is None for table in removed))
         flags = []
         for table, join in self.joins.items():
             if table in removed and join.is_inner:
                 flag = qualified(alias, str(join.flag))
-                if join.condition is not None and self._stays(join.condition, removed):
+                if join.condition is not None and not any(join.condition is c for c in moved):
                     edits.append(_edit(join.condition, flag))
                 else:
                     flags.append(flag)
         text = SplicedText(names.parsed, [*marks, *edits])
-        source, moved = self._from_edit(removed, text)
+        source = self._from_edit(kept, removed, text)
         flags += [Sql("({})", text.cut(*required_span(c))) for c in moved if id(c) not in keys]
         outside = [edit for edit in edits if not source.start <= edit.start < source.end]
         return [source, *outside, *aliases, *where_edits(select, flags, text)]
 
-    def _stays(self, condition: exp.Expr, removed: Collection[int]) -> bool:
-        """Return whether `condition` is in WHERE, or in the ON of a table that is not affected."""
-        clause = condition.find_ancestor(exp.Join, exp.Where)
-        assert clause is not None
-        return self._numbers.get(id(clause.this)) not in {self.fact, *removed}
-
     def _from_edit(
-        self, removed: Collection[int], text: SplicedText
-    ) -> tuple[Edit, list[exp.Expr]]:
-        """Return the edit that removes tables from FROM, and the conditions that move to WHERE."""
-        clauses = clauses_of(self._select, "from_", "joins")
-        fact, gone = self._scans[self.fact].reference.node, {self.fact, *removed}
-        kept = [one for one in clauses if self._numbers.get(id(one.this)) not in gone]
-        moved = [c for one in clauses if not any(one is k for k in kept) for c in _conditions(one)]
-        require(not any(condition.find(exp.Query) for condition in moved))
-        # Any USING that disappears must be the join of a removed table.
-        using = sum(len(one.args.get("using") or ()) for one in clauses)
-        using -= sum(len(one.args.get("using") or ()) for one in kept)
-        require(using == sum(self.joins[table].condition is None for table in removed))
-        if kept:
-            # The other joins must see the fact table, so no comma may come in between.
-            require(clauses[0].this is fact and len({has_only(one, "this") for one in kept}) == 1)
-            shared = {folded(name.name) for one in kept for name in one.args.get("using") or ()}
-            require(not any(t in removed and folded(name) in shared for t, name in self._types))
-        parts = [text.cut(*required_span(fact))]
-        parts += [Sql(" {}", text.cut(*required_span(one))) for one in kept]
-        start, end = required_span(clauses[0].this)[0], required_span(clauses[-1])[1]
-        return Edit(start=start, end=end, replacement=concatenated(*parts)), moved
+        self, kept: Sequence[exp.Expr], removed: Collection[int], text: SplicedText
+    ) -> Edit:
+        """Return the edit that leaves only the clauses `kept` in FROM, in their original order."""
+        (first, *joins), fact = kept, self._scans[self.fact].reference.node
+        require(first.text("side") != "LEFT")
+        # A join that reads an attribute must see the fact table, so it must not precede that table,
+        # and no comma may come in between.
+        require(len({has_only(one, "this") for one in joins}) <= 1)
+        early = {id(one) for one in takewhile(lambda one: one.this is not fact, kept)} - {id(first)}
+        readers = (node for node, (table, _) in self._references if table in removed)
+        require(early.isdisjoint(id(node.find_ancestor(exp.Join)) for node in readers))
+        shared = {folded(name.name) for one in joins for name in one.args.get("using") or ()}
+        require(not any(t in removed and folded(name) in shared for t, name in self._types))
+        # A comma hides the earlier tables from USING, whose names could otherwise be ambiguous.
+        earlier = takewhile(lambda one: one is not joins[-1], self._clauses[1:]) if shared else ()
+        require(not any(has_only(one, "this") and one is not first for one in earlier))
+        parts = [text.cut(*required_span(first.this))]
+        parts += [Sql(" {}", text.cut(*required_span(one))) for one in joins]
+        start, end = required_span(self._clauses[0].this)[0], required_span(self._clauses[-1])[1]
+        return Edit(start=start, end=end, replacement=concatenated(*parts))
 
 
 def star_of(names: Names, fact: int) -> Star | None:

@@ -79,11 +79,26 @@ snow | sales | select median(name), count(distinct name) from sales join stores 
 mixed | sales | select sku, nation, count(*) from sales join stores on store = id group by 1, 2
 mixed | sales products | select nation, brand, count(*) from sales join stores on store = id join products using (sku) group by 1, 2
 mixed | sales products | select nation, p.sku, count(*) from sales f join stores on store = id left join products p on f.sku = p.sku and pack = nation group by 1, 2
+mixed | sales products | select nation, brand, count(*) from products p join sales f on p.sku = f.sku join stores on store = id group by 1, 2
+mixed | sales products | select nation, brand, count(*) from products join sales using (sku) left join stores on store = id group by 1, 2
+mixed | sales products | select nation, brand, count(*) from products p, stores, sales f where p.sku = f.sku and store = id group by 1, 2
+mixed | sales products | select nation, brand, count(*) from stores join products p on pack <= nation join sales f on p.sku = f.sku and store = id group by 1, 2
+mixed | sales products | select nation, sku, brand, count(*) from products right join sales using (sku) join stores on store = id group by all
+daily | sales | select region, count(*), sum(price) from stores right outer join sales on store = id group by 1
+star | sales | select brand, region, count(*) from products right join sales using (sku) left join stores on store = id group by 1, 2
 roles | sales | select a.region, b.region, count(*) from sales, stores a, stores b where a.id = store and b.id = origin and a.region <> b.region group by 1, 2
 daily, star | sales | select region, count(*) from sales join stores on store = id group by 1 union all select brand, count(*) from sales join products using (sku) group by 1
  | sales stores | select region, count(*) from sales left join stores on store = id and region = 'r0' group by 1
  | sales stores | select region, count(*) from sales left join stores on true where store = id group by 1
  | sales stores | select region, count(*) from sales right join stores on store = id group by 1
+ | sales stores | select region, count(*) from stores right join sales on store = id and region = 'r0' group by 1
+ | sales stores | select region, count(*) from stores right join sales on channel = 0 where store = id group by 1
+ | sales stores twice | select region, count(*) from stores join twice on name = twice.channel right join sales on store = id group by 1
+ | sales stores twice | select region, count(*) from stores right join twice on name = twice.channel + 1 join sales on store = id group by 1
+ | sales stores twice | select label, count(*) from stores left join twice on region = label join sales on store = id group by 1
+ | sales stores twice | select a.label, count(*) from twice a cross join stores left join twice b on region = b.label join sales on store = id group by 1
+ | sales stores twice | select region, count(*) from sales f, stores s join twice t on region > t.label join twice u using (channel) where store = id group by 1
+ | sales stores twice | select region, count(*) from twice a, stores join sales on store = id join twice u using (channel) group by 1
  | sales stores | select region, count(*) from sales full join stores on store = id group by 1
  | sales stores | select region, count(*) from stores left join sales on store = id group by 1
  | sales stores | select region, count(*) from sales join stores on store = id or origin = id group by 1
@@ -187,15 +202,23 @@ def random_star(rng: random.Random) -> str:
         tables.insert(1, "stores s")
     columns = [column for table in tables for column in owned[table]]
     conditions = {table: rng.choice(joins[table]) for table in tables[1:]}
-    if tables[1:] and rng.random() < 0.25:
-        tables[:2], conditions["sales f"] = tables[1::-1], conditions[tables[1]]
+    if tables[1:] and rng.random() < 0.5:  # The fact table takes over the first table's condition.
+        at = rng.choice([1, 1, min(2, len(tables) - 1)])
+        tables.insert(at, tables.pop(0))
+        conditions["sales f"] = conditions[tables[0]]
+        if at == 2 and not conditions[tables[1]].startswith("USING"):
+            conditions["sales f"] += f" AND {conditions[tables[1]]}" * (
+                "=" in conditions["sales f"]
+            )
+            conditions[tables[1]] = f"{rng.choice(owned[tables[0]])} IS NOT NULL"
 
     def test() -> str:
         return rng.choice(columns) + rng.choice([" IS NULL", " IS NOT NULL", "::VARCHAR > '0'"])
 
     source, where = tables[0], [test() for _ in range(rng.choice([0, 0, 1]))]
     for table in tables[1:]:
-        on, kind = conditions[table], rng.choice([",", " JOIN", " JOIN", " LEFT JOIN"])
+        kinds = [",", " JOIN", " JOIN", " LEFT JOIN", *[" RIGHT JOIN"] * 2 * (table == "sales f")]
+        on, kind = conditions[table], rng.choice(kinds)
         if on.startswith("USING"):
             source += f"{kind.replace(',', ' JOIN')} {table} {on}"
         elif kind == ",":
