@@ -35,6 +35,8 @@ VARIATIONS: Final = {
     "count(1)": DIALECTS,
     "sum for count": DIALECTS,
     "FILTER for CASE": _NOT_MYSQL,
+    "condition = TRUE": DIALECTS,
+    "condition IS TRUE": DIALECTS,
     "ifnull": ("duckdb", "mysql"),
     "function for extract": DIALECTS,
     "date as string": DIALECTS,
@@ -52,6 +54,7 @@ VARIATIONS: Final = {
     "order by alias": DIALECTS,
     "join with USING": DIALECTS,
     "join in WHERE": DIALECTS,
+    "dimension table first": DIALECTS,
     "table in a subquery": DIALECTS,
     "table in a CTE": DIALECTS,
     "columns renamed by a subquery": DIALECTS,
@@ -169,6 +172,9 @@ class Writer:
         return self.of("count", column)
 
     def count_where(self, condition: str) -> str:
+        for variation in ("condition = TRUE", "condition IS TRUE"):
+            if self.has(variation):
+                condition = variation.replace("condition", f"({condition})")
         if self.has("FILTER for CASE"):
             return self._enclosed("calls", f"count(*) FILTER (WHERE {condition})")
         return self.call("count", f"CASE WHEN {condition} THEN 1 END")
@@ -371,11 +377,14 @@ class Statement:
         conditions = [condition(w) for condition in self.filters[len(inside) :]]
         if _category in self.keys:
             on = w.compare(w.qualified(w.table, "product"), "=", w.qualified("products", "product"))
+            other = w.source("products")
+            if w.has("dimension table first"):
+                source, other = other, source
             if w.has("join in WHERE"):
-                source, conditions = f"{source}, {w.source('products')}", [on, *conditions]
+                source, conditions = f"{source}, {other}", [on, *conditions]
             else:
                 on = "USING (product)" if w.has("join with USING") else f"ON {on}"
-                source += f" JOIN {w.source('products')} {on}"
+                source += f" JOIN {other} {on}"
         clauses = [f"SELECT {', '.join(named if has_aliases else items)}", f"FROM {source}"]
         if with_:
             clauses.insert(0, with_)

@@ -453,7 +453,7 @@ def _computed(
     try:
         node = expressions.typed(parse_expression(text), partial(_reference, where, by_name))
         if node.operator == "COLUMN" or not node.columns:
-            raise UnsupportedExpression("it is a constant, or a cast of a column to its own type")
+            raise UnsupportedExpression("it is a constant, or always equals one of the columns")
         if not can_group(node.type):
             raise UnsupportedExpression(f"the type {node.type.abbreviated} cannot be a dimension")
         dimension = Dimension.of(node)

@@ -19,6 +19,7 @@ condition. For example, `sum(CASE WHEN x IS NOT NULL THEN 1 ELSE 0 END)` needs o
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
@@ -27,6 +28,7 @@ from accel_dask.model.datasets.measures.measure import (
     COUNT,
     Measure,
     bitmap_measures,
+    exact_form,
     measure_of,
     stored_measures,
 )
@@ -168,6 +170,9 @@ class AggregateRewrite:
         # Prefer `count(x)` to a measure with the query's spelling, because it serves more queries.
         if choice and choice.tests_null and self._stored(choice.non_null_count):
             return self._of_choice(function, choice, kind)
+        if exact := exact_form(measure):  # It serves more queries, too.
+            with suppress(UnsupportedExpression):
+                return _converted(self._partial(exact), exact.type, kind)
         if stored := self._stored(measure):
             return stored
         assert node is not None, "every rollup stores count(*)"

@@ -15,6 +15,7 @@ from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.calls import distinct_argument, plain_arguments, without_filter
 from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
+from accel_dask.sql.types import BOOLEAN
 
 _ARITHMETIC: Final[dict[type, str]] = {
     exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.IntDiv: "//", exp.Mod: "%",
@@ -23,6 +24,7 @@ _ARITHMETIC: Final[dict[type, str]] = {
 _PREDICATES: Final[dict[type, str]] = {
     exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
     exp.Between: "BETWEEN", exp.In: "IN", exp.Like: "LIKE", exp.ILike: "ILIKE", exp.Is: "IS NULL",
+    exp.Glob: "GLOB",
 }  # fmt: skip
 _CONNECTORS: Final[dict[type, str]] = {exp.And: "AND", exp.Or: "OR", exp.Not: "NOT"}
 _OPERATORS: Final = _ARITHMETIC | _PREDICATES | _CONNECTORS
@@ -102,6 +104,9 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
             return syntax.call_of(called(node), each(*_arguments(node)))
         case _:
             found = Expression(_OPERATORS.get(type(node), ""), each(*_operands(node)))
+            if isinstance(node, exp.Is) and isinstance(node.expression, exp.Boolean):
+                test = syntax.cast_to(found.operands[0], BOOLEAN), *each(node.expression)
+                found = Expression("coalesce", (Expression("=", test), _literal(exp.false())))
             return Expression("NOT", (found,)) if node.args.get("negate") else found
 
 
@@ -119,7 +124,7 @@ def _arguments(call: exp.Expr) -> list[exp.Expr]:
     """Return the arguments of `call`, if its node is fully described by them."""
     arguments = list(call.iter_expressions())
     if isinstance(call, exp.Trim | exp.Substring) and (
-        not has_only(call, "this", "start", "length")
+        not has_only(call, "this", "expression", "start", "length")
         or not all(map(span_of, arguments))
         or arguments != sorted(arguments, key=lambda one: span_of(one) or ())
     ):
@@ -143,7 +148,7 @@ def _operands(node: exp.Expr) -> list[exp.Expr]:
     operands = list(node.iter_expressions())
     is_plain = has_only(node, "this", "expression", "expressions", "low", "high", "negate", "safe")
     if isinstance(node, exp.Is):
-        is_plain &= isinstance(operands.pop(), exp.Null)
+        is_plain &= isinstance(operands.pop(), exp.Null | exp.Boolean)
     # sqlglot and DuckDB group chains such as `a = b IS NULL` differently.
     is_chain = type(node) not in _CONNECTORS and any(
         type(one) in _PREDICATES or isinstance(one, exp.Not) for one in operands

@@ -187,7 +187,7 @@ def _reduces(node: Expression) -> bool:
         is_rounded = source.kind is Kind.FLOAT or source.scale > node.type.scale
         return source.is_time or (is_rounded and node.type.is_exact)
     if node.operator == "NOT":  # `x IS NOT NULL` has no inner expression that could be replaced.
-        return node.operands[0].operator in {"BETWEEN", "IN", "IS NULL", "ILIKE", "LIKE"}
+        return node.operands[0].operator in {"BETWEEN", "IN", "IS NULL", "GLOB", "ILIKE", "LIKE"}
     return node.operator not in _CONNECTIVES and node.operator not in _KEEPS_VALUES
 
 

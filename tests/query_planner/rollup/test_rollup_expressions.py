@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import duckdb
 import pytest
 from planner_spread_world import ACME, SpreadWorld, world_of
-from planning_gateway import planning_gateway
+from planning_gateway import TABLES, planning_gateway
 
 from accel_dask.errors import ConfigError, SchemaUnsupported, ValidationFailed
 from accel_dask.model.datasets.rollup import parse_rollup, resolve_rollups
@@ -63,7 +63,10 @@ buckets | select case when price < 10 then 'low' when price < 100 then 'mid' els
 buckets | select signbit(round(latency / 20)) s, count(*) from events group by 1
 names | select lower(name) as name, count(*) from events where name is not null and price > latency group by lower(name) order by lower(name)
 both | select upper(name), min(id) from events group by name
- | select payload->>'$.a.b', count(*) from events group by 1
+paths | select payload->>'$.a.b', payload->>'a.b', count(*) from events group by 1, 2
+names | select (price > latency) is not true, (name is not null) = false, count(*) from events group by 1, 2
+ | select payload->>'$.b.a', count(*) from events group by 1
+ | select payload->'$.a.b', count(*) from events group by 1
  | select payload->>'KIND', count(*) from events group by 1
  | select labels['OS'], tags[0], count(*) from events group by 1, 2
  | select left(trim(leading from url), 2) k, count(*) from events group by 1
@@ -134,6 +137,31 @@ def test_each_dialect_reads_the_rollup_that_it_requires(dialect: str) -> None:
             found = gateway.world.run(plan)
             assert plan.datasets[0].rollup
             assert (found.types, sorted(found.rows)) == (rows.types, sorted(rows.rows))
+
+
+def test_postgres_casts_of_strings_are_stored_with_their_checks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rows = "SELECT i AS id, (i % 9)::VARCHAR AS code, json_object('n', i % 7, 'half', 1.5) AS props FROM range(900) t(i)"
+    monkeypatch.setitem(TABLES, "events", (rows, "id % 2"))
+    values = [
+        f"{text}::{kind}" for text in ("(props->>'n')", "code") for kind in ("int", "numeric")
+    ]
+    sql = f"SELECT {', '.join(f'sum({value})' for value in values)} FROM events"
+    with planning_gateway(1, {}) as gateway:
+        plan = gateway.plan(sql, "postgres")
+        expected = gateway.world.run(plan)
+        assert plan.statement is not None
+        (found,) = bound_requirements(plan.statement, plan.routes)
+    measures = ", ".join([*found.requirement.measures, "sum((props->>'half')::int)"])
+    with planning_gateway(1, {"events": [f"needed: ; {measures}"]}) as gateway:
+        plan = gateway.plan(sql, "postgres")
+        assert plan.datasets[0].rollup
+        assert gateway.world.run(plan) == expected
+        # DuckDB's cast rounds '1.5', but PostgreSQL's must fail.
+        plan = gateway.plan("SELECT sum((props->>'half')::int) FROM events", "postgres")
+        with pytest.raises(duckdb.ConversionException):
+            gateway.world.run(plan)
 
 
 def test_a_separately_compiled_filter_can_be_a_dimension(worlds: list[SpreadWorld]) -> None:

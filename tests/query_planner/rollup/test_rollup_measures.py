@@ -119,11 +119,22 @@ select STATUS from sales group by Status order by SUM(price * (1 - discount)) de
 select sum(price * (1 - discount)) as "Price" from sales group by store, web having count_if(weight > 2) > 3 order by 1 desc
 select store as qty, sum(qty + 1) as price from sales group by 1 order by sum(price), price, qty
 select distinct sum(qty + 1) from sales group by store order by sum(qty + 1)
+select store, avg(cast(qty as double precision)), sum(price::double), sum(qty::double) filter (where web), avg((case when web then qty end)::double) from sales group by 1 order by 1
+select sum(qty::double), avg(price::double), count(qty::double) from sales where store > 99
+select region, avg(qty::double), sum(case when web then qty else 0.5::double end) from stores left join sales on sales.store = stores.store + 3 group by 1 order by 1
+select store, count(case when (weight > 2) = true then 1 end), count_if(false <> (weight > 2)), count(*) filter (where (qty > 3) is true), sum(price) filter (where (qty <= 3) = 0) from sales group by 1 order by 1
 """
 SCANNED = """
 select sum(price * (1 + discount)) from sales
 select sum(price) filter (where qty > 4) from sales
 select count_if(qty > 3) from sales
+select sum(qty::float) from sales
+select sum(qty::double / 3) from sales
+select count_if((weight > 2) is true) from sales where store = 4
+select count(*) filter (where (qty <= 3) is not true) from sales
+select count(*) filter (where (qty > 3) = false) from sales
+select count(*) filter (where (qty > 3)::int = 2) from sales
+select count(*) filter (where coalesce(qty > 3, true)) from sales
 select sum(case when not qty > 3 then 1 else 0 end) as n from sales
 select sum(case when discount + qty is null then 1 else 0 end) as n from sales
 select max(qty = 8 is null) as n from sales
@@ -184,6 +195,27 @@ def test_spellings_of_a_count_need_the_same_measure(worlds: list[SpreadWorld]) -
         (found,) = requirements_of(f"select {call} as c from sales", worlds[0].context)
         assert found.requirement.measures == {"count(*)", "count(status)"}, call
         assert not found.requirement.dimensions, call
+
+
+def test_tests_of_a_boolean_give_the_same_result(plain: duckdb.DuckDBPyConnection) -> None:
+    tests = ["= true", "= false", "<> true", "<> false", "= 1", "= 0", "::int = 1", "::int <> 0"]
+    tests += ["is true", "is not true", "is false", "is not false"]
+    calls = [f"count_if((weight > 2) {test}), count(case when (weight > 2) {test} then 1 end)" for test in tests]  # fmt: skip
+    sql = f"select store, {', '.join(calls)}, sum(qty is true) from sales group by 1 order by 1"
+    (found,) = requirements_of(sql, world_with(plain, (), 1).context)
+    assert {one.column for one in found.requirement.dimensions} == {"store"}
+    rollup = f"needed: store; {', '.join(found.requirement.measures)}"
+    assert check(world_with(plain, [rollup], 1), sql)
+
+
+def test_average_of_doubles_needs_the_exact_measures(worlds: list[SpreadWorld]) -> None:
+    def measures(value: str) -> frozenset[str]:
+        (found,) = requirements_of(f"select avg({value}) from sales", worlds[0].context)
+        return found.requirement.measures
+
+    assert measures("qty::double") == measures("qty")
+    # The exact sum could overflow.
+    assert measures("qty::hugeint::double") != measures("qty::hugeint")
 
 
 def test_rollup_files_of_other_decimal_scales_are_not_shared() -> None:

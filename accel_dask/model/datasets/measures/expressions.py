@@ -8,6 +8,8 @@ have the same key if they differ only in ways that cannot change a value:
   The query planner casts the result to the type that the query expects.
 - Every other conversion is part of the key, whether it is written or implicit.
 - The two operands of a commutative operator, and the elements of an IN list, are sorted.
+- A comparison of a boolean with a constant, such as `x = TRUE`, is replaced with `x` or `NOT x`.
+- A JSON path such as `$.a.b` is expressed as one extraction for each of its members.
 - Every inequality, including a negated one and BETWEEN, is expressed with `<` and `<=`.
 
 Operations are not regrouped, as in `(a + b) + c` to `a + (b + c)`, and constant expressions are not
@@ -22,6 +24,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from decimal import Decimal
+from itertools import permutations
 from typing import Final
 
 from accel_dask.model.datasets.measures.syntax import (
@@ -47,6 +50,8 @@ Up to this length, DuckDB and Python both convert the literal to the nearest DOU
 round a longer literal differently.
 """
 _EXACT_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
+_JSON_PATH: Final = re.compile(r"'\$(?:\.[A-Za-z_]\w*)+'", re.ASCII)
+_TRUTHS: Final = {"true": True, "1": True, "false": False, "0": False}
 _COMMUTATIVE: Final = frozenset(["+", "*", "=", "<>", "AND", "OR"])
 _NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 """The opposite of each comparison. It also holds for NaN, which DuckDB orders after all numbers."""
@@ -56,7 +61,7 @@ _NEVER_NULL: Final = frozenset(
 """The operators that return NULL only if an operand is NULL."""
 _SIGNATURES: Final = {
     **dict.fromkeys(["AND", "OR"], (BOOLEAN, BOOLEAN)),
-    **dict.fromkeys(["LIKE", "ILIKE"], (VARCHAR, VARCHAR)),
+    **dict.fromkeys(["GLOB", "LIKE", "ILIKE"], (VARCHAR, VARCHAR)),
     "NOT": (BOOLEAN,),
 }
 """The operand types of the logical operators. For functions, see `Function.in_measures`."""
@@ -86,6 +91,33 @@ def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expr
         raise UnsupportedExpression(
             f"{node.operator} is not supported when all of its arguments are constants"
         )
+    if node.operator == "CASE":
+        operands = list(node.operands)
+        operands[:-1:2] = map(_as_condition, operands[:-1:2])
+        node = replace(node, operands=tuple(operands))
+    return _tested_boolean(node) or _operation(node)
+
+
+def _as_condition(node: Expression) -> Expression:
+    """Return `x` for `coalesce(x, FALSE)`, because WHEN treats NULL as FALSE."""
+    has_default = node.operator == "coalesce" and [x.key for x in node.operands[1:]] == ["false"]
+    return node.operands[0] if has_default else node
+
+
+def _tested_boolean(node: Expression) -> Expression | None:
+    """Return `x` or `NOT x` if `node` compares the boolean `x` with TRUE, FALSE, 1 or 0."""
+    for value, other in permutations(node.operands) if node.operator in {"=", "<>"} else ():
+        is_number = value.operator == "CAST" and value.type.kind is Kind.INTEGER
+        tested = value.operands[0] if is_number else value
+        is_truth = other.key in _TRUTHS and other.type.kind is not Kind.DECIMAL
+        if tested.type == BOOLEAN and tested.columns and is_truth:
+            is_same = _TRUTHS[other.key] == (node.operator == "=")
+            return tested if is_same else _operation(Expression("NOT", (tested,)))
+    return None
+
+
+def _operation(node: Expression) -> Expression:
+    """Return `node`, whose operands are typed, with its own type and key."""
     same = node
     if node.operator == "NOT" and (opposite := _NEGATED.get(node.operands[0].operator)):
         same = replace(node.operands[0], operator=opposite)
@@ -264,7 +296,13 @@ def _json_member(node: Expression) -> tuple[Type, list[str]]:
     is_path = path.operator in {"STRING", "NUMBER"} and "*" not in path.value
     if len(node.operands) != 2 or document.type not in {VARCHAR, types.JSON} or not is_path:
         raise _unsupported(node.operator, node.operands)
-    return types.JSON if node.operator == ARROWS["->"] else VARCHAR, [document.key, path.value]
+    keys = [document.key, path.value]
+    if _JSON_PATH.fullmatch(path.value):
+        first, *others = (f"'$.{name}'" for name in path.value[3:-1].split("."))
+        keys = [document.key, first]
+        for member in others:
+            keys = [_key(ARROWS["->"], *keys), member]
+    return types.JSON if node.operator == ARROWS["->"] else VARCHAR, keys
 
 
 def _subscript(node: Expression) -> tuple[Type, list[str]]:

@@ -217,6 +217,20 @@ def stored_measures(function: Function, argument: Expression | None) -> tuple[Me
     raise UnsupportedExpression(f"{what} has the type {argument.type}: {why}")
 
 
+def exact_form(measure: Measure) -> Measure | None:
+    """Return the sum or count of `x` if `measure` is that of `CAST(x AS DOUBLE)` for an exact `x`.
+
+    The two sums differ only by rounding errors like those of adding doubles in another order.
+    """
+    function, node = measure.function, measure.argument
+    if function not in {"count", "sum"} or not node or node.operator != "CAST":
+        return None
+    (value,) = node.operands
+    cannot_overflow = value.type.is_exact and value.type.precision <= _MAX_SUMMED_DIGITS
+    is_converted = node.type == DOUBLE and value.columns
+    return Measure(function, value) if is_converted and cannot_overflow else None
+
+
 def bitmap_measures(argument: Expression, values: range = range(0)) -> tuple[Measure, Measure]:
     """Return the measures for `count(DISTINCT argument)`: a bitmap of `values`, and the minimum.
 

@@ -330,7 +330,7 @@ class _Parser:
             node = Expression("BETWEEN", (left, low, self._sum()))
         elif self._skip("in"):
             node = Expression("IN", (left, *self._arguments()))
-        elif self._peek() in {"like", "ilike"}:
+        elif self._peek() in {"glob", "like", "ilike"}:
             node = Expression(self._take().upper(), (left, self._value()))
         elif is_negated:
             raise self._unexpected()
