@@ -66,7 +66,6 @@ from flightsql_gateway.pipeline.execution.execute import Execution
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
-from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
 from flightsql_gateway.pipeline.upkeep.snapshot_checks import SnapshotChecker
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.certificate import GatewayCertificate
@@ -176,7 +175,7 @@ class GatewayApp:
                     self._observations.flush,
                     self.routing.may_be_outdated,
                 ),
-                advice=RollupAdvice(self.routing, store),
+                store=store,
                 monitor=self._watch,
                 observations=self._observations,
                 tenants=tenants,

@@ -24,6 +24,7 @@ from accel_dask.errors import (
     StaleEpoch,
     UnsupportedQuery,
 )
+from accel_dask.metastore.base import StateStore
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import CacheBudget, StatementCache
@@ -86,7 +87,7 @@ class PipelineParts:
     fallback: Fallback
     catalogs: Catalogs
     system_tables: SystemTables
-    advice: RollupAdvice
+    store: StateStore
     monitor: CancelMonitor
     observations: Observations
     tenants: TenantStates
@@ -145,7 +146,7 @@ class Pipeline:
         self.verifier: Final = Verifier(
             routing, self.results, background, tenants, parts.verify_share
         )
-        self.advice: Final = parts.advice
+        self.advice: Final = RollupAdvice(self.planner, parts.store)
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
         self.monitor: Final = parts.monitor

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from routes import executor_route
@@ -15,7 +16,10 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
-from accel_dask.query_planner.plan import PlanContext
+from accel_dask.query_planner.pipeline import explain, plan_query
+from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from accel_dask.query_planner.rollup.advice import RollupStatus, why_no_rollup
+from accel_dask.sql.cache import StatementCache
 
 ACME: Final = TenantId("acme")
 EVENTS: Final = DatasetId(ACME, "events")
@@ -23,6 +27,7 @@ FIRST: Final = dt.datetime.fromisoformat("2025-01-01")
 SHARD_DAYS: Final = 10
 TYPES: Final = {"ts": "TIMESTAMP", "d": "DATE", "kind": "INTEGER", "x": "INTEGER", "s": "VARCHAR"}
 HOURS: Final = "a: date_trunc('hour', ts), kind, d; count(*), sum(x), count(x)"
+_UNKNOWN: Final = RollupStatus()
 
 
 def events_context(
@@ -53,3 +58,19 @@ def events_context(
         rollup_rows=(tuple(100_000 // 10**n for n in range(len(declared))),) * shards,
     )
     return PlanContext(tenant=ACME, routing=RoutingTable(epoch, {EVENTS: route}, {}, {}, b""))
+
+
+def rollup_advice(sql: str, context: PlanContext, status: RollupStatus = _UNKNOWN) -> str:
+    """Return the sentence in which EXPLAIN says why `sql` reads no rollup."""
+    cache = StatementCache()
+
+    def replan(routes: Mapping[DatasetId, DatasetRoute]) -> QueryPlan:
+        return plan_query(
+            sql, replace(context, routing=RoutingTable(1, routes, {}, {}, b"")), cache
+        )
+
+    plan = plan_query(sql, context, cache)
+    sentence = why_no_rollup(plan, lambda _: status, replan)
+    assert explain(plan, sentence).count("\nrollup: ") == len(plan.rollup_tables) + bool(sentence)
+    assert plan_query(sql, context, cache).fragments == plan.fragments
+    return sentence

@@ -1,6 +1,7 @@
 """Explains in one sentence why a statement reads no rollup, and what would change that.
 
 Only EXPLAIN calls this module, because it repeats the analysis that automatic rollups are based on.
+A rollup is suggested only if the planner would read it; see `trials`.
 The sentence names no expression other than those of the statement itself.
 """
 
@@ -9,12 +10,12 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.dataset import Dataset, DimensionTable, Rollup
-from accel_dask.model.datasets.rollup import describe_rollup, without_implied
+from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.rollup import Dimension, describe_rollup, without_implied
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import (
     MIN_ROWS,
@@ -27,7 +28,16 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.rollups import StoredRollup
 from accel_dask.query_planner.plan import Miss, QueryPlan
 from accel_dask.query_planner.rollup.match import NoMatch
+from accel_dask.query_planner.rollup.rollups import TOO_LARGE
 from accel_dask.query_planner.rollup.suggestions import bound_requirements
+from accel_dask.query_planner.rollup.trials import (
+    Replan,
+    estimated_share,
+    is_timestamp,
+    refusal_of,
+    table_of,
+)
+from accel_dask.query_planner.rollup.variants import is_current
 from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.types import Type
 
@@ -41,7 +51,11 @@ class RollupStatus(NamedTuple):
 
 
 def why_no_rollup(
-    plan: QueryPlan, status_of: Callable[[DatasetRoute], RollupStatus], *, use_rollups: bool = True
+    plan: QueryPlan,
+    status_of: Callable[[DatasetRoute], RollupStatus],
+    replan: Replan,
+    *,
+    use_rollups: bool = True,
 ) -> str:
     """Return the sentence for the largest table whose rows the plan reads, or '' if there is none.
 
@@ -70,66 +84,114 @@ def why_no_rollup(
         if isinstance(required, NoMatch):
             reason = f"{required}; {required.remedy}"
         else:
-            reason = _why_missing(route, required, miss, status_of(route), plan.routes)
-    return f"The query reads no rollup of {route.dataset_id}, because {reason}."
+            reason = _Table(plan, number, route, required, status_of(route)).why_missing(replan)
+    is_partly = any(routes[other] is route for other in plan.rollup_tables)
+    subject = "One SELECT of the query" if is_partly else "The query"
+    return f"{subject} reads no rollup of {route.dataset_id}, because {reason}."
 
 
-def _why_missing(
-    route: DatasetRoute,
-    required: RollupRequirement,
-    miss: Miss | None,
-    status: RollupStatus,
-    routes: Sequence[DatasetRoute],
-) -> str:
-    """Return why there is no rollup that meets `required`, followed by the remedy.
+@dataclass(frozen=True, slots=True)
+class _Table:
+    """A table of a statement that reads no rollup, although one with `required` would match."""
 
-    `routes` has the statement's datasets, which a rollup can join.
-    """
-    tables = [DimensionTable(name=r.dataset_id.name, columns=r.columns, shards=()) for r in routes]
-    tables += [table for one in status.stored for table in one.rollup.tables]
+    plan: QueryPlan
+    number: int
+    route: DatasetRoute
+    required: RollupRequirement
+    status: RollupStatus
 
-    def serves(rollup: Rollup) -> bool:
-        with suppress(AccelError):
-            content = content_of(
-                route.dataset_id, replace(rollup, tables=tuple(tables)), route.columns
+    def why_missing(self, replan: Replan) -> str:
+        """Return the reason, followed by the remedy."""
+        route, status, miss = self.route, self.status, self.plan.misses.get(self.number)
+        rollups = status.dataset.all_rollups if status.dataset else route.rollups
+        ready = {one.name: one for one in route.rollups if is_current(one, self._joined(one))}
+        problems = {one.rollup.name: one.missing_because for one in status.stored}
+        for name in (one.name for one in rollups if one.name not in ready and self._serves(one)):
+            if problem := problems.get(name):
+                return f"the rollup {name} could not be built ({problem.rstrip('.')})"
+            return (
+                f"the rollup {name} is still being built; the query will read it once it is ready"
             )
-            has_measures = required.measures <= content.measures
-            return has_measures and serves_all(content.dimensions, required.dimensions)
+        new = _declaration(route, self.required, rollups)
+        for one in filter(self._serves, ready.values()):
+            if serves_all(self.required.dimensions, self._content(one).dimensions):
+                if miss is None or (miss.rollup and miss.closeness < NoMatch.closeness):
+                    miss = Miss("the planner cannot apply it to this SELECT")
+                return f"{miss.rollup or one.name} fits but {miss.reason}; {self._remedy(miss)}"
+        share = estimated_share(route, self.required)
+        if refusal := refusal_of(self.plan, self.number, route, new, share, replan):
+            size = f" of about {share * _rows(route):,.0f} rows"
+            return (
+                f"a rollup{size if refusal.closeness == TOO_LARGE else ''}{self._by()} would fit "
+                f"but {refusal.reason}; {self._remedy(refusal)}"
+            )
+        return self._why_not_created(new, miss)
+
+    def _why_not_created(self, new: Rollup, miss: Miss | None) -> str:
+        """Return why the dataset lacks the rollup `new`, which the query would read."""
+        route, required, dataset = self.route, self.required, self.status.dataset
+        ledger = self.status.ledger or RollupLedger(dataset_id=route.dataset_id)
+        large = (one.requirement.dimensions for one in ledger.demands if one.is_too_large)
+        if required.dimensions in large:
+            return f"a rollup{self._by()} was rejected as too large; {self._to_shrink()}"
+        command = f"accel-dask dataset rollup {route.dataset_id} {_shell_word(new)}"
+        decisions = {one.rollup: one.because.removeprefix("dropped: ") for one in ledger.decisions}
+        for name in (one.rollup.name for one in ledger.rejections if self._serves(one.rollup)):
+            why = f" ({decisions[name]})" if name in decisions else ""
+            return f"the automatic rollup {name} was dropped{why}; to try again, run `{command}`"
+        reason = "the dataset has none" if miss is None else miss.reason
+        if miss is not None and miss.rollup:
+            verdict = "is too large" if miss.closeness == TOO_LARGE else "does not fit"
+            reason = f"the closest one, {miss.rollup}, {verdict} ({reason})"
+        if _rows(route) < MIN_ROWS:
+            automatic = f"a dataset with fewer than {MIN_ROWS:,} rows gets no automatic rollups, so"
+        elif dataset is not None and not dataset.allows_automatic_rollups:
+            automatic = "its automatic rollups are turned off, so"
+        elif ledger.note and any(demand.requirement == required for demand in ledger.demands):
+            automatic = f"none has been created automatically ({ledger.note}), so"
+        else:
+            automatic = "if such queries are frequent, wait for an automatic rollup, or"
+        return f"{reason}; {automatic} declare one with `{command}`"
+
+    def _joined(self, rollup: Rollup) -> list[DatasetRoute]:
+        names = {table.name for table in rollup.tables}
+        return [route for route in self.plan.routes if route.dataset_id.name in names]
+
+    def _content(self, rollup: Rollup) -> RollupRequirement:
+        tables = [*map(table_of, self.plan.routes), *rollup.tables]
+        tables += [table for one in self.status.stored for table in one.rollup.tables]
+        rollup = replace(rollup, tables=tuple(tables))
+        return content_of(self.route.dataset_id, rollup, self.route.columns)
+
+    def _serves(self, rollup: Rollup) -> bool:
+        with suppress(AccelError):
+            content = self._content(rollup)
+            has_measures = self.required.measures <= content.measures
+            return has_measures and serves_all(content.dimensions, self.required.dimensions)
         return False
 
-    ledger = status.ledger or RollupLedger(dataset_id=route.dataset_id)
-    rollups = status.dataset.all_rollups if status.dataset else ()
-    ready = {rollup.name for rollup in route.rollups}
-    problems = {one.rollup.name: one.missing_because for one in status.stored}
-    for name in (one.name for one in rollups if one.name not in ready and serves(one)):
-        if problem := problems.get(name):
-            return f"the rollup {name} could not be built ({problem.rstrip('.')})"
-        return f"the rollup {name} is still being built; the query will read it once it is ready"
-    declaration = _declaration(route, required, rollups)
-    if any(
-        d.is_too_large and d.requirement.dimensions == required.dimensions for d in ledger.demands
-    ):
-        return (
-            f"a rollup by {', '.join(declaration.dimensions)} was rejected as too large; "
-            "group and filter by fewer columns, or by columns with fewer distinct values"
+    def _by(self) -> str:
+        """List the dimensions, but not the text of expressions, which can be a translator's."""
+        names = sorted(
+            "an expression" if one.expression else str(one)
+            for one in without_implied(self.required.dimensions)
         )
-    command = f"accel-dask dataset rollup {route.dataset_id} {_shell_word(declaration)}"
-    decisions = {one.rollup: one.because.removeprefix("dropped: ") for one in ledger.decisions}
-    for name in (one.rollup.name for one in ledger.rejections if serves(one.rollup)):
-        because = f" ({decisions[name]})" if name in decisions else ""
-        return f"the automatic rollup {name} was dropped{because}; to try again, run `{command}`"
-    reason = "the dataset has none" if miss is None else miss.reason
-    if miss is not None and miss.rollup:
-        reason = f"the closest one, {miss.rollup}, does not fit ({reason})"
-    if _rows(route) < MIN_ROWS:
-        automatic = f"a dataset with fewer than {MIN_ROWS:,} rows gets no automatic rollups, so"
-    elif status.dataset is not None and not status.dataset.allows_automatic_rollups:
-        automatic = "its automatic rollups are turned off, so"
-    elif ledger.note and any(demand.requirement == required for demand in ledger.demands):
-        automatic = f"none has been created automatically ({ledger.note}), so"
-    else:
-        automatic = "if such queries are frequent, wait for an automatic rollup, or"
-    return f"{reason}; {automatic} declare one with `{command}`"
+        return f" by {', '.join(names)}" if names else ""
+
+    def _remedy(self, miss: Miss) -> str:
+        if miss.closeness == TOO_LARGE:
+            return self._to_shrink()
+        return miss.remedy or "rewrite the query to avoid that"
+
+    def _to_shrink(self) -> str:
+        """Return how the query could make do with a smaller rollup."""
+        for column in self.route.columns:
+            if is_timestamp(column) and Dimension(column.name) in self.required.dimensions:
+                return (
+                    f"use {column.name} only in date_trunc, or in a range whose ends are constants "
+                    "or parameters"
+                )
+        return "group and filter by fewer columns, or use columns with fewer distinct values"
 
 
 def _declaration(

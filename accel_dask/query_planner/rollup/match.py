@@ -58,7 +58,7 @@ from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit
+from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import FLOATS
 
 _CLAUSES: Final = frozenset(
@@ -83,12 +83,18 @@ _REFUSED: Final = (
 class NoMatch(Exception):
     """Raised if a SELECT cannot use a rollup. The message gives the reason."""
 
-    closeness = 0
-    """See `Miss.closeness`."""
+    closeness = 3
+    """See `Miss.closeness`. Further dimensions and measures would not help, so this ranks high."""
 
     def __init__(self, reason: str, remedy: str = "rewrite the query to avoid that") -> None:
         super().__init__(reason)
         self.remedy = remedy
+
+
+class MissingDimension(NoMatch):
+    """Raised if a rollup lacks a column that a SELECT uses outside the rollup's measures."""
+
+    closeness = 0
 
 
 class TooFine(NoMatch):
@@ -136,6 +142,14 @@ class Fact:
         # NaN is loaded as NULL.
         is_required = known is not None and not known.nullable and known.type not in FLOATS
         return is_required and not self.is_optional
+
+
+def _described(function: str, arguments: list[exp.Expr]) -> str:
+    """Describe a call by its columns, because its text can be the output of a translator."""
+    columns = dict.fromkeys(one.name for node in arguments for one in node.find_all(exp.Column))
+    if all(isinstance(node, exp.Column) for node in arguments):
+        return f"{function}({', '.join(columns)})"
+    return f"{function}() of an expression of {', '.join(columns) or 'constants'}"
 
 
 def _as_column(node: int) -> Expression:
@@ -308,7 +322,7 @@ class RollupMatch:
         for name in self._joined & fact.columns.keys():
             dimension = fact.dimensions.get(name)
             if dimension is None or dimension.grain:
-                raise NoMatch(f"the join key {name} is not a dimension of the rollup")
+                raise MissingDimension(f"the join key {name} is not a dimension of the rollup")
         for column in self._grouped_columns:
             self._check_use(column, fact)
         for column in self.correlated:
@@ -339,13 +353,13 @@ class RollupMatch:
         name = found[1]
         if not found[0]:
             if name not in self._joined or name not in fact.dimensions:
-                raise NoMatch(f"{column.name} is a column of several tables")
+                raise MissingDimension(f"{column.name} is a column of several tables")
             return
         if found[0] != fact.name:
             return
         dimension = fact.dimensions.get(name)
         if dimension is None:
-            raise NoMatch(f"{column.name} is not a dimension of the rollup")
+            raise MissingDimension(f"{column.name} is not a dimension of the rollup")
         if dimension.grain and not self.times.allows(column, dimension.grain):
             raise TooFine(
                 f"{column.name} is used at a finer grain than {dimension.grain}, which is the "
@@ -380,8 +394,7 @@ class RollupMatch:
         if new is None and row.name == "count" and arguments:
             new = self._counted(arguments[0], suffix, fact)
         if new is None:
-            what = self._text.text[slice(*self._span(function))]
-            raise MissingMeasure(what[:60])
+            raise MissingMeasure(_described(called(function) or row.name, arguments or []))
         return Edit(start=start, end=end, replacement=new)
 
     def _over_periods(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:

@@ -43,8 +43,10 @@ _NEGLIGIBLE_ROWS: Final = 50_000
 """Reading this many more rows costs a fraction of what a separate statement costs."""
 _COST: Final = attrgetter("cost")
 _CLOSENESS: Final = attrgetter("closeness")
-MATCHES: Final = 3
-"""The `Miss.closeness` of a rollup that has the dimensions and measures for a SELECT."""
+TOO_LARGE: Final = 4
+"""The `Miss.closeness` of a rollup that matches a SELECT, but has too many rows to save time."""
+MATCHES: Final = 5
+"""The `Miss.closeness` of a rollup that matches a SELECT, but is not read for another reason."""
 
 
 class _Bucketed(NamedTuple):
@@ -230,16 +232,14 @@ def _cheapest(
             remedy = "wait until they are built, or look for a warning in `accel-dask status`"
             reasons[number] = Miss("not all of its shards are in memory", name, MATCHES, remedy)
         elif (rows := sum(map(files.counts.__getitem__, scan.shards))) >= table_rows:
-            remedy = "declare one with fewer dimensions"
-            reasons[number] = Miss("it is not smaller than the table", name, MATCHES, remedy)
+            reasons[number] = Miss("it is not smaller than the table", name, TOO_LARGE)
         else:
             for time in match.times:
                 if time.column not in periods:
                     periods[time.column] = Period(scan, time.column, time.limits, values)
             cost = _cost(match, periods, rows, table_rows)
-            if isinstance(cost, str):
-                remedy = "select a period of whole buckets, or declare a rollup with smaller ones"
-                reasons[number] = Miss(cost, name, MATCHES, remedy)
+            if isinstance(cost, Miss):
+                reasons[number] = cost._replace(rollup=name)
             else:
                 usable.append(_Usable(cost, rows, files, match))
     if not usable:
@@ -273,7 +273,7 @@ def _edges(
 
 def _cost(
     match: _Match, periods: Mapping[int, Period], rows: int, table_rows: float
-) -> float | str:
+) -> float | Miss:
     """Estimate the rows that a query reads from a rollup of `rows` rows and from the edges.
 
     An edge is a time bucket that is only partly inside the query's time range. If reading the edges
@@ -284,15 +284,24 @@ def _cost(
     for time in match.times:
         cut = periods[time.column].cut(time.dimension.grain)
         if cut.is_short:
-            return f"the query's time range contains no whole bucket of {time.dimension}"
+            return _partial(f"the query's time range contains no whole bucket of {time.dimension}")
         edges, edge_rows = edges + len(cut.edges), edge_rows + cut.rows
         if time.is_first:
             share = periods[time.column].share
     if edges > _MAX_EDGES:
-        return f"more than {_MAX_EDGES} time buckets are only partly within the query's filters"
+        return _partial(f"the query's filters include more than {_MAX_EDGES} partial time buckets")
     if edges and edge_rows >= table_rows:
-        return "all rows are in time buckets that are only partly within the query's time range"
-    cost = (rows * share + edge_rows) * match.row_cost + rows * share * match.bitmap_cost
-    if match.row_cost + match.bitmap_cost > 1 and cost > table_rows * share:
-        return "its percentiles or distinct counts would take longer than from the table's rows"
+        return _partial("all rows are in partial time buckets at the ends of the query's period")
+    row_cost = match.row_cost + match.bitmap_cost
+    cost = rows * share * row_cost + edge_rows * match.row_cost
+    if row_cost > 1 and cost > table_rows * share:
+        slower = f"the {'distinct counts' if match.bitmap_cost else 'percentiles'} take longer"
+        if rows * row_cost > table_rows:
+            return Miss(f"{slower} to compute from it than from the table", closeness=TOO_LARGE)
+        return _partial(f"{slower} with partial time buckets than from the table")
     return cost
+
+
+def _partial(reason: str) -> Miss:
+    remedy = "select a period of whole buckets, or declare a rollup with smaller ones"
+    return Miss(reason, closeness=MATCHES, remedy=remedy)

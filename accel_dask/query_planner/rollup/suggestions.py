@@ -21,6 +21,7 @@ from accel_dask.model.datasets.rollup import (
     Dimension,
     check_rollups,
     is_dimension_type,
+    rollup_table,
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
@@ -143,6 +144,9 @@ def _requirement(names: Names, scan: Scan, plain: Set[str]) -> RollupRequirement
         )
         check_rollups(dataset, [rollup])
         requirement = content_of(dataset, rollup, scan.route.columns)
+        # Some obstacles appear only when the SELECT is rewritten, such as a result column's name.
+        table = rollup_table(dataset, rollup, scan.route.columns)
+        RollupMatch(select, scan, text, names).edits(table)
     except (NoMatch, AccelError, RecursionError) as error:
         return _obstacle(error)
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods

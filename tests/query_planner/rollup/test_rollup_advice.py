@@ -2,30 +2,31 @@
 
 from __future__ import annotations
 
+import random
 import shlex
+from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
-from event_routes import EVENTS, HOURS, events_context
+from equivalent_statements import DIALECTS, SUBJECTS, Subject, random_statement, random_variations
+from event_routes import EVENTS, HOURS, events_context, rollup_advice
+from planning_gateway import PlanningGateway, planning_gateway, request_of
 from simulated_world import make_dataset
 
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.rollup_workload import Decision, Demand, Rejection, RollupLedger
+from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.rollups import MissingCause, RollupFailure, StoredRollup
-from accel_dask.query_planner.pipeline import explain, plan_query
-from accel_dask.query_planner.rollup.advice import RollupStatus, why_no_rollup
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.rollup.advice import RollupStatus
 from accel_dask.query_planner.rollup.suggestions import requirements_of
-from accel_dask.sql.cache import StatementCache
 
 SQL = "select s, sum(x) from events where kind = 3 and ts >= '2025-01-03' group by s"
 UNKNOWN = RollupStatus()
 
 
 def advice(sql: str, *rollups: str, status: RollupStatus = UNKNOWN, **types: str) -> str:
-    plan = plan_query(sql, events_context(1, 3, rollups, 1, **types), StatementCache())
-    sentence = why_no_rollup(plan, lambda _: status)
-    assert explain(plan, sentence).count("\nrollup: ") == 1
-    return sentence
+    return rollup_advice(sql, events_context(1, 3, rollups, 1, **types), status)
 
 
 @pytest.mark.parametrize("rollups", [(), (HOURS, "rollup_1: d; count(*)")])
@@ -83,3 +84,102 @@ def test_the_decisions_of_the_master_are_reported_without_their_constants() -> N
         sentence = advice(SQL, status=status)
         assert named in sentence
         assert "98765" not in sentence
+
+
+def with_distinct(sql: str, *rollups: str, **distinct: int) -> str:
+    """Return the advice for shards with these numbers of distinct values."""
+    context = events_context(1, 3, rollups)
+    route = context.routing.datasets[EVENTS]
+    route = replace(route, distinct_values=tuple(distinct.get(c.name, 0) for c in route.columns))
+    routing = RoutingTable(1, {EVENTS: route}, {}, {}, b"")
+    return rollup_advice(sql, replace(context, routing=routing))
+
+
+@pytest.mark.parametrize("rollups", [(), ("other: d; count(*)", "fitting: kind; count(*)")])
+def test_a_reason_about_the_statement_outranks_missing_dimensions(rollups: tuple[str, ...]) -> None:
+    sql = "select count(*) filter (where kind::boolean IS TRUE) from events"
+    sentence = advice(sql, *rollups)
+    assert "alias" in sentence
+    assert "accel-dask" not in sentence
+    assert requirements_of(sql, events_context(1, 3, rollups)) == ()
+    if rollups:
+        assert plan_query(sql, events_context(1, 3, rollups)).misses[0].rollup == "fitting"
+        assert advice(sql.replace(" from", " as n from"), *rollups) == ""
+
+
+@pytest.mark.parametrize(
+    ("sql", "named"),
+    [
+        ("count(*) from events where ts > (select max(ts) from events) - interval 9 day", "consta"),
+        ("ts, count(*) from events group by 1", "date_trunc"),
+        ("x, kind, count(*) from events group by all", "fewer"),
+        ("s, median(x) from events group by 1", "percentiles"),
+        (
+            "count(*) from events where ts >= '2025-01-03' and ts < '2025-01-03 11:20'",
+            "whole",
+        ),
+    ],
+)
+def test_no_rollup_is_suggested_that_the_planner_would_refuse(sql: str, named: str) -> None:
+    sentence = with_distinct(f"select {sql}", x=100_000, kind=50, s=3)
+    assert named in sentence
+    assert "accel-dask" not in sentence
+
+
+def test_a_rollup_that_is_too_large_gets_a_remedy_for_its_size() -> None:
+    sql = "select quantile_cont(x, [0.1, 0.5, 0.9]) q from events where ts >= '2025-01-03'"
+    exact = with_distinct(sql, "exact: date_trunc('day', ts), x; count(*)", x=10_000)
+    assert all(word in exact for word in ("exact", "fewer"))
+    assert not any(word in exact for word in ("bucket", "accel-dask"))
+    wide = with_distinct(sql, "wide: date_trunc('day', ts), x, s; count(*)", x=60)
+    assert all(word in wide for word in ("wide", "accel-dask"))
+
+
+def test_the_sentence_is_about_one_select_if_another_reads_a_rollup() -> None:
+    sql = "select count(*) from events where x > (select sum(x) from events)"
+    assert advice(sql, HOURS).startswith("One SELECT")
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[PlanningGateway]:
+    """Yield a gateway whose datasets have no rollups, but have the statistics of a loader."""
+    with planning_gateway(1, {}) as gateway:
+        table = gateway.app.routing.current()
+        for name, route in dict(table.datasets).items():
+            shard = max(route.shards, key=lambda one: one.rows or 0).shard_id
+            sql = f"SELECT count(DISTINCT COLUMNS(*)) FROM s_{shard}.data"
+            (counts,) = gateway.world.sharded.sql(sql).fetchall()
+            table.datasets = table.datasets.changed({name: replace(route, distinct_values=counts)})
+        yield gateway
+
+
+def explained(gateway: PlanningGateway, sql: str, dialect: str) -> str:
+    pipeline = gateway.app.pipeline
+    with pipeline.prepared(request_of(sql, dialect), lambda: False) as query:
+        return pipeline.advice.sentence(query, pipeline.planner.plan(query))
+
+
+def test_the_reason_does_not_quote_the_translator() -> None:
+    with planning_gateway(1, {"sales": ["daily: sold; count(*)"]}) as gateway:
+        sentence = explained(gateway, "SELECT sum(substr(note, 6)::int) FROM sales", "postgres")
+    reason = sentence.partition("`")[0]
+    assert all(word in reason for word in ("sum", "note"))
+    assert not any(word in reason for word in ("_t1", "CAST", "CASE"))
+
+
+@pytest.mark.property
+@pytest.mark.parametrize("subject", SUBJECTS, ids=lambda subject: subject.table)
+def test_declaring_the_suggested_rollup_makes_any_statement_read_it(
+    bare: PlanningGateway, subject: Subject
+) -> None:
+    rng, cases = random.Random(subject.table), []
+    for dialect in 8 * [*DIALECTS]:
+        sql = random_statement(rng, subject).text(dialect, random_variations(rng))
+        if command := explained(bare, sql, dialect).partition("`")[2]:
+            declaration = shlex.split(command.removesuffix("`."))[-1]
+            cases.append((sql, dialect, declaration))
+    assert len(cases) > 12
+    for sql, dialect, declaration in cases:
+        with planning_gateway(1, {subject.table: [declaration]}) as gateway:
+            plan = gateway.plan(sql, dialect)
+            assert plan.rollup_tables, (sql, declaration, explained(gateway, sql, dialect))

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import duckdb
 import pytest
+from event_routes import rollup_advice
 from planner_spread_world import ACME, SpreadWorld, world_of
 
 from accel_dask.errors import SchemaUnsupported, ValidationFailed
@@ -19,7 +20,6 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.query_planner.rollup.advice import RollupStatus, why_no_rollup
 from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.query_planner.sharing.tiles import Candidate
 from accel_dask.sql.cache import StatementCache
@@ -300,7 +300,7 @@ def test_edges_need_the_dimension_table_on_their_executor(plain: duckdb.DuckDBPy
     world = changed(world, {key: replace(one, executors=executors) for key, one in routes.items()})
     period = BY_REGION.replace("group", "where ts < '2024-01-04 03:00' group")
     assert [check(world, world.plan(sql)) for sql in (BY_REGION, period)] == ["daily", ""]
-    assert "spread=everywhere" in why_no_rollup(world.plan(period), lambda _: RollupStatus())
+    assert "spread=everywhere" in rollup_advice(period, world.context)
 
 
 def test_tiles_share_no_scan_if_only_one_joins_its_edges(plain: duckdb.DuckDBPyConnection) -> None:

@@ -137,7 +137,7 @@ window function | select distinct carrier from flights qualify count(*) over (pa
 with * | select distinct * from flights
 gap is not a dimension | select distinct on (gap) carrier from flights
 stddev(x) is not a measure | select stddev(x) from flights group by carrier
-sum(x + 1) is not a measure | select sum(x + 1) from flights
+sum() of an expression of x is not a measure | select sum(x + 1) from flights
 sum(big) is not a measure | select sum(big) from flights
 at is used at a finer grain than day | select min("at") from flights
 IGNORENULLS | select any_value(carrier) from flights
@@ -151,7 +151,7 @@ finer grain | select sum(case when "at" = '2013-01-01 10:00' then price end) fro
 join | select count(*) from flights natural join airlines
 join | select label, count(*) from airlines semi join flights using (carrier) group by label
 join key x | select count(*) from flights join hops using (x)
-sum(a.kind + x) is not a measure | select sum(a.kind + x) from flights f join airlines a using (carrier)
+sum() of an expression of kind, x is not a measure | select sum(a.kind + x) from flights f join airlines a using (carrier)
 x is not a dimension | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = x)
 reads a time | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier and f."at" >= '2013-01-01 10:30')
 aggregates an outer column | select (select sum(f.carrier) from airlines limit 1) as n, count(*) from flights f
