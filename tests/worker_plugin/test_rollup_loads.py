@@ -35,6 +35,7 @@ from accel_dask.worker_plugin.loader.main import load_shard
 from accel_dask.worker_plugin.loader.rollup_files import load_rollups
 from accel_dask.worker_plugin.loader.sampling import sampled_statistics
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+from accel_dask.worker_plugin.loader.validate import distinct_values
 
 TRIPS = DatasetId(TenantId("acme"), "trips")
 
@@ -316,6 +317,22 @@ def test_values_of_expressions_are_counted_and_a_failure_spares_other_rollups(
     assert bad.error.code == ValidationFailed.code
     assert good.ok is not None
     assert good.ok.distinct_values == (2, 2, 2)
+
+
+@pytest.mark.parametrize(
+    "value",
+    ["i // 6", "'visit ' || i // 20", "hash(i) % 30000", "nullif(i, 0)", "if(i % 2, 0, i // 8)"],
+)
+def test_keys_are_counted_closely_in_any_order(value: str) -> None:
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute(f"CREATE TABLE data AS SELECT {value} AS k FROM range(250000) t(i)")
+        ((exact, kind),) = connection.sql(
+            "SELECT count(DISTINCT k), any_value(typeof(k)) FROM data"
+        ).fetchall()
+        columns = [Column(name="k", type=kind)]
+        estimates = distinct_values(connection, columns)
+        (count,), _ = sampled_statistics(connection, columns, 250_000, estimates)
+    assert count == pytest.approx(exact, rel=0.08)
 
 
 def test_sample_gives_distinct_counts_and_dependencies() -> None:
