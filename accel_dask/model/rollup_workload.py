@@ -18,6 +18,7 @@ from typing import Final
 from accel_dask.model.datasets import time_grains
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW
 from accel_dask.model.datasets.rollup import Dimension, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
@@ -49,6 +50,8 @@ class RollupRequirement:
     """
     row_cost: int = 1
     """The cost of one rollup row without its bitmaps, relative to one row of the dataset."""
+    bits_per_row: int = BITS_PER_ROW
+    """The number of bits in its bitmaps that cost as much as one row of the dataset."""
 
     @property
     def formulas(self) -> frozenset[str]:

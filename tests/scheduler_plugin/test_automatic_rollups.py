@@ -13,6 +13,7 @@ import pytest
 from simulated_world import SECOND, make_dataset
 
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
+from accel_dask.model.datasets.measures.bitmaps import GROUPED_BITS_PER_ROW
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, check_rollups, parse_rollup
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -206,6 +207,14 @@ def test_percentile_needs_a_smaller_rollup_than_a_sum() -> None:
     sums.run([wanted], steps=5)
     medians.run([replace(wanted, row_cost=8)], steps=5)
     assert (len(sums.builds), medians.builds) == (1, [])
+
+
+def test_grouped_distinct_count_can_afford_more_bitmaps() -> None:
+    wanted = requirement(f"{DAY}, status", "bitstring_agg(customer, 0, 599999)")
+    total, grouped = Site(), Site()
+    total.run([wanted], steps=5)
+    grouped.run([replace(wanted, bits_per_row=GROUPED_BITS_PER_ROW)], steps=5)
+    assert (total.builds, len(grouped.builds)) == ([], 1)
 
 
 def test_rollups_survive_a_pause_and_are_dropped_when_no_longer_used() -> None:

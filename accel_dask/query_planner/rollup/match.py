@@ -22,7 +22,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.datasets.measures import expressions
-from accel_dask.model.datasets.measures.bitmaps import BITMAP
+from accel_dask.model.datasets.measures.bitmaps import BITMAP, BITS_PER_ROW, GROUPED_BITS_PER_ROW
 from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, field_of
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
@@ -189,6 +189,9 @@ class RollupMatch:
         self._calls = [call for part in self._values() for call in calls_in(part)]
         self.row_cost: Final = row_cost(self._calls, names.type_of)
         """The cost of one rollup row without its bitmaps, relative to one row of the table."""
+        self.bits_per_row: Final = (
+            GROUPED_BITS_PER_ROW if select.args.get("group") else BITS_PER_ROW
+        )
         if not self._calls and select.args.get("group") is None and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):

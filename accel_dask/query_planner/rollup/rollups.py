@@ -18,7 +18,6 @@ from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.counted import counted
-from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
@@ -200,7 +199,7 @@ class RollupChooser:
         used = tuple(c for c in files.table.columns if c.name in read or mentions(folded(c.name)))
         bits = sum(len(measure.values) for measure in match.measures)
         return _Match(
-            edits, used or files.table.columns, times, match.row_cost, bits / BITS_PER_ROW
+            edits, used or files.table.columns, times, match.row_cost, bits / match.bits_per_row
         )
 
 

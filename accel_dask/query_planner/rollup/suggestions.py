@@ -14,7 +14,7 @@ from sqlglot import exp
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.measures.bitmaps import values_around
+from accel_dask.model.datasets.measures.bitmaps import bits_of, values_around
 from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure, bitmap_measures
 from accel_dask.model.datasets.measures.syntax import Expression, is_filtered
 from accel_dask.model.datasets.rollup import (
@@ -149,6 +149,8 @@ def _requirement(names: Names, scan: Scan, plain: Set[str]) -> RollupRequirement
         RollupMatch(select, scan, text, names).edits(table)
     except (NoMatch, AccelError, RecursionError) as error:
         return _obstacle(error)
+    if bits_of(requirement.measures):  # Otherwise, queries with and without GROUP BY count as one.
+        requirement = replace(requirement, bits_per_row=match.bits_per_row)
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
     return replace(requirement, periods=periods, keys=match.keys, row_cost=match.row_cost)
 

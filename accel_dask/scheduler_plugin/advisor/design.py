@@ -18,7 +18,7 @@ from operator import or_
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.attributes import attribute_of, joins_of
-from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bits_of
+from accel_dask.model.datasets.measures.bitmaps import bits_of
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension, without_implied
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
@@ -250,8 +250,9 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
 
 def _unserved(demand: Demand) -> _Open:
     full_ms = demand.queries * max(0.0, demand.scan_ms - CONSTANT_MS)
-    row_cost = demand.requirement.row_cost + bits_of(demand.requirement.measures) / BITS_PER_ROW
-    return _Open(demand.requirement, demand.queries, full_ms, full_ms, row_cost)
+    wanted = demand.requirement
+    row_cost = wanted.row_cost + bits_of(wanted.measures) / wanted.bits_per_row
+    return _Open(wanted, demand.queries, full_ms, full_ms, row_cost)
 
 
 def _usable(one: _Open, rollups: Sequence[Available], sizes: Sizes) -> list[tuple[float, int]]:

@@ -111,6 +111,16 @@ def test_result_equals_that_of_a_scan(worlds: list[SpreadWorld], case: str) -> N
     assert [world.answer(sql) for world in worlds] == [expected, expected]
 
 
+def test_bitmaps_count_as_cheaper_if_the_query_has_groups(worlds: list[SpreadWorld]) -> None:
+    def bits_per_row(aggregate: str, group: str) -> int:
+        (found,) = requirements_of(f"select {aggregate} from visits {group}", worlds[0].context)
+        return found.requirement.bits_per_row
+
+    distinct, by_site = "count(distinct visitor)", "group by site"
+    assert bits_per_row(distinct, by_site) > bits_per_row(distinct, "")
+    assert bits_per_row("count(*)", by_site) == bits_per_row("count(*)", "")
+
+
 @pytest.mark.parametrize("value", ["ms", "price", "big", "ratio", "wide", "ms::double / 0"])
 def test_interpolation_agrees_to_the_last_bit(value: str) -> None:
     """Interpolate between two different values in each of many groups."""

@@ -16,7 +16,9 @@ from accel_dask.model.datasets.measures.syntax import UnsupportedExpression
 BITMAP: Final = "bitstring_agg"
 MAX_BITS: Final = 2**25
 BITS_PER_ROW: Final = 128
-"""Combining this many bits takes as long as counting one row of the dataset."""
+"""Combining this many bits takes as long as counting one row of the dataset without GROUP BY."""
+GROUPED_BITS_PER_ROW: Final = 256
+"""With GROUP BY, a row takes longer, because it goes into a hash table instead of a bitmap."""
 _MAX_BOUND: Final = 2**62
 _MIN_STEP: Final = 256
 _CALL: Final = re.compile(
