@@ -32,7 +32,7 @@ def sampled_statistics(
 ) -> tuple[tuple[int, ...], tuple[tuple[int, int], ...]]:
     """Return the `Replica.distinct_values` and `Replica.dependencies` of `main.data`.
 
-    `distinct` has DuckDB's estimates, which can be three times too high for strings.
+    `distinct` has DuckDB's estimates, which can be five times too high for strings.
     """
     counts = _with_key_counts(connection, columns, rows, distinct)
     numbers = [n for n, count in enumerate(distinct) if 1 < count <= _MAX_VALUES][:_MAX_COLUMNS]
