@@ -437,6 +437,16 @@ def test_joined_tables_give_the_same_rows_from_their_kept_shards(worlds: list[Wo
     check_random_queries(worlds, joins())
 
 
+@pytest.mark.parametrize("how", ["JOIN", "SEMI JOIN"])
+@pytest.mark.parametrize("on", ["a.i < 5", "a.i = c.i AND c.i < 5"])
+def test_a_right_join_after_a_comma_keeps_the_rows_before_the_comma(
+    worlds: list[World], how: str, on: str
+) -> None:
+    joined = f"u__2 AS b {how} u__3 AS c ON {on} RIGHT JOIN t__4 AS e ON e.i = b.i"
+    for world in worlds[:5]:
+        check(world, f"SELECT a.i, b.i, e.i FROM t__1 AS a, {joined}", Counter())
+
+
 @st.composite
 def nested(draw: st.DrawFn) -> str:
     inner, outer = draw(conditions(NAMES, depth=1)), draw(conditions(of("x"), depth=1))

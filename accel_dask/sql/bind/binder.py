@@ -466,7 +466,11 @@ class _Binder:
 
     def _joins(self, left: Joined, joins: Sequence[exp.Join]) -> Joined:
         has_comma = False
-        for join in joins:
+        for at, join in enumerate(joins):
+            is_comma = not (join.args.get("on") or join.args.get("using"))
+            # In `a, b JOIN c ON a.x = 1 RIGHT JOIN d`, each row of `a` is paired with all of `d`.
+            if is_comma and any(later.side in {"RIGHT", "FULL"} for later in joins[at + 2 :]):
+                left = replace(left, members=left.blocked())
             with self._with_outer(left.inside(self._outer)):
                 right = self._item(join.this)
             both = Joined((*left.members, *right.members), merged={**left.merged, **right.merged})
@@ -475,7 +479,7 @@ class _Binder:
             if join.method == "NATURAL":
                 self._use_all_columns(both)
             left = self._join(left, right, both, join, has_comma=has_comma)
-            has_comma = has_comma or not (join.args.get("on") or join.args.get("using"))
+            has_comma = has_comma or is_comma
         return left
 
     def _join(
