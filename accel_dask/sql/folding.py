@@ -35,7 +35,7 @@ class Folder(NamedTuple):
         node = unparenthesized(node)
         if (assumed := self.assume(node)) is not node or depth > _MAX_DEPTH:
             return assumed
-        if branches := _branches(node):
+        if branches := branches_of(node):
             for condition, result in branches:
                 if holds := self.fold(condition, depth + 1) if condition else 1:
                     return self.fold(result, depth + 1) if holds == 1 else node
@@ -89,20 +89,20 @@ def time_test(node: exp.Expr) -> TimeTest | None:
 
 def is_conditional(node: exp.Expr) -> bool:
     """Return whether `node` is a searched CASE, an `if` or a `coalesce`."""
-    return isinstance(node, exp.Coalesce) or bool(_branches(node))
+    return isinstance(node, exp.Coalesce) or bool(branches_of(node))
 
 
 def results_of(node: exp.Expr) -> Iterator[exp.Expr]:
     """Yield the expressions from which a conditional expression selects, and takes its type."""
     node = unparenthesized(node)
-    results = [result for _, result in _branches(node)]
+    results = [result for _, result in branches_of(node)]
     for result in node.iter_expressions() if isinstance(node, exp.Coalesce) else results:
         yield from results_of(result)
     if not is_conditional(node):
         yield node
 
 
-def _branches(node: exp.Expr) -> list[tuple[exp.Expr | None, exp.Expr]]:
+def branches_of(node: exp.Expr) -> list[tuple[exp.Expr | None, exp.Expr]]:
     """Return the conditions and results of a searched CASE or an `if`. ELSE has no condition."""
     if isinstance(node, exp.Case) and node.this is None:
         whens, default = node.args["ifs"], node.args.get("default")

@@ -272,14 +272,30 @@ CONSTANTS: dict[str, list[str]] = {
     "number": NUMBERS,
     "text": [*(f"'{text}'" for text in TEXTS), "CAST('ab' AS VARCHAR)"],
     "time": MOMENTS,
-    "part": ["1", "2", "3", "4", "12", "15", "28", "2013", "1969", "2012.5", "'2013'"],
+    "part": [
+        "1",
+        "2",
+        "3",
+        "4",
+        "12",
+        "15",
+        "28",
+        "2013",
+        "1969",
+        "2012.5",
+        "'2013'",
+        "201301",
+        "201302",
+    ],
     "truth": ["true", "false"],
 }
 FAMILY = dict.fromkeys("inbghmfdÉéw", "number") | {"s": "text", "ok": "truth"}
 FAMILY |= dict.fromkeys(("day", "ts", "tn", "tz"), "time") | {"Index": "number", "INDEX": "number"}
 UNITS = ["year", "quarter", "month", "week", "day", "hour"]
 TRUNCATED = [f"date_trunc('{unit}', {{}})" for unit in UNITS]
-PARTS = ["year({})", "month({})", "quarter({})", "day({})", "extract(year FROM {})", "extract('month' FROM {})", "date_part('year', {})", "dayofmonth({})"]  # fmt: skip
+PARTS = ["year({})", "month({})", "quarter({})", "day({})", "extract(year FROM {})", "extract('month' FROM {})", "date_part('year', {})", "dayofmonth({})", "(year({0}) * 100 + month({0}))", "CAST(year({}) AS DECIMAL(6,2))"]  # fmt: skip
+CASES = ["CASE WHEN {} THEN true ELSE false END", "CASE WHEN {} THEN {} WHEN {} THEN true END", "if({}, false, {})", "CASE WHEN {} THEN 1 WHEN {} THEN 0 END <> 0", "CASE WHEN {} THEN NULL ELSE 1 END = 1"]  # fmt: skip
+CASTS = ["TRY_CAST({} AS DECIMAL(2,1))", "TRY_CAST({} AS numeric)", "TRY_CAST({} AS INTEGER)", "CAST({} AS DOUBLE)", "TRY_CAST({} AS DECIMAL(18,0))"]  # fmt: skip
 PATTERNS = ["a%", "ab%", "%", "a_%", "abc", "a%b", "日%", "%b", "ab%%", "Ä%", "a\\%", "o''%", "\uffff%", "_b", ""]  # fmt: skip
 
 
@@ -288,7 +304,7 @@ def conditions(draw: st.DrawFn, names: Sequence[str], depth: int = 2, unknown: b
     """Return a condition on the columns `names`, such as `x.day`."""
     if depth and draw(st.integers(0, 9)) < 5:
         inner = conditions(names, depth - 1, unknown)
-        form = draw(st.sampled_from(["{} AND {}", "{} OR {}", "NOT ({})", "({}) AND NOT ({})", "({} OR {})", "({}) IS TRUE", "({}) IS NOT FALSE"]))  # fmt: skip
+        form = draw(st.sampled_from(["{} AND {}", "{} OR {}", "NOT ({})", "({}) AND NOT ({})", "({} OR {})", "({}) IS TRUE", "({}) IS NOT FALSE", *CASES]))  # fmt: skip
         parts = [draw(inner) for _ in range(form.count("{}"))]
         return f"({form.format(*(f'({part})' for part in parts))})"
     if unknown and draw(st.integers(0, 19)) == 0:
@@ -306,6 +322,8 @@ def column_conditions(draw: st.DrawFn, name: str) -> str:
         form = draw(st.sampled_from([*TRUNCATED, *PARTS, "{}::DATE", "CAST({} AS TIMESTAMP)"]))
         operand = form.format(name)
         values = CONSTANTS["part"] if form in PARTS else values
+    elif family == "number" and draw(st.integers(0, 5)) == 0:
+        operand = draw(st.sampled_from(CASTS)).format(name)
     value = st.sampled_from(values)
     kind = draw(st.integers(0, 9))
     if kind == 0:
@@ -435,6 +453,78 @@ def joins(draw: st.DrawFn) -> str:
 @pytest.mark.slow
 def test_joined_tables_give_the_same_rows_from_their_kept_shards(worlds: list[World]) -> None:
     check_random_queries(worlds, joins())
+
+
+KEY_PAIRS = [
+    *((f"{{}}.{key}", f"{{}}.{key}") for key in ("i", "day", "day", "s", "m", "r.i")),
+    ("{}.i", "{}.g"), ("{}.i", "{}.r.i"), ("{}.n", "{}.m"), ("{}.b", "{}.d"), ("{}.ts", "{}.day"), ("{}.tz", "{}.ts"),
+    ("CAST({}.ts AS DATE)", "{}.day"), ("date({}.tz)", "date({}.day)"), ("date_trunc('day', {}.ts)", "CAST({}.day AS TIMESTAMP)"),
+    ("date_trunc('month', {}.day)", "{}.day"), ("date_trunc('month', {}.ts)", "date_trunc('month', {}.day)"), ("month({}.day)", "{}.i"),
+    ("CAST({}.tz AT TIME ZONE 'America/Lima' AS DATE)", "{}.day"), ("TRY_CAST({}.i AS DECIMAL(3,2))", "{}.m"),
+]  # fmt: skip
+SELECTIVE = ["{}.i < 5", "{}.i > 6", "{}.day >= DATE '2013-02-01'", "{}.day < DATE '2013-01-15'", "year({}.day) <> 2013", "{}.s < 'b'", "{}.r.i > 6", "{}.ok"]  # fmt: skip
+NULL_TESTS = ["{0}", "{0}", "{0}", "{0}", "{1} IS NULL", "{1} IS NOT NULL", "({0} OR {1} IS NULL)", "({0}) IS NOT TRUE", "CASE WHEN {0} THEN 0 ELSE 1 END = 1", "CASE WHEN {0} THEN true ELSE false END"]  # fmt: skip
+
+
+def null_test(rng: random.Random, aliases: str) -> str:
+    """Return a condition that might or might not reject the rows that an outer join pads."""
+    column = f"{rng.choice(aliases)}.{rng.choice(['i', 'day'])}"
+    return rng.choice(NULL_TESTS).format(rng.choice(SELECTIVE).format(rng.choice(aliases)), column)
+
+
+def keys_of(rng: random.Random, left: str, right: str) -> tuple[str, str]:
+    one, other = rng.sample(rng.choice(KEY_PAIRS), 2)
+    return one.format(rng.choice(left)), other.format(rng.choice(right))
+
+
+def join_tree(rng: random.Random, aliases: str) -> tuple[str, str]:
+    """Return a FROM item that joins a table for each of `aliases`, and the visible aliases."""
+    if len(aliases) == 1:
+        table, other = (f"{rng.choice('tu')}__{ord(aliases)}{n}" for n in range(2))
+        where = f"WHERE {null_test(rng, 'q')}"
+        forms = [table] * 5 + [f"(FROM {table} AS q {where})", f"(FROM {table} {rng.choice(['UNION ALL', 'EXCEPT'])} FROM {other} AS q {where})"]  # fmt: skip
+        return f"{rng.choice(forms)} AS {aliases}", aliases
+    at = rng.randrange(1, len(aliases))
+    (left, ours), (right, theirs) = join_tree(rng, aliases[:at]), join_tree(rng, aliases[at:])
+    how = rng.choice(["", "LEFT", "LEFT", "LEFT", "RIGHT", "FULL", "SEMI", "ANTI"])
+    operator = rng.choice(["=", "=", "=", "IS NOT DISTINCT FROM"])
+    on = "ON " + f" {operator} ".join(keys_of(rng, ours, theirs))
+    if rng.random() < 0.3:
+        on += f" AND {null_test(rng, ours + theirs)}"
+    elif len(aliases) == 2 and rng.random() < 0.2:
+        on = f"USING ({rng.choice(['i', 'day'])})"
+    is_join = not re.search(r" AS \w$", right)
+    text = f"{left} {how} JOIN {f'({right})' if is_join else right} {on}"
+    visible = ours if how in {"SEMI", "ANTI"} else ours + theirs
+    if rng.random() < 0.2:  # The conditions of the outer query pass through a subquery.
+        alias, where = rng.choice(visible), rng.choice(["true", null_test(rng, visible)])
+        return f"(SELECT {alias}.* FROM {text} WHERE {where}) AS {alias}", alias
+    return text, visible
+
+
+def matched_keys(rng: random.Random) -> str:
+    """Return a query in which the keys of a filtered table might restrict another table."""
+    source, visible = join_tree(rng, "acej"[: rng.choice([1, 2, 2, 2, 3, 3, 4])])
+    conjuncts = [null_test(rng, visible) for _ in range(rng.choice([0, 1, 1, 2]))]
+    if len(visible) == 1 or rng.random() < 0.1:
+        inner, theirs = join_tree(rng, "xy"[: rng.choice([1, 1, 2])])
+        own, other = keys_of(rng, visible, theirs)
+        rest = f"FROM {inner} WHERE {null_test(rng, theirs)}"
+        forms = [
+            f"{own} IN (SELECT {other} {rest})",
+            f"{own} IN (SELECT {other} {rest} ORDER BY 1 LIMIT 2)",
+            f"{own} = {rng.choice(['ANY', 'ALL'])} (SELECT {other} {rest})",
+            f"EXISTS (SELECT {rng.choice(['1', '*', 'count(*)'])} {rest} AND {own} = {other})",
+            f"EXISTS (SELECT 1 {rest} AND {own} IS NOT DISTINCT FROM {other})",
+        ]
+        conjuncts.append(rng.choice(["{}", "{}", "{}", "NOT ({})", "({}) IS NULL"]).format(rng.choice(forms)))  # fmt: skip
+    shown = ", ".join(f"{alias}.i, {alias}.day" for alias in visible)
+    return f"SELECT {shown} FROM {source} WHERE {' AND '.join(conjuncts) or 'true'}"
+
+
+@pytest.mark.slow
+def test_matched_keys_give_the_same_rows_from_the_kept_shards(worlds: list[World]) -> None:
+    check_random_queries(worlds, st.integers(0, 2**32).map(random.Random).map(matched_keys))
 
 
 @pytest.mark.parametrize("how", ["JOIN", "SEMI JOIN"])

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import datetime as dt
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -101,12 +101,15 @@ def planning_gateway(
     rollups: Mapping[str, Sequence[str]],
     access: TenantAccess = NO_DEFINITIONS,
     quota: Quota | None = None,
+    *,
+    tables: Mapping[str, tuple[str, str]] = TABLES,
+    replicated: Set[str] = frozenset(["products"]),
 ) -> Iterator[PlanningGateway]:
-    """Yield a gateway whose executors on `hosts` hosts share the shards of `TABLES`."""
+    """Yield a gateway whose executors on `hosts` hosts share the shards of `tables`."""
     with duckdb.connect(config={"threads": "1"}) as plain, closing(MemoryStore()) as store:
         without_rewrites(plain)
         shards = {}
-        for name, (select, key) in TABLES.items():
+        for name, (select, key) in tables.items():
             plain.execute(f"CREATE TABLE {name} AS {select}")
             keys = plain.sql(f"SELECT DISTINCT {key} FROM {name} ORDER BY 1").fetchall()
             shards[name] = [
@@ -116,7 +119,7 @@ def planning_gateway(
         columns = {column for parts in shards.values() for column in parts[0].column_names}
         declared = {name: tuple(definitions) for name, definitions in rollups.items()}
         world = world_of(
-            random.Random(0), plain, shards, {"products"}, hosts, columns, declared, is_regular=True
+            random.Random(0), plain, shards, replicated, hosts, columns, declared, is_regular=True
         )
         datasets = world.context.routing.datasets
         table = RoutingTable(1, datasets, {ACME: quota or Quota()}, {}, b"key", datasets)

@@ -13,7 +13,7 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import ColumnStats, field_name
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.buckets import key_buckets
-from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bounds
+from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bounds, indexes_of
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
@@ -35,6 +35,8 @@ equals `high` unless the value cannot be represented exactly.
 
 IF_FINITE: Final = ("if finite",)
 """A step after which a value is known only in the shards whose times are all finite."""
+DIGITS: Final = "digits"
+"""The step `(DIGITS, n)` is a cast that preserves the numbers with up to `n` integer digits."""
 _FOUR_DIGITS: Final = 1000
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
@@ -45,7 +47,9 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
     if bounds is None:
         if steps[-1:] == (IF_FINITE,):
             times = bounds_of(route, column, steps[:1] if steps[0][0] == FIELD else ())
-            bounds = _if_finite(bounds_of(route, column, steps[:-1]), times)
+            bounds = _unknown_in(bounds_of(route, column, steps[:-1]), _unbounded(times))
+        elif steps and steps[-1][0] == DIGITS:
+            bounds = _if_below(bounds_of(route, column, steps[:-1]), 10 ** int(steps[-1][1]))
         elif steps and steps[-1][0] != FIELD:
             bounds = _stepped(bounds_of(route, column, steps[:-1]), steps[-1])
         else:
@@ -180,17 +184,27 @@ def _stepped(bounds: Bounds, step: Step) -> Bounds:
     ]
     # year() and similar functions return NULL for an infinite date. A shard can contain such a date
     # only if one of its bounds is unknown.
-    infinite = bounds.by_lower.below(LOWEST, or_equal=True) | ~bounds.by_upper.below(HIGHEST)
-    return Bounds([lo for lo, _ in pairs], [up for _, up in pairs], bounds.nulls | infinite)
+    nulls = bounds.nulls | _unbounded(bounds)
+    return Bounds([lo for lo, _ in pairs], [up for _, up in pairs], nulls)
 
 
-def _if_finite(bounds: Bounds, times: Bounds) -> Bounds:
-    """Return `bounds`, but unknown bounds for the shards whose `times` might be infinite."""
-    lowers, uppers, nulls = [*bounds.lowers], [*bounds.uppers], bounds.nulls
-    for shard, (first, last) in enumerate(zip(times.lowers, times.uppers, strict=True)):
-        if first is LOWEST or last is HIGHEST:
-            lowers[shard], uppers[shard], nulls = LOWEST, HIGHEST, nulls | 1 << shard
-    return Bounds(lowers, uppers, nulls)
+def _if_below(bounds: Bounds, limit: int) -> Bounds:
+    """Return `bounds`, but unknown bounds for the shards in which a number might reach `limit`."""
+    shards = bounds.by_lower.below(-limit, or_equal=True) | ~bounds.by_upper.below(limit)
+    return _unknown_in(bounds, shards)
+
+
+def _unbounded(bounds: Bounds) -> int:
+    return bounds.by_lower.below(LOWEST, or_equal=True) | ~bounds.by_upper.below(HIGHEST)
+
+
+def _unknown_in(bounds: Bounds, shards: int) -> Bounds:
+    if not (shards := shards & ((1 << len(bounds.lowers)) - 1)):
+        return bounds
+    lowers, uppers = [*bounds.lowers], [*bounds.uppers]
+    for shard in indexes_of(shards):
+        lowers[shard], uppers[shard] = LOWEST, HIGHEST
+    return Bounds(lowers, uppers, bounds.nulls | shards)
 
 
 def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
@@ -207,6 +221,8 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
             )
         case ("year",):
             return _mapped(lower, _year), _mapped(upper, _year)
+        case ("year and month",):
+            return _mapped(lower, _year_and_month), _mapped(upper, _year_and_month)
         case ("format", pattern) if (
             isinstance(lower, int) and isinstance(upper, int) and _year(lower) >= _FOUR_DIGITS
         ):
@@ -227,6 +243,11 @@ def _moved(bound: Bound, by: int, unknown: Bound) -> Bound:
 
 def _year(at: int) -> int:
     return calendar_day(at).year
+
+
+def _year_and_month(at: int) -> int:
+    day = calendar_day(at)
+    return day.year * 100 + day.month
 
 
 _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from sqlglot import exp
@@ -30,15 +31,17 @@ from accel_dask.query_planner.prune.predicates import (
     Predicate,
     Prefix,
 )
-from accel_dask.sql.bind.nodes import flat, has_only, names_in
+from accel_dask.sql.bind.nodes import flat, has_only, names_in, unparenthesized
 from accel_dask.sql.bind.sources import Operand
 from accel_dask.sql.constants import NULL as NULL_CONSTANT
 from accel_dask.sql.constants import (
     Constant,
+    constant_of,
     evaluator,
     list_evaluator,
     ranges_for,
 )
+from accel_dask.sql.folding import branches_of
 from accel_dask.sql.tree import Values, called
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
@@ -58,6 +61,7 @@ _MATCHES: Final[dict[type[exp.Expr], str]] = {
 _WILD: Final = re.compile(r"[%_\\]")
 _MAX_PREFIX: Final = 64
 _MAX_PREFIXES: Final = 100
+_MAX_BRANCHES: Final = 16
 FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
@@ -177,9 +181,47 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
         one, other = evaluator(left), evaluator(right)
         return lambda values: _constants_compared(operator, one(values), other(values))
     if (operand := operand_of(left, resolve)) is None:
-        return OPAQUE
+        return _compared_case(unparenthesized(left), operator, right, resolve)
     constant = evaluator(_uncast(operand, right))
     return lambda values: _compared(operand, operator, constant(values))
+
+
+def _case(
+    node: exp.Expr, resolve: Resolve, convert: Callable[[exp.Expr], Condition] | None = None
+) -> Condition:
+    """Compile a CASE or an `if`. `convert` compiles the results, unless they are conditions."""
+    branches = branches_of(node)
+    # Each condition is evaluated twice, so nested ones would take exponential time.
+    if not 0 < len(branches) <= _MAX_BRANCHES or node.find_ancestor(exp.Case, exp.If):
+        return OPAQUE
+    convert = convert or partial(compile_condition, resolve=resolve)
+    parts = [
+        (compile_condition(when or exp.true(), resolve), convert(then)) for when, then in branches
+    ]
+
+    def predicate(values: Values) -> Predicate:
+        found: Predicate = Known(NULL)
+        for when, then in reversed(parts):
+            is_chosen = IsTruth(when(values), TRUE)
+            found = Or((And((is_chosen, then(values))), And((Not(is_chosen), found))))
+        return found
+
+    return predicate
+
+
+def _compared_case(node: exp.Expr, operator: str, other: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile a condition such as `CASE WHEN ... THEN 1 ELSE 0 END = 1`."""
+    results = [constant_of(then) for _, then in branches_of(node)]
+    # A result of another type could change how the integers are compared.
+    if not all(one and one.kind in {"integer", "null"} for one in results):
+        return OPAQUE
+    constant = evaluator(other)
+
+    def convert(then: exp.Expr) -> Condition:
+        result = constant_of(then)
+        return lambda values: _constants_compared(operator, result, constant(values))
+
+    return _case(node, resolve, convert)
 
 
 def _uncast(operand: Operand, node: exp.Expr) -> exp.Expr:
@@ -195,6 +237,8 @@ def _constants_compared(operator: str, left: Constant | None, right: Constant | 
 
     Tools send such a condition to get a table's columns without any rows.
     """
+    if left is NULL_CONSTANT and right:
+        return Known(NULL)
     if not (left and right and left.kind == right.kind == "integer" and operator in {"=", "<>"}):
         return UNKNOWN
     return Known(TRUE if (left.value == right.value) is (operator == "=") else FALSE)
@@ -309,6 +353,8 @@ _CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Condition
     exp.Boolean: _truth,
     exp.Null: _truth,
     exp.Column: _column,
+    exp.Case: _case,
+    exp.If: _case,
     exp.Between: _between,
     exp.In: _in,
     exp.Is: _is,

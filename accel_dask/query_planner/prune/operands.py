@@ -8,20 +8,23 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.prune.bounds import IF_FINITE
+from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
-from accel_dask.sql.bind.sources import Operand, Step
+from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DATE_TYPES,
     ORDERED_FORMATS,
     TIME_TYPES,
+    Constant,
+    constant_of,
     conversion_of,
     is_plain_type,
 )
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
+from accel_dask.sql.types import MAX_DIGITS, Kind, Type
 
 Resolve = Callable[[exp.Column], Operand | None]
 """A function that traces a column reference to the table columns that supply its values.
@@ -45,7 +48,11 @@ _WIDE_NUMBERS: Final = {
     "DOUBLE": "double",
 }
 """The kind of each type that can represent every part of a date."""
-_SAME: Final = ("same",)
+_EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
+"""Each of these types can represent every integer with so many digits."""
+_HUNDRED: Final = Constant("integer", 100, 32)
+SAME: Final = ("same",)
+"""A conversion that changes the type of a time, but not its value."""
 
 
 def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
@@ -56,6 +63,8 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
         return resolve(node)
     if is_conditional(node):
         return _guarded(node, resolve)
+    if isinstance(node, exp.Add):
+        return _year_and_month(node, resolve)
     found = _step_of(node)
     if found is None:
         return _converted(node, resolve)
@@ -63,11 +72,11 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
     inner = operand_of(inner_node, resolve)
     if inner is None or inner.kind not in _WITH_CALENDAR:
         return None
-    return _applied(step, kind, inner)
+    return inner if inner.kind == kind == "date" else _applied(step, kind, inner)
 
 
 def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
-    """Return the operand for a time as a string, or for a part of a date as another number."""
+    """Return the operand for a time as a string, or for a number as another type."""
     to, is_format = _cast_type(node), isinstance(node, exp.TimeToStr)
     is_trunc = called(node) == "trunc" and has_only(node, "this")
     if (inner := operand_of(node.this, resolve) if to or is_format or is_trunc else None) is None:
@@ -75,7 +84,9 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
     if inner.kind not in _WITH_CALENDAR:
         kind = inner.kind if is_trunc else _WIDE_NUMBERS.get(to)
         is_part = any(step[0] in _PARTS for step in inner.steps)
-        return inner._replace(kind=kind) if kind and is_part else None
+        if kind and is_part:
+            return inner._replace(kind=kind, scale=0)
+        return _exactly_cast(inner, declared_type(node.args["to"])) if to else None
     if is_format and has_only(node, "this", "format") and node.args["format"].is_string:
         pattern = node.args["format"].name
     else:
@@ -83,8 +94,35 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
     return _applied(("format", pattern), "text", inner) if pattern in ORDERED_FORMATS else None
 
 
+def _exactly_cast(inner: Operand, to: Type) -> Operand | None:
+    """Return the operand for a cast of a number that rounds nothing, although it can overflow."""
+    digits = to.precision - to.scale if to.kind is Kind.DECIMAL else _EXACT_DIGITS.get(to.name)
+    if digits is None or not 0 <= digits <= MAX_DIGITS:  # DuckDB has not yet checked the type.
+        return None
+    if inner.kind not in {"integer", "decimal"} or inner.scale > to.scale:
+        return None
+    return Operand(inner.places, kind_of(to), to.scale, (*inner.steps, (DIGITS, str(digits))))
+
+
+def _year_and_month(node: exp.Add, resolve: Resolve) -> Operand | None:
+    """Return the operand for `year(t) * 100 + month(t)`."""
+    product = unparenthesized(node.this)
+    if not isinstance(product, exp.Mul) or constant_of(product.expression) != _HUNDRED:
+        return None
+    year, month = operand_of(product.this, resolve), operand_of(node.expression, resolve)
+    if not (year and month and year.places == month.places and year.kind == month.kind):
+        return None
+    (*time, first), (*same, second) = (
+        [*filter(IF_FINITE.__ne__, one.steps)] or [SAME] for one in (year, month)
+    )
+    # The steps do not tell one time zone from another.
+    if (first, second) != (("year",), ("month",)) or time != same or ("zone",) in time:
+        return None
+    return year._replace(steps=(*time, ("year and month",), IF_FINITE))
+
+
 def _applied(step: Step, kind: str, inner: Operand) -> Operand:
-    return Operand(inner.places, kind, 0, (*filter(_SAME.__ne__, inner.steps), step))
+    return Operand(inner.places, kind, 0, (*filter(SAME.__ne__, inner.steps), step))
 
 
 def _cast_type(node: exp.Expr) -> str:
@@ -125,17 +163,25 @@ def _assumed(null: exp.Expr | None, node: exp.Expr) -> Folded:
     return test.if_finite if null is None else test.if_null
 
 
+def _cast_of_time(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
+    if isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe"):
+        if is_plain_type(node.to, DATE_TYPES):
+            return ("trunc", "day"), "date", node.this
+        if is_plain_type(node.to, TIME_TYPES):
+            return SAME, "timestamp", node.this
+    elif called(node) == "date" and len(arguments := [*node.iter_expressions()]) == 1:
+        return ("trunc", "day"), "date", arguments[0]
+    return None
+
+
 def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
     """Split a date function call such as `year(d)` into (function, kind of result, argument).
 
     Return None if shard pruning does not support the function.
     """
     match node:
-        case exp.Cast() if has_only(node, "this", "to", "safe"):
-            if is_plain_type(node.to, DATE_TYPES):
-                return ("trunc", "day"), "date", node.this
-            if is_plain_type(node.to, TIME_TYPES):
-                return _SAME, "timestamp", node.this
+        case _ if cast := _cast_of_time(node):
+            return cast
         case _ if conversion := conversion_of(node):
             return (
                 ("same" if conversion[0].upper() == "UTC" else "zone",),

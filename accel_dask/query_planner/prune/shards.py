@@ -15,10 +15,10 @@ from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import bounds_of, by_period, in_null_row, in_shards
+from accel_dask.query_planner.prune.bounds import by_period, in_null_row, in_shards
 from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
+from accel_dask.query_planner.prune.links import Filtered, Link, joinable, links_of
 from accel_dask.query_planner.prune.predicates import (
-    ALL_SHARDS,
     TRUE,
     UNKNOWN,
     Known,
@@ -27,7 +27,7 @@ from accel_dask.query_planner.prune.predicates import (
     shard_set,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
-from accel_dask.sql.bind.sources import Link, Operand
+from accel_dask.sql.bind.sources import Operand
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.tree import Values
 
@@ -51,20 +51,22 @@ class Pruning:
     def __init__(self, bindings: Bindings, tables: Sequence[exp.Table]) -> None:
         """Compile the conditions in `bindings`. `tables` lists every reference to a dataset."""
         numbers = {id(node): number for number, node in enumerate(tables)}
-        self.links = bindings.links
-        self.joined = {other for own in self.links for link in own for other, _ in link.others}
-        """The instances whose values restrict the join keys of another one."""
         self.instances = [numbers[id(node)] for node in bindings.nodes]
         """The index in `tables` of each use of a dataset. Each reference to a CTE is a use."""
         self.conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
         """Each condition, with the indexes of the columns that it reads of each instance."""
+        self.links: list[Link] = []
         try:
-            for found in bindings.filters if bindings.is_complete else ():
-                self._add(found)
+            if bindings.is_complete:
+                for found in bindings.filters:
+                    self._add(found)
+                self.links = [*{link for match in bindings.matches for link in links_of(match)}]
         except RecursionError:
             self.conditions = []
+        self.joined = {other.table for link in self.links for other in link.others}
+        """The instances whose values restrict the join keys of another one."""
         if not bindings.is_complete:
-            self.instances, self.joined = [], set()
+            self.instances = []
 
     def _add(self, found: Filter) -> None:
         columns: dict[int, set[int]] = {}
@@ -114,7 +116,7 @@ def _remaining(
     for instance in statement.joined:
         if routes[instance].periods:
             routes[instance] = routes[instance].derive(by_period)
-    matching = [route.derive(_with_rows) for route in routes]
+    tables = [Filtered(route, route.derive(_with_rows)) for route in routes]
     columns = [_NO_COLUMNS] * len(routes)
     for pruning, values in conditions:
         for condition, found, reads in (
@@ -122,17 +124,22 @@ def _remaining(
         ):
             if (predicate := condition(values)) is UNKNOWN:
                 continue
-            is_plain = reads and not found.resolver.nullable and type(predicate) is not Known
+            nullable = found.resolver.nullable
+            is_plain = reads and not nullable and type(predicate) is not Known
             for instance in reads if is_plain else _filtered(found, predicate, reads.keys()):
-                shards = partial(in_shards, instance, routes[instance])
-                matching[instance] &= predicate.may_be(TRUE, shards)
-                columns[instance] = columns[instance].union(reads.get(instance, ()))
+                own, read = tables[instance], reads.get(instance, _NO_COLUMNS)
+                own.shards &= predicate.may_be(TRUE, partial(in_shards, instance, own.route))
+                own.predicates.append((predicate, read))
+                own.paddings = max(own.paddings, nullable.get(instance, 0))
+                columns[instance] = columns[instance].union(read)
+    matching = [own.shards for own in tables]
+    for link in statement.links:
+        if (shards := joinable(link, tables)) is not None:
+            matching[link.place.table] &= shards
+            columns[link.place.table] |= {link.place.column}
     remaining: dict[int, RemainingShards] = {}
     for instance, table in enumerate(statement.instances):
         kept, used = matching[instance], columns[instance]
-        for link in statement.links[instance]:
-            kept &= _joinable(routes[instance], link, routes, matching)
-            used |= {link.column}
         if routes[instance] is not of_tables[table]:
             kept = int(kept != 0)
         if other := remaining.get(table):  # A CTE must read what any of its references needs.
@@ -171,22 +178,3 @@ def _filtered(condition: Filter, predicate: Predicate, used: Set[int]) -> Set[in
     if rejects_nulls(-1):  # for example, WHERE false
         used = {*used, *condition.tables}
     return {t for t in used if t not in condition.resolver.nullable or rejects_nulls(t)}
-
-
-def _joinable(
-    route: DatasetRoute, link: Link, routes: Sequence[DatasetRoute], matching: Sequence[int]
-) -> int:
-    """Return the shards of `route` that can satisfy the join condition `link`.
-
-    For example, take the condition `a.x = b.y`. Each run of adjacent `matching` shards of `b` gives
-    a range of `y` values. A shard of `a` is dropped if none of its `x` values is in a range.
-    """
-    if route.columns[link.column].type == "FLOAT":
-        return ALL_SHARDS  # FLOAT bounds may be stored with fewer digits than the values
-    own, found = bounds_of(route, link.column), 0
-    for instance, column in link.others:
-        bounds, shards = bounds_of(routes[instance], column), matching[instance]
-        starts, ends = indexes_of(shards & ~(shards << 1)), indexes_of(~shards & (shards << 1))
-        for run in map(slice, starts, ends):
-            found |= own.overlapping(min(bounds.lowers[run]), max(bounds.uppers[run]))
-    return found

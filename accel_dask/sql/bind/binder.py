@@ -5,6 +5,8 @@ could not have reached the result anyway. An outer join needs more care, because
 rows with NULLs. Skipping a row of the padded table can then add a row of NULLs to the join's
 result. A condition is therefore pushed down to that table only if it also rejects such a row.
 
+An equality between two tables also restricts one table to the keys of the other; see `Match`.
+
 If a condition refers to a column of a subquery or CTE, the column is traced to the underlying
 table. Tracing stops at any operator that depends on the unfiltered rows, such as LIMIT or a window
 function. It also stops at a GROUP BY unless the column is a grouping key. Unrecognized constructs
@@ -26,6 +28,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.nodes import (
+    bare,
     column_at,
     conjuncts_of,
     has_only,
@@ -43,9 +46,9 @@ from accel_dask.sql.bind.sources import (
     UNKNOWN_OUTPUT,
     Condition,
     EqualColumns,
+    Equality,
     Joined,
     Key,
-    Link,
     Member,
     Origin,
     Output,
@@ -54,6 +57,7 @@ from accel_dask.sql.bind.sources import (
     Resolver,
     Source,
     equal_columns,
+    equalities_in,
     merged_columns,
     output_of,
     star_of,
@@ -88,6 +92,7 @@ _SPECIAL: Final = (
     exp.GroupingSets, exp.Tuple, exp.Collate,
 )  # fmt: skip
 """The nodes that can change the columns of a select list, or prevent the pushdown of filters."""
+_PLAIN_ITEMS: Final = (exp.Alias, exp.Column, exp.Identifier, exp.Literal, exp.Null, exp.Star)
 
 FindAll = Callable[..., Sequence[exp.Expr]]
 """A function that returns all nodes of the given types in a tree, outermost first."""
@@ -105,6 +110,23 @@ class Filter(NamedTuple):
     """
 
 
+class Match(NamedTuple):
+    """An equality such as `a.x = b.y`, seen from the side `a`.
+
+    A row of `a` affects the result only if its key `own` equals the key `other` of a row of `b`.
+    Each key comes with the resolver that traces it to the tables of its side.
+    """
+
+    own: tuple[exp.Expr, Resolver]
+    other: tuple[exp.Expr, Resolver]
+    matches_nulls: bool
+    is_preserved: bool
+    """Whether an outer join preserves the rows of `a` that have no match.
+
+    The equality then restricts `a` only if a filter rejects the NULLs with which the join pads `b`.
+    """
+
+
 class Bindings(NamedTuple):
     """The resolved names of a query, and the conditions that filter each table instance.
 
@@ -114,8 +136,7 @@ class Bindings(NamedTuple):
 
     nodes: tuple[exp.Table, ...] = ()
     """The syntax node of each use of a dataset in the query."""
-    links: tuple[tuple[Link, ...], ...] = ()
-    """For each table in `nodes`, the join conditions of the form `a.x = b.y` on its columns."""
+    matches: tuple[Match, ...] = ()
     filters: tuple[Filter, ...] = ()
     scopes: Mapping[int, Joined] = MappingProxyType({})
     """The tables and joins in each SELECT's FROM clause, keyed by `id()` of the SELECT node."""
@@ -181,7 +202,7 @@ def bindings_of(
         binder.is_complete = False
     return Bindings(
         nodes=tuple(binder.nodes),
-        links=tuple(map(tuple, binder.links)),
+        matches=tuple(binder.matches),
         filters=tuple(binder.filters),
         scopes=binder.scopes,
         columns=binder.columns,
@@ -233,7 +254,7 @@ class _Binder:
         self._outer: Joined | None = None
         self._queries = self._columns = 0
         self.nodes: list[exp.Table] = []
-        self.links: list[list[Link]] = []
+        self.matches: list[Match] = []
         self.filters: list[Filter] = []
         self.scopes: dict[int, Joined] = {}
         self.columns: dict[int, tuple[exp.Column, Joined]] = {}
@@ -313,11 +334,9 @@ class _Binder:
         joined = self._item(from_.this) if from_ is not None else Joined()
         joined = self._joins(joined, node.args.get("joins") or ()).inside(self._outer, node)
         self.scopes[id(node)] = joined = _sampled(joined, node)
-        where = node.args.get("where")
-        conjuncts = conjuncts_of(where.this) if where is not None else ()
-        self._apply([*joined.certain, *(Condition(part, joined) for part in conjuncts)], joined)
         self._record_order_items(node, joined.aliases)
         self._nested(node, _EXPRESSION_ARGS, joined)
+        self._apply([*joined.certain, *_where_of(node, joined)], joined)
         has_special = self._has_special
         output = self._record_output(node, selected(node, joined, self._types_of, has_special))
         return output if _is_transparent(node, has_special) else output.sealed()
@@ -443,7 +462,6 @@ class _Binder:
     def _table_instance(self, node: exp.Table, route: DatasetRoute) -> Output:
         number = len(self.nodes)
         self.nodes.append(node)
-        self.links.append([])
         if number >= _MAX_STORED_INSTANCES:
             return _table_output(number, route.columns)
         output: Output | None = route.derived.get(key := (Output, number))
@@ -500,6 +518,11 @@ class _Binder:
         }
         for condition in conditions:
             self._push_down(condition, targets.get(join_type, ()))
+        using = equal_columns(names or (), left, right)
+        if join_type in {"LEFT", "SEMI", "ANTI"} or (
+            join_type in {"RIGHT", "FULL"} and not has_comma
+        ):
+            self._match_sides([*using, *equalities_in(conditions)], left, right, join_type)
         if join_type in {"RIGHT", "FULL"}:
             self._apply(left.certain, left)
         if join_type not in {"INNER", "RIGHT"}:
@@ -513,7 +536,7 @@ class _Binder:
                 "POSITIONAL": (),
             }.get(join_type, left.certain),
             equal={
-                "INNER": (*left.equal, *right.equal, *equal_columns(names or (), left, right)),
+                "INNER": (*left.equal, *right.equal, *using),
                 "RIGHT": right.equal,
                 "FULL": (),
                 "POSITIONAL": (),
@@ -531,12 +554,12 @@ class _Binder:
         filters `b` too. The conditions must hold for every row of `joined` that contributes to the
         result.
         """
-        classes = EqualColumns(joined)
+        members, equalities = joined.members, [*joined.equal, *equalities_in(conditions)]
+        classes = EqualColumns(equalities)
+        self._match(equalities, members, members, classes)
         for condition in conditions:
-            classes.add(condition)
-        for condition in conditions:
-            self._push_down(condition, joined.members, classes)
-        self._link(classes, joined)
+            self._push_down(condition, members, classes)
+            self._match_subquery(condition, members, classes)
 
     def _push_down(
         self,
@@ -551,18 +574,62 @@ class _Binder:
         resolver = Resolver(condition.scope, targets, classes)
         self.filters.append(Filter(condition.expression, resolver, tables))
 
-    def _link(self, classes: EqualColumns, joined: Joined) -> None:
-        members = {member.source: member for member in joined.members}
-        for keys in classes:
-            for source, name in keys:
-                others = tuple(
-                    tuple(origin.place for origin in members[other].origins(other_name))
-                    for other, other_name in keys
-                    if other is not source
-                )
-                for origin in members[source].origins(name):
-                    links = (Link(origin.place.column, places) for places in others if places)
-                    self.links[origin.place.table].extend(links)
+    def _match(
+        self,
+        equalities: Iterable[Equality],
+        own: Sequence[Member],
+        others: Sequence[Member],
+        classes: EqualColumns | None = None,
+        *,
+        is_preserved: bool = False,
+    ) -> None:
+        """Record that a row of `own` needs a row of `others` with which `equalities` hold."""
+        for one, other, matches_nulls in equalities:
+            for first, second in ((one, other), (other, one)):
+                key = first.expression, Resolver(first.scope, own, classes)
+                partner = second.expression, Resolver(second.scope, others)
+                self.matches.append(Match(key, partner, matches_nulls, is_preserved))
+
+    def _match_sides(
+        self, equalities: Sequence[Equality], left: Joined, right: Joined, join_type: str
+    ) -> None:
+        """Record how the sides of an outer, semi or anti join restrict each other."""
+        for own, other, side in ((left, right, "LEFT"), (right, left, "RIGHT")):
+            if join_type in {side, "FULL"}:
+                self._match(equalities, own.members, other.nullable(), is_preserved=True)
+            elif join_type != "ANTI" or own is right:
+                self._match(equalities, own.members, other.members)
+
+    def _match_subquery(
+        self, condition: Condition, members: Sequence[Member], classes: EqualColumns
+    ) -> None:
+        """Record the equalities of an IN, `= ANY` or EXISTS condition, which is a semi join."""
+        node = condition.expression
+        query = node.this if isinstance(node, exp.Exists) else node.args.get("query")
+        if isinstance(node, exp.EQ) and isinstance(node.expression, exp.Any):
+            query = node.expression.this
+        select = query.unnest() if isinstance(query, exp.Query) else None
+        if select is None or (inner := self.scopes.get(id(select))) is None:
+            return
+        if isinstance(node, exp.Exists) and _has_only_matching_rows(select):
+            equalities = equalities_in(_where_of(select, inner))
+            self._match(equalities, members, inner.members, classes)
+        elif isinstance(node, exp.In | exp.EQ) and len(select.expressions) == 1:
+            item = Condition(bare(select.expressions[0]), inner)
+            equality = Equality(Condition(node.this, condition.scope), item)
+            self._match([equality], members, inner.members, classes)
+
+
+def _where_of(select: exp.Expr, joined: Joined) -> list[Condition]:
+    where = select.args.get("where")
+    return [Condition(part, joined) for part in conjuncts_of(where.this)] if where else []
+
+
+def _has_only_matching_rows(select: exp.Expr) -> bool:
+    """Return whether `select` is certainly empty if no row passes WHERE. An aggregate is not."""
+    return has_only(select, "expressions", "from_", "joins", "where", "limit") and all(
+        isinstance(part, _PLAIN_ITEMS) for item in select.expressions for part in item.walk()
+    )
 
 
 def _table_output(instance: int, columns: tuple[Column, ...]) -> Output:

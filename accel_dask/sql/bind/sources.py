@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.sql.bind.nodes import names_in, unparenthesized
 from accel_dask.sql.tree import CATALOG
 from accel_dask.sql.types import INTEGERS, UNKNOWN, Kind, Type
 
@@ -72,24 +73,12 @@ class Operand(NamedTuple):
     steps: tuple[Step, ...] = ()
 
 
-class Link(NamedTuple):
-    """A join condition such as `a.x = b.y`, seen from the table `a`.
-
-    `column` is the index of `x` among the columns of `a`. `others` lists the table columns from
-    which the values of `b.y` come; there can be several if `b` is a UNION. A row of `a` can reach
-    the result only if its value of `x` occurs in one of those columns.
-    """
-
-    column: int
-    others: tuple[Place, ...]
-
-
 class Origin(NamedTuple):
     """A table column whose values are copied unchanged into a column of the query."""
 
     place: Place
-    is_nullable: bool = False
-    """Whether an outer join can replace the value with NULL."""
+    paddings: int = 0
+    """The number of outer joins that can replace the value with NULL on its way from the table."""
 
 
 Origins = tuple[Origin, ...]
@@ -244,7 +233,8 @@ class Member(NamedTuple):
     """A table or subquery that takes part in a join."""
 
     source: Source
-    is_nullable: bool = False
+    paddings: int = 0
+    """The number of outer joins that can put NULLs in place of a row of this source."""
     is_blocked: bool = False
     """Whether the join needs all rows of this source, as on the right side of an ASOF JOIN.
     Conditions from outside the join must not be pushed down to such a source.
@@ -253,16 +243,16 @@ class Member(NamedTuple):
     @property
     def is_certain(self) -> bool:
         """Whether an outside condition, such as WHERE, can filter this source before the join."""
-        return not self.is_nullable and not self.is_blocked
+        return not self.paddings and not self.is_blocked
 
     def origins(self, name: str) -> Origins:
         if self.is_blocked:
             return ()
         column = self.source.columns.get(name)
         found = column.origins if column is not None else ()
-        if not self.is_nullable:
+        if not self.paddings:
             return found
-        return tuple(origin._replace(is_nullable=True) for origin in found)
+        return tuple(one._replace(paddings=one.paddings + self.paddings) for one in found)
 
 
 class Merged(NamedTuple):
@@ -282,10 +272,19 @@ class Merged(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """A condition, together with the join tree that resolves its column names."""
+    """A condition or one of its operands, with the join tree that resolves its column names."""
 
     expression: exp.Expr
     scope: Joined
+
+
+class Equality(NamedTuple):
+    """Two expressions that a condition or a USING clause requires to be equal."""
+
+    one: Condition
+    other: Condition
+    matches_nulls: bool = False
+    """Whether NULL equals NULL, as with IS NOT DISTINCT FROM."""
 
 
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
@@ -303,7 +302,7 @@ class Joined:
     members: tuple[Member, ...] = ()
     certain: tuple[Condition, ...] = ()
     """The conditions that are TRUE for every row of the join."""
-    equal: tuple[tuple[Key, Key], ...] = ()
+    equal: tuple[Equality, ...] = ()
     """The pairs of columns that USING makes equal in every row."""
     merged: Mapping[str, Merged] = field(default_factory=dict)
     star: Star = None
@@ -326,7 +325,7 @@ class Joined:
         )
 
     def nullable(self) -> tuple[Member, ...]:
-        return tuple(member._replace(is_nullable=True) for member in self.members)
+        return tuple(member._replace(paddings=member.paddings + 1) for member in self.members)
 
     def blocked(self) -> tuple[Member, ...]:
         return tuple(member._replace(is_blocked=True) for member in self.members)
@@ -510,12 +509,20 @@ def star_of(left: Joined, right: Joined, shared: Collection[str] | None, join_ty
     return (*left.star, *((source, without.union(shared)) for source, without in right.star))
 
 
-def equal_columns(names: Iterable[str], left: Joined, right: Joined) -> tuple[tuple[Key, Key], ...]:
+def equal_columns(names: Iterable[str], left: Joined, right: Joined) -> list[Equality]:
     """Return the pairs of columns that USING compares."""
-    pairs = ((left.unqualified(name), right.unqualified(name)) for name in names)
-    return tuple(
-        (first_key, second_key) for first_key, second_key in pairs if first_key and second_key
-    )
+    columns = map(exp.column, names)
+    return [Equality(Condition(column, left), Condition(column, right)) for column in columns]
+
+
+def equalities_in(conditions: Iterable[Condition]) -> Iterator[Equality]:
+    """Yield the `conditions` that equate two expressions, unless one of those is a constant."""
+    for node, scope in conditions:
+        if isinstance(node, exp.EQ | exp.NullSafeEQ):
+            one, other = unparenthesized(node.this), unparenthesized(node.expression)
+            if names_in([other]) and names_in([one]):
+                matches_nulls = isinstance(node, exp.NullSafeEQ)
+                yield Equality(Condition(one, scope), Condition(other, scope), matches_nulls)
 
 
 def type_of(key: Key) -> Type:
@@ -543,21 +550,15 @@ class EqualColumns:
     non-NULL value.
     """
 
-    def __init__(self, joined: Joined) -> None:
+    def __init__(self, equalities: Iterable[Equality]) -> None:
         self._class_of: dict[Key, list[Key]] = {}
-        for one, other in joined.equal:
-            self._unite(one, other)
-
-    def add(self, condition: Condition) -> None:
-        """If `condition` has the form `a = b`, merge the groups of `a` and `b`."""
-        node = condition.expression
-        if not isinstance(node, exp.EQ):
-            return
-        if not isinstance(node.this, exp.Column) or not isinstance(node.expression, exp.Column):
-            return
-        one, other = condition.scope.key_of(node.this), condition.scope.key_of(node.expression)
-        if one is not None and other is not None:
-            self._unite(one, other)
+        for equality in equalities:
+            one, other = (
+                scope.key_of(node) if isinstance(node, exp.Column) else None
+                for node, scope in (equality.one, equality.other)
+            )
+            if one is not None and other is not None and not equality.matches_nulls:
+                self._unite(one, other)
 
     def _unite(self, one: Key, other: Key) -> None:
         if not _have_same_type(one, other):
@@ -573,9 +574,6 @@ class EqualColumns:
         """Return the equivalence class of `key`, including `key` itself."""
         return self._class_of.get(key) or [key]
 
-    def __iter__(self) -> Iterator[list[Key]]:
-        return iter({id(keys): keys for keys in self._class_of.values()}.values())
-
 
 class Resolver:
     """Traces the column references in one condition to table columns, for shard pruning."""
@@ -587,8 +585,8 @@ class Resolver:
         self._targets = {member.source: member for member in targets}
         self._classes = classes
         self._known: dict[int, Operand | None] = {}
-        self.nullable: set[int] = set()
-        """The tables seen so far in the condition that an outer join can pad with NULLs."""
+        self.nullable: dict[int, int] = {}
+        """The tables seen so far that outer joins can pad, each with its `Origin.paddings`."""
 
     def source_of(self, table: exp.Table) -> Source | None:
         """Return the `Source` for `table` if the condition can safely be applied before the join.
@@ -616,7 +614,7 @@ class Resolver:
         return self._known[id(column)]
 
     def _operand(self, column: exp.Column) -> Operand | None:
-        key = self._scope.key_of(column)
+        key = self._scope.find(column)
         field = self._scope.field_of(column) if key is None else None
         if field is not None:
             key = field.column
@@ -628,8 +626,8 @@ class Resolver:
             member = self._targets.get(source)
             for origin in member.origins(name) if member is not None else ():
                 places.append(origin.place)
-                if origin.is_nullable:
-                    self.nullable.add(origin.place.table)
+                if origin.paddings:
+                    self.nullable[origin.place.table] = origin.paddings
         if not places:
             return None
         kind = type_of(key) if field is None else field.type

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 
 import duckdb
 import pytest
 from planner_spread_world import SpreadWorld, world_of
+from planning_gateway import PlanningGateway, planning_gateway
 from simulated_world import World, make_dataset, shard_task
 
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds
@@ -64,6 +66,27 @@ def world() -> Iterator[SpreadWorld]:
         ("JOIN dates ON k = key WHERE year IS NULL", 13),
         ("WHERE k NOT IN (SELECT key FROM dates WHERE year = 1996)", 13),
         ("LEFT JOIN dates ON k = key AND year = 1997", 13),
+        ("LEFT JOIN dates ON k = key WHERE year = 1997", 4),
+        ("LEFT JOIN dates ON k = key WHERE k % 2 = 1 AND year = 1997 AND month < 4", 1),
+        ("LEFT JOIN dates ON k = key AND year = 1997 WHERE key IS NOT NULL", 4),
+        ("LEFT JOIN dates ON k = key AND year = 1997 WHERE key IS NULL", 13),
+        ("LEFT JOIN dates ON k = key AND year = 1997 WHERE month = 1 OR k % 2 = 1", 13),
+        ("LEFT JOIN dates ON k = key AND year = 1997 WHERE (month = 1) IS NOT TRUE", 13),
+        ("LEFT JOIN (FROM dates WHERE year = 1997) d ON k = key", 13),
+        ("RIGHT JOIN dates ON k = key WHERE year = 1997", 4),
+        ("RIGHT JOIN dates ON k = key AND year = 1997", 13),
+        ("FULL JOIN dates ON k = key WHERE year = 1997", 4),
+        ("FULL JOIN (FROM dates WHERE year = 1997) d ON k = key", 13),
+        ("SEMI JOIN dates ON k = key AND year = 1997", 4),
+        ("ANTI JOIN dates ON k = key AND year = 1997", 13),
+        ("JOIN dates ON k IS NOT DISTINCT FROM key WHERE year = 1997", 4),
+        ("JOIN dates ON k::BIGINT = key WHERE year::numeric = 1997::numeric", 4),
+        ("WHERE k IN (SELECT key FROM dates WHERE year = 1997)", 4),
+        ("WHERE k IN (SELECT key FROM dates WHERE year = 1997) OR k % 2 = 1", 13),
+        ("WHERE k IN (SELECT key - 10000 FROM dates WHERE year = 1997)", 13),
+        ("WHERE EXISTS (SELECT 1 FROM dates WHERE key = k AND year = 1997)", 4),
+        ("WHERE EXISTS (SELECT count(*) FROM dates WHERE key = k AND year = 1997)", 13),
+        ("WHERE NOT EXISTS (SELECT 1 FROM dates WHERE key = k AND year = 1997)", 13),
     ],
 )
 def test_only_the_shards_of_the_period_are_read(world: SpreadWorld, rest: str, shards: int) -> None:
@@ -75,11 +98,96 @@ def test_only_the_shards_of_the_period_are_read(world: SpreadWorld, rest: str, s
         assert (orders.shards, orders.rollup, dates.shards) == (shards, rollup, 1)
 
 
-def test_a_new_calendar_selects_other_shards() -> None:
-    cache, sql = (
-        StatementCache(),
-        "SELECT min(k), max(k) FROM orders, dates WHERE k = key AND year = 1997",
-    )
+@pytest.mark.parametrize(
+    ("source", "shards"),
+    [
+        ("(FROM orders LEFT JOIN dates ON k = key LIMIT 9999) q WHERE year = 1997", 13),
+        ("(FROM orders LEFT JOIN dates ON k = key) q WHERE year = 1997", 4),
+        ("range(2) r LEFT JOIN (orders LEFT JOIN dates ON k = key) ON year = 1997", 4),
+        # The condition rejects only the rows that the inner one of the two joins pads.
+        (
+            """orders LEFT JOIN (SELECT key FROM range(1) LEFT JOIN dates ON true WHERE year = 1997)
+            ON k = key""",
+            13,
+        ),
+    ],
+)
+def test_a_condition_affects_only_the_outer_joins_below_it(
+    world: SpreadWorld, source: str, shards: int
+) -> None:
+    sql = f"SELECT count(*), count(DISTINCT k) FROM {source}"
+    plan = world.plan(sql)
+    assert (world.run(plan), plan.datasets[1].shards) == (world.expected(sql), shards)
+
+
+@pytest.fixture(scope="module")
+def gateway() -> Iterator[PlanningGateway]:
+    """Yield a gateway with a calendar that lacks some days, and a rollup that has its months."""
+    calendar = """SELECT d::DATE AS day, year(d)::INTEGER AS year, strftime(d, '%Y-%m') AS label
+        FROM range(DATE '2023-11-01', DATE '2024-04-10', INTERVAL 1 DAY) t(d) WHERE day(d) <> 13
+        UNION ALL SELECT NULL, NULL, 'unknown'"""
+    events = """SELECT TIMESTAMP '2024-01-01' + to_hours(nullif(i, 900)) AS ts, ts::DATE AS sold,
+        i % 3 AS n FROM range(2900) t(i)"""
+    tables = {"calendar": (calendar, "0"), "events": (events, "coalesce(month(ts), 0)")}
+    rollups = {"events": ["star: calendar[day = sold].label; count(*), sum(n)"]}
+    with planning_gateway(2, rollups, tables=tables, replicated={"calendar"}) as found:
+        yield found
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "events e LEFT JOIN calendar c ON e.sold = c.day WHERE {}",
+        "events e LEFT JOIN calendar c ON e.sold = c.day WHERE n > 0 AND {}",
+        "calendar c LEFT JOIN events e ON e.sold = c.day WHERE {}",
+        "events e JOIN calendar c ON CAST(e.ts AS DATE) = c.day WHERE {}",
+        "events e LEFT JOIN calendar c ON (DATE(e.ts)) = (DATE(c.day)) WHERE {}",
+        "events e WHERE sold IN (SELECT c.day FROM calendar c WHERE {})",
+        "events e WHERE DATE(ts) = ANY (SELECT c.day FROM calendar c WHERE {})",
+        """events e LEFT JOIN calendar c ON e.sold = c.day
+        WHERE CAST(c.year AS decimal) = CAST(2023 AS decimal) OR {}""",
+    ],
+)
+def test_every_dialect_reads_one_month(gateway: PlanningGateway, dialect: str, source: str) -> None:
+    for month in ("2024-02", "2024-03"):
+        sql = f"SELECT count(*), sum(n) FROM {source}".format(f"c.label = '{month}'")
+        plan = gateway.plan(sql, dialect)
+        assert [used.shards for used in plan.datasets] == [1, 1]
+        assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
+
+
+def test_random_outer_joins_with_a_calendar(gateway: PlanningGateway) -> None:
+    conditions = [
+        *("c.label = '2024-02'", "c.label > '2024-02'", "c.label IS NULL", "c.label IS NOT NULL"),
+        *("(c.label = '2024-03' OR c.label IS NULL)", "(c.label < '2024-03') IS NOT TRUE"),
+        *("CASE WHEN c.label = '2024-01' THEN 0 ELSE 1 END = 1", "c.label = 'unknown'"),
+        *("c.day < '2024-01-20'", "c.day IS NULL", "e.sold IS NULL", "e.n = 1"),
+    ]
+    keys = ["e.sold = c.day"] * 3 + ["e.ts::DATE = c.day", "e.sold IS NOT DISTINCT FROM c.day"]
+    rng, pruned = random.Random(0), Counter[str]()
+    for _ in range(200):
+        left, right = rng.sample(["events e", "calendar c"], 2)
+        on = " AND ".join([rng.choice(keys), *rng.sample(conditions, rng.choice([0, 0, 1]))])
+        where = " AND ".join(rng.sample(conditions, rng.choice([1, 2])))
+        sql = (
+            f"SELECT c.label, count(*), sum(n) FROM {left} "
+            f"{rng.choice(['LEFT', 'LEFT', 'RIGHT', 'FULL'])} JOIN {right} ON {on} "
+            f"WHERE {where} GROUP BY 1 ORDER BY 1"
+        )
+        plan = gateway.plan(sql)
+        assert gateway.world.run(plan) == gateway.world.expected(sql), sql
+        calendar, events = plan.datasets
+        assert calendar.content  # A cached result depends on it, even if a rollup replaces it.
+        pruned[events.rollup] += events.shards < events.total_shards
+    assert pruned[""] > 50
+    assert pruned["star"] > 2
+
+
+@pytest.mark.parametrize("join", [", dates WHERE k = key AND", "LEFT JOIN dates ON k = key WHERE"])
+def test_a_new_calendar_selects_other_shards(join: str) -> None:
+    cache = StatementCache()
+    sql = f"SELECT min(k), max(k) FROM orders {join} year = 1997"
     for shift in (0, 1):
         with duckdb.connect(config={"threads": "1"}) as plain:
             other = _world(plain, shift, "* EXCLUDE (day)")  # The days are found from the keys.

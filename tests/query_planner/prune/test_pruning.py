@@ -192,6 +192,15 @@ JANUARY, FEBRUARY = list(range(31)), list(range(31, 59))
         ("(day = '2013-01-01') IS TRUE", [0]),
         ("(day < '2013-12-30') IS NOT TRUE", [363, 364]),
         ("DATE '2013-01-05' BETWEEN day AND day", [4]),
+        ("CASE WHEN day = '2013-01-05' THEN true END", [4]),
+        ("CASE WHEN day > '2013-01-31' THEN false ELSE true END", JANUARY),
+        ("(CASE WHEN month(day) = 2 THEN 1 WHEN NOT month(day) = 2 THEN 0 END) <> 0", FEBRUARY),
+        ("if(day < '2013-01-03', number > 9, number = 42)", [1, 4]),
+        ("year(at) * 100 + month(at) IN (201301, 201302)", JANUARY + FEBRUARY),
+        ("date(at) = '2013-01-03'", [2]),
+        ("CAST(number AS numeric) = CAST(42 AS numeric)", [4]),
+        ("CAST(number AS DECIMAL(3,0)) = 42", [4, *ALL[100:]]),  # the cast fails from 1000 on
+        ("TRY_CAST(number AS DECIMAL(3,0)) IS NULL", ALL[100:]),
         ("1 = 0", []),
         ("false", []),
         ("day = NULL", []),
@@ -261,7 +270,16 @@ def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: li
         "day IS NOT DISTINCT FROM DATE '1999-01-05'",
         "random() < 0.5 OR day = '2013-01-05'",
         "coalesce(day, DATE '2013-01-05') = '2013-01-05'",
-        "CASE WHEN day = '2013-01-05' THEN true END",
+        "CASE WHEN day = '2013-01-05' THEN true ELSE random() < 0.5 END",
+        "CASE WHEN day = '2013-01-05' THEN 1e0 ELSE 0 END = 1",
+        "CASE tail IS NULL WHEN day = '2013-01-05' THEN true END",
+        "CAST(price AS INTEGER) = 8",  # the cast rounds
+        "CAST(price AS DECIMAL(9,1)) = 8",
+        "CAST(number AS DECIMAL(999999999,1)) = 8",
+        "year(day) * 10 + month(day) = 20132",
+        "year(day) * 100 + month(at) = 201302",
+        "year(day) * 100 + day(day) = 201302",
+        "year(at AT TIME ZONE 'Asia/Tokyo') * 100 + month(at AT TIME ZONE 'America/Lima') = 201312",
         "nobody.flights.day = '2013-01-05'",
         "acme.day = '2013-01-05'",
         "number BETWEEN SYMMETRIC 900000 AND 1",
@@ -411,6 +429,10 @@ def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
         ("postgres", "extract(year FROM sold) = 2024 AND extract(month FROM sold) = 3"),
         ("postgres", "CAST(trunc(extract(year FROM sold)) AS integer) = 2023"),
         ("postgres", "date_part('month', sold) = 3"),
+        ("postgres", "extract(year FROM sold)::int * 100 + extract(month FROM sold)::int = 202403"),
+        ("mysql", "extract(year FROM sold) * 100 + extract(month FROM sold) IN (202403, 202503)"),
+        ("postgres", "CASE WHEN sold >= '2024-04-01' THEN true ELSE false END"),
+        ("mysql", "CASE WHEN sold >= '2024-04-01' THEN true ELSE false END"),
         ("postgres", "CASE WHEN sold IS NULL THEN NULL ELSE date_part('month', sold) END = 3"),
         ("duckdb", "if(isinf(sold), 'never', strftime(sold, '%Y-%m')) = '2024-03'"),
         ("postgres", "to_char(sold, 'YYYY-MM') = '2024-03'"),
@@ -448,9 +470,9 @@ def test_translated_condition_reads_one_shard(dialect: str, condition: str) -> N
         ("flights f FULL JOIN planes p ON f.tail = p.tail WHERE f.day = '2013-01-05'", [4]),
         ("flights f FULL JOIN planes p ON f.tail = p.tail WHERE f.day IS NULL", ALL),
         ("flights f FULL JOIN planes p ON f.tail = p.tail WHERE p.seats IS NULL", ALL),
-        ("planes p LEFT JOIN flights f ON f.tail = p.tail WHERE f.day IS NULL", ALL),
+        ("planes p LEFT JOIN flights f ON f.tail = p.tail WHERE f.day IS NULL", WITH_TAIL),
         ("flights f LEFT JOIN planes p ON f.tail = p.tail WHERE f.day IS NULL", []),
-        ("flights f RIGHT JOIN planes p ON f.tail = p.tail WHERE f.day IS NULL", ALL),
+        ("flights f RIGHT JOIN planes p ON f.tail = p.tail WHERE f.day IS NULL", WITH_TAIL),
         ("flights f SEMI JOIN planes p ON f.tail = p.tail AND f.day = '2013-01-05'", [4]),
         ("flights f ANTI JOIN planes p ON f.tail = p.tail AND f.day = '2013-01-05'", ALL),
         ("flights f ANTI JOIN planes p ON f.tail = p.tail WHERE f.day = '2013-01-05'", [4]),
@@ -507,12 +529,38 @@ def test_a_filtered_dimension_prunes_the_fact_by_the_range_of_its_keys() -> None
 
 @pytest.mark.parametrize(
     ("join", "days"),
-    [("JOIN", [0]), ("LEFT JOIN", ALL[:12]), ("RIGHT JOIN", ALL[:12]), ("FULL JOIN", ALL[:12])],
+    [("JOIN", [0]), ("LEFT JOIN", [0]), ("RIGHT JOIN", ALL[:12]), ("FULL JOIN", ALL[:12])],
 )
-def test_only_the_keys_of_an_inner_join_bound_the_other_side(join: str, days: list[int]) -> None:
+def test_join_keys_do_not_bound_a_preserved_side(join: str, days: list[int]) -> None:
     january = "(SELECT * FROM flights WHERE day < '2013-02-01')"
     assert kept(f"SELECT 1 FROM {january} f {join} days d USING (day)")[1] == days
     assert kept(f"SELECT 1 FROM {january} f {join} days d ON f.day = d.day")[1] == days
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "LEFT JOIN days d ON f.day = d.day WHERE {}",
+        "RIGHT JOIN days d ON date(f.at) = date(d.day) WHERE {}",
+        "JOIN days d ON date_trunc('day', f.at) = CAST(d.day AS TIMESTAMP) AND {}",
+        "WHERE f.day IN (SELECT day FROM days d WHERE {})",
+    ],
+)
+def test_a_condition_on_the_other_key_prunes_within_its_shard(rest: str) -> None:
+    period = "d.day BETWEEN '2013-02-02' AND '2013-02-03'"
+    assert kept(f"SELECT 1 FROM flights f {rest.format(period)}") == [[32, 33], [1]]
+
+
+def test_a_condition_on_a_column_does_not_apply_to_a_function_of_it() -> None:
+    sql = "SELECT 1 FROM flights f JOIN days d ON f.day = date_trunc('month', d.day) WHERE d.day = '2013-02-10'"
+    assert kept(sql) == [[31], [1]]
+
+
+def test_null_keys_that_match_keep_a_padded_table_whole() -> None:
+    """Skipping a flight could add a row of NULLs, which would match a NULL in `days`."""
+    sql = "SELECT 1 FROM planes {} flights f ON true JOIN days d ON f.day IS NOT DISTINCT FROM d.day WHERE month = 2"
+    assert kept(sql.format("JOIN"))[1] == FEBRUARY
+    assert kept(sql.format("LEFT JOIN"))[1] == ALL
 
 
 def test_disjunction_prunes_both_tables() -> None:
