@@ -94,8 +94,22 @@ def test_column_named_current_date_is_not_replaced(gateway: Gateway) -> None:
 def test_clock_that_the_executor_reads_is_not_cached(
     gateway: Gateway, connect: Callable[[World], Any]
 ) -> None:
-    with connect(gateway[0]) as connection:
-        assert len({value(connection, "SELECT now() AS x FROM days") for _ in range(4)}) == 4
+    world, _ = gateway
+    world.app.pipeline.translation.now = lambda: dt.datetime.fromisoformat("2031-05-04")
+    with connect(world) as connection:
+        assert len({value(connection, "SELECT max(now()) AS x FROM days") for _ in range(4)}) == 4
+
+
+@pytest.mark.parametrize("connect", [flight, postgres])
+def test_clock_in_a_result_column_advances(
+    gateway: Gateway, connect: Callable[[World], Any]
+) -> None:
+    world, _ = gateway
+    with connect(world) as connection:
+        for tick in (0, 0, 0, 1, 2):  # The repetitions would store a response.
+            now = dt.datetime.fromisoformat("2031-05-04") + dt.timedelta(microseconds=tick)
+            world.app.pipeline.translation.now = lambda now=now: now  # type: ignore[misc]
+            assert value(connection, "SELECT now() AS x FROM days") == now.replace(tzinfo=dt.UTC)
 
 
 def test_statements_that_arrive_together_read_the_same_time(gateway: Gateway) -> None:
