@@ -37,9 +37,8 @@ from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 from flightsql_gateway.pipeline.authorized_tiles import AuthorizedTiles
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
-from flightsql_gateway.pipeline.local import explained, joins_others
+from flightsql_gateway.pipeline.local import joins_others
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.options import DEFAULTS
 from flightsql_gateway.pipeline.requests.query import Authorization, ColumnCheck, Query
@@ -143,9 +142,9 @@ class AuthorizationStage:
         """
         principal = query.principal
         is_needed = principal.is_restricted or _may_name_view(query, table)
-        if not is_needed or query.authorization or query.constants is not None or flavor_of(query):
+        if not is_needed or query.authorization or query.constants is not None or query.catalog:
             return query
-        tenant, source = principal.tenant, query.statement(explained(query.sql))
+        tenant, source = principal.tenant, query.explained().statement()
         pins = self.own_pins(principal, table, query.options.pins)
         pinned, wanted = seen_by(table, tenant, pins, query.transaction)
         full = self._snapshot(tenant, pinned).schema

@@ -12,7 +12,6 @@ from msgspec import structs
 
 from accel_dask.errors import LimitExceeded, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.compiled import CompiledQuery
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.local import evaluate_locally
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
@@ -61,7 +60,7 @@ class Descriptions:
         if local is not None:
             return Description(local.schema, local.plan.parameters)
         described = structs.replace(query, describe_only=True)
-        if not query.parameters and flavor_of(query) is None:
+        if not query.parameters and query.catalog is None:
             # After these errors, the query may still run on a fallback engine.
             with suppress(RoutingError, LimitExceeded, UnsupportedQuery):
                 compiled = planner.tile(query, is_cancelled)

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final
 
 import pyarrow as pa
-from msgspec import structs
 
 from accel_dask.errors import GatherLimit, ScanLimit
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.sql.lexer.tokens import skip_comments
 from flightsql_gateway.pipeline.constant_statements import constants, local_plan
 from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
@@ -24,9 +20,6 @@ from flightsql_gateway.pipeline.redaction import redact
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.rollup_advice import RollupAdvice
-
-_EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
-_ANALYZE: Final = re.compile(r"ANALY[SZ]E\b|\(\s*+ANALY[SZ]E\s*+\)", re.IGNORECASE)
 
 
 def evaluate_locally(
@@ -47,10 +40,8 @@ def evaluate_locally(
         return LocalStream(plan, query.constants)
     if query.catalog is not None:
         return None
-    statement = explained(query.sql)
-    if statement is not None:
-        query = structs.replace(query, sql=statement)
-        return plan_stream(*explanation(query, planner, results, advice, is_cancelled))
+    if query.explain:
+        return plan_stream(*explanation(query.explained(), planner, results, advice, is_cancelled))
     if query.options.shard is not None or query.parameter_count:
         return None
     result = constants(query.statement(), query.principal.tenant, quota)
@@ -150,20 +141,3 @@ def joins_others(routes: Sequence[DatasetRoute]) -> bool:
     """
     joined = {t.name for route in routes for one in route.rollups for t in one.tables}
     return not joined <= {route.dataset_id.name for route in routes}
-
-
-def explained(sql: str) -> str | None:
-    """Return the statement that follows EXPLAIN or EXPLAIN ANALYZE, or None if there is neither."""
-    start = _after(_EXPLAIN, sql, skip_comments(sql))
-    return None if start is None else sql[_after(_ANALYZE, sql, start) or start :]
-
-
-def is_analyzed(sql: str) -> bool:
-    """Return whether `sql` starts with EXPLAIN ANALYZE."""
-    start = _after(_EXPLAIN, sql, skip_comments(sql))
-    return start is not None and _ANALYZE.match(sql, start) is not None
-
-
-def _after(keyword: re.Pattern[str], sql: str, start: int) -> int | None:
-    match = keyword.match(sql, start)
-    return None if match is None else skip_comments(sql, match.end())

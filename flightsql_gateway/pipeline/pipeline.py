@@ -35,7 +35,7 @@ from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.admission.user_rates import UserRates
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
+from flightsql_gateway.pipeline.catalog.recognize import system_statement
 from flightsql_gateway.pipeline.catalog.system_tables import SystemTables
 from flightsql_gateway.pipeline.constant_statements import local_plan
 from flightsql_gateway.pipeline.describe import Description, Descriptions
@@ -46,12 +46,10 @@ from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallbac
 from flightsql_gateway.pipeline.local import (
     analysis,
     evaluate_locally,
-    explained,
-    is_analyzed,
     plan_stream,
 )
 from flightsql_gateway.pipeline.local_stream import LocalStream
-from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.planning import Planner, no_catalog_plan
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, NamedQueries
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
@@ -176,12 +174,12 @@ class Pipeline:
             AccelError: If the statement is rejected or fails. The class says whether to retry.
         """
         query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
-        if is_analyzed(query.sql) and not query.describe_only and flavor_of(query) is None:
+        if query.explain == "EXPLAIN ANALYZE" and not query.describe_only:
             return self._analyze(query, is_cancelled, kept_slot)
         with self._start(query, is_cancelled) as running:
             running.kept_slot = kept_slot
-            if (flavor := flavor_of(query)) is not None:
-                return running.result(self._query_catalog(running, flavor))
+            if query.catalog is not None:
+                return running.result(self._query_catalog(running, query.catalog))
             if planned is not None and planned.table is running.table:
                 query, running.plan = running.continue_with(planned.query), planned.plan
                 running.record.plan_ms = query.translate_ms
@@ -206,7 +204,7 @@ class Pipeline:
         started = time.monotonic()
         try:
             table = self.routing.current()
-            if flavor_of(query) is not None or explained(query.sql) is not None:
+            if query.catalog is not None or query.explain:
                 return None
             query = self.authorize(query, is_cancelled)
             plan = self.planner.plan(query, None, table, is_cancelled=is_cancelled)
@@ -366,13 +364,9 @@ class Pipeline:
 
         The statement bypasses the result cache, and has a receipt of its own.
         """
-        sql = explained(query.sql) or ""
         options = replace(query.options, use_cache=False, known_versions=frozenset())
-        if explained(sql) is not None:
-            with self.recording_errors(query.principal, query.dialect, query.text):
-                raise UnsupportedQuery("EXPLAIN cannot be nested. Remove one EXPLAIN.")
         with self.run(
-            structs.replace(query, sql=sql, options=options), is_cancelled, kept_slot
+            structs.replace(query.explained(), options=options), is_cancelled, kept_slot
         ) as result:
             for _ in result.batches():
                 pass
@@ -541,12 +535,14 @@ class Pipeline:
     def _query_catalog(self, running: RunningQuery, flavor: CatalogFlavor) -> BatchStream:
         """Run a catalog query, such as SHOW TABLES, in the tenant's catalog process."""
         query = running.query
+        if query.explain:
+            raise no_catalog_plan()
         tenant, pins = query.principal.tenant, query.options.pins
         check_named(pins, seen_by(running.table, tenant, pins, query.transaction)[1])
         table = self.access.visible(query.principal, running.table, pins, query.transaction)
         self._admit(running)
         parts, scope = self._parts, running.scope
-        if (statement := system_statement(query)) is not None:
+        if (statement := system_statement(query.sql, tenant)) is not None:
             rows, parameter_count = parts.system_tables.execute(query, statement, scope)
         else:
             rows, parameter_count = parts.catalogs.execute(query, flavor, table, scope)

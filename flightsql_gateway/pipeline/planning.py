@@ -36,7 +36,6 @@ from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import ParsedQuery
 from flightsql_gateway.observability.heat import HeatCounter
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.limits import lowered
@@ -58,6 +57,14 @@ def _never() -> bool:
 
 def _without_limits(context: PlanContext) -> PlanContext:
     return replace(context, quota=replace(context.quota, **_NO_LIMITS))
+
+
+def no_catalog_plan() -> UnsupportedQuery:
+    """Return the error for a request for the plan of a catalog query."""
+    return UnsupportedQuery(
+        "A query of the catalog, such as information_schema, has no query plan. Run the query "
+        "instead of requesting its plan."
+    )
 
 
 class Planner:
@@ -193,7 +200,7 @@ class Planner:
         """
         context = self._authorized_context(query, table, avoid)
         # Do not take the tenant's compile lock, because that would block client statements.
-        return plan_query(query.sql, context, self.caches[context.tenant])
+        return plan_query(query.statement(), context, self.caches[context.tenant])
 
     def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> CompiledQuery:
         """Validate and compile `query`, whether or not an executor is available to run it.
@@ -286,11 +293,8 @@ class Planner:
         self, query: Query, table: RoutingTable | None = None, avoid: frozenset[str] = frozenset()
     ) -> PlanContext:
         if query.principal.is_restricted and query.authorization is None:
-            if flavor_of(query) is not None:
-                raise UnsupportedQuery(
-                    "A query of the catalog, such as information_schema, has no query plan. Run "
-                    "the query instead of requesting its plan."
-                )
+            if query.catalog is not None:
+                raise no_catalog_plan()
             raise InvariantViolated(
                 "A restricted user's query reached the planner without being authorized. This "
                 "is a bug."

@@ -704,6 +704,15 @@ def test_catalog_query_has_no_plan(site: AccessSite) -> None:
         site.connection(site.grantee()).action("accel.explain", {"sql": "SHOW TABLES"})
 
 
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_explain_of_a_catalog_query(site: AccessSite, protocol: str) -> None:
+    user = site.grantee(Grant(table="orders"))
+    sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = 'acme'"
+    with pytest.raises(Exception, match="has no query plan"):
+        site.rows(user, f"EXPLAIN {sql}", protocol)
+    assert ("Actual Rows: 1",) in site.rows(user, f"EXPLAIN ANALYZE {sql}", protocol)
+
+
 # Dashboards need no barrier
 
 COMMON = (

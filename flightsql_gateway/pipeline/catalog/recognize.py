@@ -13,7 +13,7 @@ from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES, tokenize
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.lexer.tokens import skip_comments, tokens
 from flightsql_gateway.pipeline.catalog.tables import comments
-from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 
 DUCKDB: Final = CatalogFlavor("duckdb", comments)
 
@@ -45,30 +45,24 @@ class SystemStatement(NamedTuple):
     """
 
 
-def flavor_of(query: Query) -> CatalogFlavor | None:
-    """Return the kind of system catalog that `query` reads.
-
-    Return None if it is not a catalog query.
-    """
-    # The text of an authorized query includes views and policies, which must not be classified.
-    if query.catalog is not None or query.constants is not None or query.authorization:
-        return query.catalog
-    lowered = query.sql.lower()
-    if SCHEMA in lowered and (statement := system_statement(query)) and statement.is_certain:
+def catalog_of(sql: str, tenant: str) -> CatalogFlavor | None:
+    """Return the system catalog that a client's `sql` reads, or None if it reads none."""
+    lowered = sql.lower()
+    if (statement := system_statement(sql, tenant)) and statement.is_certain:
         return DUCKDB
     has_hint = any(map(lowered.__contains__, _HINTS))  # rarely true
     has_hint = has_hint or lowered.startswith("desc", skip_comments(lowered))
     try:
-        return DUCKDB if has_hint and _names_catalog(query.sql) else None
+        return DUCKDB if has_hint and _names_catalog(sql) else None
     except QueryError:
         return None  # The planner reports the error.
 
 
-def system_statement(query: Query) -> SystemStatement | None:
-    """Return `query` as a `SystemStatement`, or None if it does not mention a system table."""
-    if len(query.sql) > MAX_TEXT_BYTES or SCHEMA not in query.sql.lower():
+def system_statement(sql: str, tenant: str) -> SystemStatement | None:
+    """Return `sql` as a `SystemStatement`, or None if it does not mention a system table."""
+    if len(sql) > MAX_TEXT_BYTES or SCHEMA not in sql.lower():
         return None
-    return _system_statement(query.sql, query.principal.tenant)
+    return _system_statement(sql, tenant)
 
 
 @lru_cache(maxsize=256)

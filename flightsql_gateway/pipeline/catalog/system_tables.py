@@ -79,7 +79,7 @@ class SystemTables:
     def execute(
         self, query: Query, statement: SystemStatement, scope: CancelScope
     ) -> CatalogResult:
-        """Run a query on system tables. `statement` is the result of `system_statement(query)`.
+        """Run a query on system tables. `statement` is the result of `system_statement`.
 
         Raises:
             PermissionDenied: If a user who is not an administrator reads one of `STATE_TABLES`.

@@ -69,6 +69,8 @@ class Query(Struct, frozen=True, kw_only=True):
     """The parameter values as an Arrow IPC stream with one row, or empty."""
     parameter_count: int = 0
     options: Options = DEFAULTS
+    explain: str = ""
+    """`EXPLAIN` or `EXPLAIN ANALYZE`, if `sql` starts with that command and a space."""
     describe_only: bool = False
     is_unbound: bool = False
     """Whether the query is described before its parameters have values.
@@ -107,10 +109,16 @@ class Query(Struct, frozen=True, kw_only=True):
     source: Statement | None = None
     """The statement in `sql`, without any EXPLAIN, as the previous stage has left it."""
 
-    def statement(self, sql: str | None = None) -> Statement:
-        """Return the statement of this query, or the one that follows its EXPLAIN as `sql`."""
-        sql, source = sql or self.sql, self.source
+    def statement(self) -> Statement:
+        """Return the statement in `sql`. The gate rejects it if it has EXPLAIN."""
+        sql, source = self.sql, self.source
         return source if source is not None and source.text == sql else Statement(sql)
+
+    def explained(self) -> Query:
+        """Return the query that follows EXPLAIN, or this query if it has no EXPLAIN."""
+        if not self.explain:
+            return self
+        return structs.replace(self, sql=self.sql[len(self.explain) + 1 :], explain="")
 
     def with_statement(self, old: Statement, new: Statement, **changes: object) -> Query:
         """Return a copy in which the statement `old` is replaced, and any EXPLAIN is kept."""

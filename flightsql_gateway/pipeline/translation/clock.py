@@ -33,8 +33,6 @@ from accel_dask.sql.rewrites.pull_up import pulled_up
 from accel_dask.sql.rewrites.simplify import Simplification, may_simplify, simplification
 from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import Type, without_enums
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
-from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import ColumnCheck, Query
 from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, RulesUnavailable
@@ -105,10 +103,10 @@ def with_clock(
     """
     if query.constants is not None or query.catalog:
         return query
-    statement = query.statement(explained(query.sql))
+    statement = query.explained().statement()
     tenant, literals = query.principal.tenant, statement.fingerprint.literals
     known = planner.caches[tenant].get(_Compiled, query.is_rewritten, statement.fingerprint)
-    if known is _UNCHANGED or (known is None and flavor_of(query)):
+    if known is _UNCHANGED:
         return query
     try:
         table, _ = seen_by(planner.routing.current(), tenant, query.options.pins, query.transaction)

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
+from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.lexer.placeholders import with_numbers
+from accel_dask.sql.lexer.tokens import skip_comments
+from flightsql_gateway.pipeline.catalog.recognize import catalog_of
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
+
+_EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
+_ANALYZE: Final = re.compile(r"ANALY[SZ]E\b|\(\s*+ANALY[SZ]E\s*+\)", re.IGNORECASE)
 
 
 class DuckDbDialect:
@@ -17,10 +24,36 @@ class DuckDbDialect:
 
     name: Final = "duckdb"
 
-    def translate(self, text: str, context: TranslationContext) -> Translation[None]:  # noqa: ARG002
+    def translate(self, text: str, context: TranslationContext) -> Translation[None]:
         if len(text) <= MAX_TEXT_BYTES:
             text = with_numbers(text)
-        return Translation(text, None)
+        return classified(text, context)
 
 
 DUCKDB: Final = DuckDbDialect()
+
+
+def classified(sql: str, context: TranslationContext) -> Translation[None]:
+    """Return `sql` with what a translator would report: its EXPLAIN and the catalog that it reads.
+
+    Raises:
+        UnsupportedQuery: If EXPLAIN is nested.
+    """
+    explain, sql = split_explain(sql)
+    if explain and split_explain(sql)[0]:
+        raise UnsupportedQuery("EXPLAIN cannot be nested. Remove one EXPLAIN.")
+    return Translation(sql, None, catalog_of(sql, context.principal.tenant), explain=explain)
+
+
+def split_explain(sql: str) -> tuple[str, str]:
+    """Return `EXPLAIN`, `EXPLAIN ANALYZE` or '', and the statement that follows it in `sql`."""
+    start = _after(_EXPLAIN, sql, skip_comments(sql))
+    if start is None:
+        return "", sql
+    end = _after(_ANALYZE, sql, start)
+    return ("EXPLAIN ANALYZE", sql[end:]) if end else ("EXPLAIN", sql[start:])
+
+
+def _after(keyword: re.Pattern[str], sql: str, start: int) -> int | None:
+    match = keyword.match(sql, start)
+    return None if match is None else skip_comments(sql, match.end())

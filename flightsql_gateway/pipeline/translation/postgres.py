@@ -60,7 +60,8 @@ class PostgresDialect(NamedTuple):
             sql = summary_of(result.sql, names)
             result = structs.replace(result, sql=sql, columns=_SUMMARY, row=None)
         elif self.command:
-            return Translation(result.sql, _PLAN, reads_clock=varies, explain=self.command)
+            catalog = _CATALOG if result.reads_catalog else None
+            return Translation(result.sql, _PLAN, catalog, reads_clock=varies, explain=self.command)
         if result.row is not None:
             values = [pa.array([value], pa.string()) for value in result.row]
             row = pa.record_batch(values, [column.name for column in result.columns])

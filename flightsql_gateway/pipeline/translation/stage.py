@@ -77,6 +77,7 @@ class TranslationStage:
         query = Query(
             sql=f"{translation.explain} {source.text}" if translation.explain else source.text,
             source=source,
+            explain=translation.explain,
             principal=principal,
             parameters=request.parameters,
             parameter_count=request.parameter_count,

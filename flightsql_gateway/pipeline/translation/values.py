@@ -19,9 +19,7 @@ from accel_dask.sql.rewrites.bound_values import (
     value_template,
     with_replacements,
 )
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.execution.tickets import select_parameters
-from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 
@@ -46,13 +44,13 @@ def with_values(query: Query, planner: Planner, is_cancelled: Callable[[], bool]
     Raises:
         QueryCancelled, ResourceExhausted: If the statement cannot wait to be parsed.
     """
-    if len(query.sql) > MAX_LENGTH or flavor_of(query) is not None:
+    if len(query.sql) > MAX_LENGTH or query.catalog is not None:
         return query
     row = pa.ipc.open_stream(query.parameters).read_next_batch()
     literals = [_literal(column[0]) for column in row.columns]
     if not any(literals):
         return query
-    tenant, statement = query.principal.tenant, query.statement(explained(query.sql))
+    tenant, statement = query.principal.tenant, query.explained().statement()
     cache, fingerprint = planner.caches[tenant], statement.fingerprint
     template = cache.get(ValueTemplate, (), fingerprint)
     if template is None:

@@ -22,9 +22,8 @@ from accel_dask.sql.rewrites.session_zone import (
     not_in_zone,
     zone_template,
 )
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
+from flightsql_gateway.pipeline.catalog.recognize import system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
-from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import TranslationContext
@@ -54,15 +53,16 @@ def with_zone(
         QueryError: If the statement is invalid or cannot be rewritten.
     """
     parameters = _parameter_kinds(query.parameters)
-    if flavor_of(query) is not None:
+    if query.catalog is not None:
         # Only the catalog process parses such a statement, so there is no tree.
         uses_zone = any(folded(text.strip('"')) in _ZONE_WORDS for _, text in tokens(query.sql))
-        if system_statement(query) or uses_zone or types.TIMESTAMPTZ in parameters:
+        reads_system_table = system_statement(query.sql, query.principal.tenant) is not None
+        if reads_system_table or uses_zone or types.TIMESTAMPTZ in parameters:
             raise not_in_zone(
                 "A catalog query that involves timestamps or time zone settings", zone
             )
         return query
-    tenant, statement = query.principal.tenant, query.statement(explained(query.sql))
+    tenant, statement = query.principal.tenant, query.explained().statement()
     cache, fingerprint = planner.caches[tenant], statement.fingerprint
     inputs = zone, query.principal.roles, moments(fingerprint.literals), *parameters
     known = cache.get(_Compiled, inputs, fingerprint)

@@ -24,6 +24,7 @@ from accel_dask.sql.types import Kind, Type
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request, Translation, TranslationContext
 from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.pipeline.translation.duckdb import classified
 from flightsql_gateway.protocols.http.calls import HttpCall, decoded, json_response
 from flightsql_gateway.protocols.http.publishing import Publisher
 from flightsql_gateway.protocols.http.query import result_response
@@ -136,7 +137,7 @@ class _Stored:
     name: str = DIALECT
 
     def translate(self, text: str, context: TranslationContext) -> Translation[None]:  # noqa: ARG002
-        return Translation(self.sql, None)
+        return classified(self.sql, context)
 
 
 def run_endpoint(call: HttpCall, name: str, arguments: Arguments, options: Options) -> QueryResult:

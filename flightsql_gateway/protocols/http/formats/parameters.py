@@ -24,7 +24,7 @@ from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.lexer.placeholders import placeholders, replaced
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request, Translation, TranslationContext
-from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB, classified
 from flightsql_gateway.protocols.http.formats.strings import string_column
 from flightsql_gateway.protocols.http.messages import Statement
 
@@ -53,8 +53,8 @@ class _WithValues:
     replacements: tuple[tuple[_Key, str], ...]
     name: str = DUCKDB.name
 
-    def translate(self, text: str, context: TranslationContext) -> Translation[None]:  # noqa: ARG002
-        return Translation(replaced(text, dict(self.replacements)), None)
+    def translate(self, text: str, context: TranslationContext) -> Translation[None]:
+        return classified(replaced(text, dict(self.replacements)), context)
 
 
 def request_of(statement: Statement, principal: Principal, options: Options) -> Request[None]:

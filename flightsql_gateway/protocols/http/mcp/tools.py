@@ -25,8 +25,8 @@ from accel_dask.errors import (
 )
 from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.datasets.descriptions import shortened
-from flightsql_gateway.pipeline.local import explained, is_analyzed
 from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.pipeline.translation.duckdb import split_explain
 from flightsql_gateway.protocols.http import datasets, endpoints
 from flightsql_gateway.protocols.http.calls import HttpCall
 from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows
@@ -241,8 +241,8 @@ def _rows(
 
 def explain_query(call: HttpCall, arguments: ExplainArguments) -> Plan:
     """Return the plan of a query without running the query."""
-    sql = f"EXPLAIN {explained(arguments.sql) or arguments.sql}"
-    if is_analyzed(sql):
+    sql = f"EXPLAIN {split_explain(arguments.sql)[1]}"
+    if split_explain(sql)[0] == "EXPLAIN ANALYZE":
         raise UnsupportedQuery(
             "explain_query does not run queries. Send EXPLAIN ANALYZE to run_query instead."
         ).public()

@@ -21,7 +21,6 @@ from accel_dask.errors import (
 from accel_dask.model.principal import Principal
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.batch import tile_query
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import QueryResult
@@ -136,7 +135,7 @@ class Evaluation:
             request = request_of(statement, self.principal, options)
             query = tile_query(pipeline, request, self.transaction, self.is_cancelled)
             # System tables depend on the user's name, so their rows must never be shared.
-            if flavor_of(query) is not None:
+            if query.catalog is not None:
                 raise UnsupportedQuery(
                     "A tile cannot read the catalog or a system table. Send this query to "
                     "/v1/query instead."
