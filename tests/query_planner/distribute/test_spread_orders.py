@@ -60,6 +60,9 @@ SELECT x FROM hops ORDER BY *
 SELECT x FROM hops ORDER BY x, LIMIT 3
 SELECT x FROM hops ORDER BY x DESC, OFFSET 3
 SELECT x FROM hops, OFFSET 0
+SELECT x FROM hops ORDER BY x, LIMIT NULL
+SELECT x FROM hops ORDER BY x, OFFSET '2'
+SELECT x FROM hops ORDER BY x, LIMIT CASE WHEN true THEN 3 END
 SELECT carrier, count(*), FROM flights GROUP BY carrier, LIMIT 1000
 SELECT carrier, max(x), rank() OVER w FROM flights GROUP BY carrier, WINDOW w AS (ORDER BY carrier)
 SELECT carrier, sum(x) FROM flights GROUP BY carrier, ORDER BY 2 DESC, 1, LIMIT 2

@@ -40,7 +40,7 @@ _LATER_CLAUSES: Final = frozenset([TokenType.LIMIT, TokenType.OFFSET, TokenType.
 """The keywords of clauses that sqlglot also accepts as names."""
 _CLAUSE_STARTS: Final = frozenset([
     TokenType.ALL, TokenType.IDENTIFIER, TokenType.L_PAREN, TokenType.NUMBER, TokenType.PARAMETER,
-    TokenType.PLACEHOLDER, TokenType.VAR,
+    TokenType.PLACEHOLDER, TokenType.VAR, TokenType.NULL, TokenType.STRING, TokenType.CASE,
 ])  # fmt: skip
 
 
