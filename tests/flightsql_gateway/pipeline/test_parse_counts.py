@@ -7,7 +7,7 @@ import gc
 import io
 import itertools
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.frontends.mysql import translator as mysql
-from accel_dask.sql.frontends.postgres.syntax import tokens as postgres
+from accel_dask.sql.frontends.postgres import translator as postgres
 from accel_dask.sql.tree import ParsedQuery
 
 ROLLUPS: Final = {"sales": ["daily: sold, region, store, product; count(*), sum(price)"]}
@@ -80,7 +80,8 @@ def parsed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     record(Parser, "parse", -1)
     record(mysql, "parse", 0)
-    record(postgres, "_tokenize", 0)
+    record(postgres, "parse", 0)
+    record(postgres, "Tokens", 0)  # for a predicate
     return inputs
 
 
@@ -258,3 +259,29 @@ def test_protocols_parse_once_and_keep_only_compilations(tmp_path: Path, parsed:
 
         assert trees()
         wait_until(lambda: not any("987654" in text for text in trees()))
+
+
+@pytest.mark.without("verification", because="it parses a sample of statements in the background")
+def test_commands_volatile_conditions_and_errors_add_no_parse(
+    tmp_path: Path, parsed: list[str]
+) -> None:
+    aliases = map("alias_{}_".format, itertools.count())
+    with access_site(tmp_path) as site:
+        site.serve("notes", [pa.table({"id": range(10)})])
+        site.switch()
+        users = "root", site.grantee(Grant(table="notes", where="id > 1"))
+        for user, protocol in itertools.product(users, PROTOCOLS):
+            random = "rand()" if protocol == "mysql" else "random()"
+            forms = [
+                "EXPLAIN {}",
+                "EXPLAIN ANALYZE {}",
+                f"{{}} AND {random} < 2",
+                "{} AND nope = 1",
+            ]
+            if protocol == "postgres":
+                forms.append("SELECT 1; DECLARE c CURSOR WITH HOLD FOR {}; FETCH c; CLOSE c")
+            for form, alias in zip(forms, aliases, strict=False):
+                sql = form.format(f"SELECT count(*) AS {alias} FROM notes WHERE id < 7")
+                with pytest.raises(Exception, match="nope") if "nope" in sql else nullcontext():
+                    assert site.rows(user, sql, protocol)
+                assert len([text for text in parsed if alias in text]) == 1, (user, protocol, sql)

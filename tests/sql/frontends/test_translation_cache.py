@@ -25,6 +25,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.compose import identifier
+from accel_dask.sql.frontends.cache.translations import CachingTranslator, NotSeparable
 from accel_dask.sql.frontends.mysql import queries as mysql_queries
 from accel_dask.sql.frontends.mysql import scope
 from accel_dask.sql.frontends.mysql import translator as mysql_translator
@@ -400,6 +401,44 @@ def test_new_values_keep_the_fingerprint(dialect: str, condition: str, parsed: l
     assert not parsed
     assert first != second
     assert DUCKDB.fingerprint(first).key == DUCKDB.fingerprint(second).key
+
+
+@pytest.mark.parametrize("sql", SHARED)
+def test_joined_parts_equal_the_whole_query(sql: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def inseparable(*_: object) -> None:
+        raise NotSeparable
+
+    monkeypatch.setattr(CachingTranslator, "_by_rules", inseparable)
+    test_other_literals_and_comments(sql)
+
+
+def test_joined_parts_keep_the_order_of_mysql_parameters() -> None:
+    sql = "SELECT ? AS a FROM u WHERE i > ? AND RAND() < ? AND k BETWEEN ? AND ? LIMIT ?"
+    assert_same_in_mysql(MySqlTranslator(), sql, mysql_context(), (1, 2, 3, 4, 5, 6))
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "EXPLAIN {}",
+        "COPY ({}) TO STDOUT",
+        "BEGIN; DECLARE c CURSOR FOR {}; FETCH 10 FROM c",
+        "SET timezone = 'UTC'; /* ; */ {} ; VALUES (1);",
+        "{}; DROP TABLE u",
+    ],
+)
+def test_commands_are_split_as_the_parser_splits_them(script: str) -> None:
+    translator = PostgresTranslator()
+    odd = (
+        "SELECT ')', \";\"",
+        "(TABLE u) LIMIT 1",
+        "SELECT (1",
+        "SELECT 1)",
+        "SELECT 1 +",
+        "SHOW x",
+    )
+    for sql in map(script.format, (*SHARED, *odd, "")):
+        assert outcome(translator.split, sql) == outcome(lambda x: parse(x).statements, sql)
 
 
 def test_similar_predicates_in_different_queries() -> None:

@@ -8,7 +8,8 @@ inserted into translated SQL. A query is therefore handled in parts (see `layout
 - The rest of the query is parsed and translated once, with a marker for each condition. Its
   translation is reused while the session state that it has read is unchanged.
 
-If anything fails, the query is translated in one piece, which also reports the right error.
+If that fails, the trees of the parts are joined and translated in one piece, which also reports the
+right error. The whole text is parsed only if a part cannot be parsed by itself.
 """
 
 from __future__ import annotations
@@ -152,6 +153,10 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         """Parse a predicate. `indexes` maps each literal's offset to its index in `values`."""
 
     @abstractmethod
+    def _joined(self, tree: Any, layout: Layout, bound: Bound) -> Any:
+        """Return a copy of `tree` that has the predicates `bound` in place of its markers."""
+
+    @abstractmethod
     def _inputs(self, tree: Any, options: Any, layout: Layout, bound: Bound) -> Hashable:
         """Return what the translation of `tree` depends on, apart from the context."""
 
@@ -200,15 +205,19 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         fingerprint = self._fingerprint(text)
         if divided := self._divide(fingerprint, is_locked=is_locked):
             try:
-                layout, bound = (
-                    divided.layout,
-                    self._bind(divided, fingerprint, parameters, is_locked),
-                )
-                return self._assemble(layout, fingerprint, bound, context, options, is_locked)
+                layout = divided.layout
+                bound = self._bind(divided, fingerprint, parameters, is_locked)
+                rest = self._query(layout, fingerprint.literals, is_locked=is_locked)
+                try:
+                    return self._assemble(rest, layout, bound, context, options, is_locked)
+                except _FAILURES:  # Cache the whole tree, so that it is not parsed below.
+                    build = partial(self._joined, rest.tree, layout, bound)
+                    self._query(undivided(fingerprint.text), (), build, is_locked=is_locked)
             except _FAILURES:
                 pass
         whole = undivided(fingerprint.text)
-        return self._assemble(whole, fingerprint, (), context, options, is_locked)
+        query = self._query(whole, (), is_locked=is_locked)
+        return self._assemble(query, whole, (), context, options, is_locked)
 
     def _divide(self, fingerprint: Fingerprint, *, is_locked: bool) -> _Divided | None:
         """Return the parts of a query, if it has a layout that the parser confirms."""
@@ -229,6 +238,16 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             self._cache.put(key, divided, _ENTRY_BYTES + size)
         return divided if divided.predicates else None
 
+    def _script(self, text: str, split: Callable[[str], _T], *, is_locked: bool) -> _T:
+        """Return the cached result of `split(text)`, which runs inside the compile lock."""
+        key = self._LEXICON, text
+        found: _T | None = self._cache.get(key)
+        if found is None:
+            if not is_locked:
+                raise _NeedsLock
+            self._cache.put(key, found := split(text), _ENTRY_BYTES + _TREE_BYTES * len(text))
+        return found
+
     def _confirm(self, layout: Layout, fingerprint: Fingerprint) -> _Divided:
         self._query(layout, fingerprint.literals, is_locked=True)
         values, conditions = self._LEXICON.values(fingerprint), []
@@ -244,8 +263,15 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             conditions.append(found)
         return _Divided(layout, conditions)
 
-    def _query(self, layout: Layout, literals: Sequence[str], *, is_locked: bool) -> _Query:
-        """Return the parsed query of `layout`, without its predicates."""
+    def _query(
+        self,
+        layout: Layout,
+        literals: Sequence[str],
+        build: Callable[[], Any] | None = None,
+        *,
+        is_locked: bool,
+    ) -> _Query:
+        """Return the query of `layout`, without its predicates. `build` replaces the parser."""
         rest, has_markers = layout.rest, bool(layout.conditions)
         key = self._LEXICON, _Query, has_markers, rest.key, *[literals[n] for n in rest.literals]
         query: _Query | None = self._cache.get(key)
@@ -253,7 +279,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             if not is_locked:
                 raise _NeedsLock
             text, _ = rest.text(literals)
-            tree = self._parse_query(text, has_markers=has_markers)
+            tree = build() if build else self._parse_query(text, has_markers=has_markers)
             query = _Query(key, _ENTRY_BYTES + _TREE_BYTES * len(text), tree)
             self._cache.put(key, query, query.size)
         return query
@@ -297,15 +323,14 @@ class CachingTranslator(ABC, Generic[_C, _R]):
 
     def _assemble(
         self,
+        query: _Query,
         layout: Layout,
-        fingerprint: Fingerprint,
         bound: Bound,
         context: _C,
         options: object,
         is_locked: bool,
     ) -> tuple[str, _R]:
         """Translate the predicates of a query, and insert them into the translation of the rest."""
-        query = self._query(layout, fingerprint.literals, is_locked=is_locked)
         inputs = self._inputs(query.tree, options, layout, bound)
         for known in query.translations:
             if known.inputs == inputs and are_unchanged(known.reads, context):

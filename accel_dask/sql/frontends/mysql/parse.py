@@ -73,10 +73,7 @@ class _Parser(MySQLParser):
         return node
 
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
-        if this.is_string and any(map(str.isalpha, this.name)):  # MySQL ignores a quoted unit
-            raise refused(
-                "an interval unit inside quotes", "remove the quotes, as in INTERVAL 1 DAY"
-            )
+        check_interval_value(this)
         interval = super()._parse_interval_span(this, *args, **kwargs)
         if isinstance(this, exp.Literal):  # sqlglot replaces a number by a string without an offset
             interval.this.meta["start"] = this.meta.get("start", -1)
@@ -147,6 +144,12 @@ def parse(statement: str, into: type[exp.Expr] | None = None) -> exp.Expr:
     if tree is None:
         raise InvalidQuery("The SQL text contains no statement.")
     return tree
+
+
+def check_interval_value(value: exp.Expr) -> None:
+    """Reject the operand of INTERVAL if it has a quoted unit, which MySQL ignores."""
+    if value.is_string and any(map(str.isalpha, value.name)):
+        raise refused("an interval unit inside quotes", "remove the quotes, as in INTERVAL 1 DAY")
 
 
 def marks(tree: exp.Expr) -> list[int]:

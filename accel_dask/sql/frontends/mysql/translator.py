@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
-from functools import partial
+from functools import partial, reduce
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.cache import LockProvider
-from accel_dask.sql.frontends.cache.layouts import MARKER, Divider, Layout
+from accel_dask.sql.frontends.cache.layouts import MARKER, Divider, Layout, Part
 from accel_dask.sql.frontends.cache.reads import ReadLog
 from accel_dask.sql.frontends.cache.translations import (
     Bound,
@@ -26,7 +26,13 @@ from accel_dask.sql.frontends.cache.translations import (
 )
 from accel_dask.sql.frontends.mysql.coercions import as_condition
 from accel_dask.sql.frontends.mysql.comparisons import compile_comparisons
-from accel_dask.sql.frontends.mysql.parse import OFFSET, marks, parse, statements
+from accel_dask.sql.frontends.mysql.parse import (
+    OFFSET,
+    check_interval_value,
+    marks,
+    parse,
+    statements,
+)
 from accel_dask.sql.frontends.mysql.queries import QueryTranslator
 from accel_dask.sql.frontends.mysql.rounding import FIXED, fixed_columns
 from accel_dask.sql.frontends.mysql.scope import Context, Named, Output, Relation, Scope
@@ -234,6 +240,15 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
             predicate, {index for _, index in literals}, isinstance(tree, _CONNECTIVES)
         )
 
+    def _joined(self, tree: _Query, layout: Layout, bound: Bound) -> _Query:
+        root = _renumbered(tree, layout.rest)
+        for marker in [*filter(_is_marker, root.walk())]:
+            number = int(marker.name[1:])
+            pairs = zip(bound[number], layout.conditions[number].predicates, strict=True)
+            tests = [_with_values(one.tree, part, values) for (one, values), part in pairs]
+            marker.replace(reduce(lambda a, b: exp.And(this=a, expression=b), tests))
+        return _Query(root, marks(root), frozenset(), TreeOwner(root.walk()))
+
     def _inputs(self, tree: _Query, options: _Options, layout: Layout, bound: Bound) -> _Inputs:
         values = options.values
         if bound and values is not None:
@@ -300,6 +315,32 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         names = _ClauseScope(translator=translator, clause=scope, operands={})
         translate = partial(self._translate_predicate, tree, scope, context, log=log)
         return compile_comparisons(tree.tree, indexes, names, values, translate)
+
+
+def _renumbered(parsed: _Query | _Predicate, part: Part) -> exp.Expr:
+    """Copy the tree of `part`. Each parameter gets its number in the query as its offset."""
+    if part.parameters is None or len(part.parameters) != len(parsed.parameters):
+        raise NotSeparable
+    tree, numbers = parsed.tree.copy(), dict(zip(parsed.parameters, part.parameters, strict=True))
+    for mark in tree.find_all(exp.Placeholder):
+        mark.meta[OFFSET] = numbers[mark.meta[OFFSET]]
+    return tree
+
+
+def _with_values(predicate: _Predicate, part: Part, values: Values) -> exp.Expr:
+    """Copy the tree of `predicate`, with `values` in place of the literals that were parsed."""
+    tree, indexes = _renumbered(predicate, part), dict(predicate.literals)
+    for original, node in [*zip(predicate.tree.walk(), tree.walk(), strict=True)]:
+        if (index := indexes.get(id(original))) is None:
+            continue
+        if isinstance(node, exp.In):
+            item = partial(exp.Literal, is_string=node.expressions[0].is_string)
+            node.set("expressions", [item(this=text) for text in values[index]])
+        else:
+            node.set("this", values[index])
+            if isinstance(node.parent, exp.Interval):
+                check_interval_value(node)
+    return tree
 
 
 def _is_marker(node: exp.Expr) -> bool:

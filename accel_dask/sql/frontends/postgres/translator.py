@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from accel_dask.errors import InvalidQuery
+from accel_dask.errors import InvalidQuery, QueryError
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.sql.cache import LockProvider
-from accel_dask.sql.frontends.cache.layouts import Divider, Layout, undivided
+from accel_dask.sql.frontends.cache.layouts import MARKER, Divider, Layout, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog
 from accel_dask.sql.frontends.cache.translations import (
     Bound,
@@ -27,12 +27,13 @@ from accel_dask.sql.frontends.cache.translations import (
 )
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.syntax.expressions import ExpressionParser
-from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, Script, parse
+from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, parse, parse_commands
 from accel_dask.sql.frontends.postgres.syntax.tokens import Kind, Tokens
 from accel_dask.sql.frontends.postgres.syntax.tree import (
     Constant,
     Declare,
     Expression,
+    Name,
     Operation,
     QueryText,
     QueryTree,
@@ -114,8 +115,8 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
     def split(self, text: str, compile_lock: LockProvider = nullcontext) -> tuple[Statement, ...]:
         """Split `text` into statements, and check the syntax of each.
 
-        The check is skipped if `text` is a single query that was seen before with other literals.
-        If one of the new literals is invalid, `translate` reports it later.
+        The check is skipped for a query that was seen before with other literals. If one of the new
+        literals is invalid, `translate` reports it later.
 
         Raises:
             QueryError: If `text` is too long, or if a statement is invalid, unsupported or not
@@ -154,18 +155,48 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
             and _QUERY.match(fingerprint.text)
             and ";" not in "".join(fingerprint.key)
         )
-        if is_single and self._divide(fingerprint, is_locked=is_locked):
-            return (query,)
-        whole = undivided(fingerprint.text if is_single else text)
-        script: Script = self._query(whole, (), is_locked=is_locked).tree
-        is_query = is_single and isinstance(script.statements[0], QueryText)
-        return (query,) if is_query else script.statements
+        if is_single:
+            return (self._checked(query.text, is_locked=is_locked),)
+        return self._script(text, self._statements, is_locked=is_locked)
 
-    def _parse_query(self, text: str, *, has_markers: bool) -> Script:
+    def _statements(self, text: str) -> tuple[Statement, ...]:
+        try:
+            statements, queries = parse_commands(text)
+            checked = {query: self._checked(query, is_locked=True) for query in queries}
+        except QueryError:
+            parse(text)  # Report the first error, and the token that follows a truncated query.
+            raise
+        return tuple(_with_session_calls(one, checked) for one in statements)
+
+    def _checked(self, text: str, *, is_locked: bool) -> QueryText | SessionCall:
+        """Check the syntax of one query. Its trees stay in the cache for `translate`."""
+        fingerprint = self._fingerprint(text)
+        if not self._divide(fingerprint, is_locked=is_locked):
+            query = self._query(undivided(fingerprint.text), (), is_locked=is_locked)
+            if found := session_function(query.tree):
+                return SessionCall(*found)
+        return QueryText(text)
+
+    def _parse_query(self, text: str, *, has_markers: bool) -> QueryTree:
         if has_markers and any(map(text.lower().__contains__, SESSION_FUNCTIONS)):
             raise NotSeparable  # Some calls are recognized by their WHERE clause.
-        statements, trees = parse(text)
-        return Script(tuple(_with_session_calls(one, trees) for one in statements), trees)
+        match parse(text):
+            case (QueryText(query),), trees:
+                return trees[query]
+            case _:
+                raise InvalidQuery("The SQL text must consist of exactly one query.")
+
+    def _joined(self, tree: Any, layout: Layout, bound: Bound) -> Any:
+        match tree:
+            case Name((name,)) if name[0] == MARKER:
+                tests = tuple([one.tree.build(values) for one, values in bound[int(name[1:])]])
+                return Operation("and", tests) if len(tests) > 1 else tests[0]
+            case tuple():
+                return tuple([self._joined(child, layout, bound) for child in tree])
+            case Struct():
+                return type(tree)(*[self._joined(child, layout, bound) for child in astuple(tree)])
+            case _:
+                return tree
 
     def _parse_predicate(
         self, text: str, indexes: Mapping[int, int], values: Sequence[LiteralValue]
@@ -182,7 +213,13 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         numbers = [int(number) for number in tokens.strings(Kind.PARAMETER)]
         return Predicate(_Predicate(build, numbers), replaceable, is_connective)
 
-    def _inputs(self, tree: Script, options: Parameters, layout: Layout, bound: Bound) -> Hashable:  # noqa: ARG002
+    def _inputs(
+        self,
+        tree: QueryTree,  # noqa: ARG002
+        options: Parameters,
+        layout: Layout,
+        bound: Bound,
+    ) -> Hashable:
         kinds, values = options.kinds, options.text_values
         if not kinds and not values and not layout.parameter_count:
             return values is None
@@ -195,14 +232,12 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
 
     def _translate_query(
         self,
-        tree: Script,
+        tree: QueryTree,
         context: Context,
         log: ReadLog,
         inputs: Hashable,  # noqa: ARG002
         defer: Defer | None,
     ) -> tuple[str, _Result]:
-        if len(tree.statements) != 1 or not isinstance(tree.statements[0], QueryText | SessionCall):
-            raise InvalidQuery("The SQL text must consist of exactly one query.")
         own = _copy(context, {})
 
         def condition(index: int, scope: Scope) -> Value:
@@ -215,8 +250,7 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
             return Value(defer(index, clause), types.BOOL)
 
         own.defer = condition if defer else None
-        (query,) = tree.trees.values()
-        found = translate(query, log.observe(own))
+        found = translate(tree, log.observe(own))
         own.defer = None  # Otherwise only the garbage collector could free the context.
         return found.sql, _Result(replace(found, sql=""), own.datasets, own.parameters.kinds)
 
@@ -310,11 +344,13 @@ def _builder(
     return lambda new: create(*[build(new) if build else child for child, build in pairs])
 
 
-def _with_session_calls(statement: Statement, trees: Mapping[str, QueryTree]) -> Statement:
+def _with_session_calls(
+    statement: Statement, queries: Mapping[str, QueryText | SessionCall]
+) -> Statement:
     match statement:
-        case QueryText(text) if found := session_function(trees[text]):
-            return SessionCall(*found)
-        case Declare(query=QueryText(text)) if found := session_function(trees[text]):
-            return dataclasses.replace(statement, query=SessionCall(*found))
+        case QueryText(text):
+            return queries[text]
+        case Declare(query=QueryText(text)):
+            return dataclasses.replace(statement, query=queries[text])
         case _:
             return statement

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple, TypeVar
 
 from accel_dask.errors import ReadOnly, TextLimit
 from accel_dask.model.names import quoted
@@ -52,6 +52,7 @@ _SETTING_PHRASES: Final = {
     "schema": "search_path",
 }
 
+_T = TypeVar("_T")
 _QueryReader = Callable[[int], QueryText]
 """A function that parses the next query. Its argument is the offset at which the query starts."""
 
@@ -72,6 +73,32 @@ def parse(sql: str) -> Script:
             read-only.
         RecursionError: If a statement is nested too deeply.
     """
+    return Script(*_statements(sql, lambda tokens: QueryParser(tokens).query()))
+
+
+def parse_commands(sql: str) -> tuple[tuple[Statement, ...], Iterable[str]]:
+    """Return the statements of `sql` and the text of their queries, which are not parsed.
+
+    Raises:
+        QueryError: If anything but a query is invalid; see `parse`.
+    """
+    return _statements(sql, _skip_query)
+
+
+def _skip_query(tokens: Tokens) -> None:
+    if tokens.key() not in (*QUERY_WORDS, "("):
+        raise tokens.unexpected()
+    depth = 0
+    while tokens.peek().kind is not Kind.END and (key := tokens.key()) != ";":
+        depth += (key == "(") - (key == ")")
+        if depth < 0:
+            break
+        tokens.at += 1
+
+
+def _statements(
+    sql: str, read_query: Callable[[Tokens], _T]
+) -> tuple[tuple[Statement, ...], dict[str, _T]]:
     if len(sql) > MAX_TEXT:
         raise TextLimit(
             f"The SQL text has {len(sql):,} characters, which exceeds the limit of "
@@ -80,7 +107,7 @@ def parse(sql: str) -> Script:
     tokens, statements, trees, start = Tokens(sql), [], {}, 0
 
     def query(offset: int) -> QueryText:
-        tree = QueryParser(tokens).query()
+        tree = read_query(tokens)
         text = sql[offset : tokens.offset].strip(WHITESPACE)
         trees[text] = tree
         return QueryText(text)
@@ -91,7 +118,7 @@ def parse(sql: str) -> Script:
         start = tokens.offset + 1
         if tokens.peek().kind is not Kind.END:
             tokens.expect(";")
-    return Script(tuple(statements), trees)
+    return tuple(statements), trees
 
 
 def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
