@@ -14,7 +14,6 @@ from typing import Final
 from msgspec import Struct
 
 from accel_dask.query_planner.plan import FragmentKind, QueryPlan
-from accel_dask.sql.lexer.fingerprint import DUCKDB
 from flightsql_gateway.pipeline.requests.query import Query
 
 _DISABLED_ROLLUPS: Final = attrgetter("disabled_rollups")
@@ -56,9 +55,7 @@ class DataVersion(Struct, frozen=True):
 
 def statement_of(query: Query) -> Statement:
     """Return the part of the cache key that comes from `query`."""
-    sql = query.sql
-    has_comments = "--" in sql or "/*" in sql
-    text = DUCKDB.fingerprint(sql).text if has_comments else sql
+    text = query.statement().fingerprint.text
     return Statement(text.strip(" \t\r\n"), query.parameters, query.is_rewritten)
 
 
