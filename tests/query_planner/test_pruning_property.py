@@ -537,6 +537,14 @@ def test_a_right_join_after_a_comma_keeps_the_rows_before_the_comma(
         check(world, f"SELECT a.i, b.i, e.i FROM t__1 AS a, {joined}", Counter())
 
 
+@pytest.mark.parametrize("how", ["JOIN", "LEFT JOIN"])
+def test_a_natural_join_ignores_the_tables_before_a_comma(worlds: list[World], how: str) -> None:
+    joined = f"(SELECT 1 AS k) AS b NATURAL {how} (SELECT 1 AS k, i FROM t__2 AS q) AS c"
+    other = "(SELECT i FROM u__1 AS p WHERE i < 5) AS a"
+    for world in worlds[:5]:
+        check(world, f"SELECT a.i, c.i FROM {other}, {joined}", Counter())
+
+
 @st.composite
 def nested(draw: st.DrawFn) -> str:
     inner, outer = draw(conditions(NAMES, depth=1)), draw(conditions(of("x"), depth=1))

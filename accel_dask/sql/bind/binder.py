@@ -692,6 +692,9 @@ def _shared(left: Joined, right: Joined, join: exp.Join) -> list[str] | None:
     """Return the column names on which a USING or NATURAL join matches rows, or None if unknown."""
     if join.args.get("method") != "NATURAL":
         return [folded(name.name) for name in join.args.get("using") or ()]
+    earlier = join.parent.args["joins"][: join.index] if join.parent else ()
+    if any(has_only(one, "this") for one in earlier):
+        return None  # The join does not see the tables of `left` that precede a comma.
     ours, theirs = all_columns(left), all_columns(right)
     if not (ours.are_all and theirs.are_all) or "" in {*ours.names, *theirs.names}:
         return None
