@@ -192,9 +192,10 @@ class RollupMatch:
         self.bits_per_row: Final = (
             GROUPED_BITS_PER_ROW if select.args.get("group") else BITS_PER_ROW
         )
-        if not self._calls and select.args.get("group") is None and self._has_window():
+        is_grouped = bool(self._calls) or self._has_grouping()
+        if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
-        if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
+        if not (is_grouped or clauses_of(select, "having", "distinct")):
             raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
 
     def edits(self, rollup: RollupTable) -> list[Edit]:
@@ -310,6 +311,14 @@ class RollupMatch:
 
     def _values(self) -> list[exp.Expr]:
         return clauses_of(self._select, "expressions", *_LATER)
+
+    def _has_grouping(self) -> bool:
+        """Return whether GROUP BY forms groups. DuckDB ignores ALL if no item reads a column."""
+        group = self._select.args.get("group")
+        if group is None or not group.args.get("all"):
+            return group is not None
+        nodes = (node for item in self._select.expressions for node in own_nodes(item))
+        return any(map(self._scope.resolve, nodes))
 
     def _has_window(self) -> bool:
         nodes = self._own_nodes() if self._text.parsed.find_all(exp.Window) else ()

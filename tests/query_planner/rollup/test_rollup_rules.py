@@ -120,6 +120,8 @@ daily | with p(a, b) as (select 1, date '2013-01-02') select carrier, count(*) f
 
 REFUSED = """
 individual rows | select carrier from flights
+individual rows | select date '2013-01-01' as d, d + 1 as e from flights group by all
+individual rows | select distinct count(*) over () as n from flights group by all
 gap is not a dimension | select count(*) from flights where gap > 3
 at is used at a finer grain than day | select "at", count(*) from flights group by "at"
 at is used at a finer grain than day | select count(*) from flights where "at" = '2013-01-01' and carrier = 1
