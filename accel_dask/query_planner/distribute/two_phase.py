@@ -100,8 +100,8 @@ class TwoPhaseAggregation:
             self._replace_keys(bare(item), "expressions")
         for clause in clauses_of(select, "having", "qualify"):
             self._replace_keys(clause.this, clause.key)
-        for element in group_elements(select.args["group"]) if self._has_sets else ():
-            self._replace_node(element, self._key_column(group_key(element, scope)))
+        if self._has_sets:
+            self._replace_sets(select.args["group"])
         for by in (ordered.this for ordered in sort_elements(select)):
             if id(by) not in names.bindings.item_names and not is_by_all(by):
                 self._replace_keys(by, "order")
@@ -209,6 +209,20 @@ class TwoPhaseAggregation:
         keys = zip(self.keys, self._grouping, strict=False)
         return next((name for name, key in keys if same_expression(node, key, self._scope)), "")
 
+    def _replace_sets(self, group: exp.Expr) -> None:
+        """Replace the elements of the grouping sets in `group` with the key columns."""
+        spellings: dict[str, str] = {}
+        for element in group_elements(group):
+            key = group_key(element, self._scope)
+            # Another occurrence of a constant can be a parameter, and would not be recognized.
+            if not key.find(exp.Column):
+                raise NotMergeable("a grouping set contains a constant")
+            column, spelling = self._key_column(key), "".join(folded(self._sql(element)).split())
+            # DuckDB treats two spellings as two keys, each of which is NULL in different rows.
+            if spellings.setdefault(column, spelling) != spelling:
+                raise NotMergeable("the grouping sets refer to one key in different ways")
+            self._replace_node(element, column)
+
     def _replace_keys(self, root: exp.Expr, clause: str) -> None:
         """Replace the grouping keys in `root` with the key columns of the partial results.
 
@@ -223,9 +237,11 @@ class TwoPhaseAggregation:
                 continue
             if isinstance(node, exp.Literal | exp.Null | exp.Boolean):
                 # Such a node can be part of the syntax, as in `IS NULL` or `DECIMAL(9, 2)`.
-                if self._has_sets and node in map(unparenthesized, self._grouping):
-                    raise NotMergeable("a grouping set contains a constant")
                 continue
+            if called(node) in {"grouping", "grouping_id"} and not all(
+                one.find(exp.Column) for one in node.iter_expressions()
+            ):
+                raise NotMergeable("GROUPING refers to a constant")
             if isinstance(node, exp.Query):
                 if not self._names.is_closed(node):
                     raise NotMergeable("a subquery refers to the grouping columns")

@@ -22,6 +22,8 @@ from planner_spread_world import (
 )
 
 from accel_dask.model.ids import DatasetId
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.sql.cache import StatementCache
 
 pytestmark = pytest.mark.property
 
@@ -582,6 +584,21 @@ def test_grouping_key_can_be_any_expression(worlds: list[SpreadWorld], key: str)
         f"SELECT({key})IS NULL AS k, count(*) FROM flights GROUP BY GROUPING SETS ({key}, x > 9)",
     ):
         check(worlds[0], sql, is_random=True)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT DATE '2013-01-01' AS d, count(*) FROM flights GROUP BY ROLLUP (DATE '2013-01-01')",
+        "SELECT grouping(DATE '2013-01-01') AS g FROM flights GROUP BY DATE '2013-01-01'",
+        "SELECT carrier AS a, carrier AS b, count(*) FROM flights GROUP BY ROLLUP (1, 2)",
+        "SELECT carrier AS a, carrier AS b, count(*) FROM flights GROUP BY CUBE (a, b)",
+    ],
+)
+def test_grouping_sets_with_constant_or_repeated_keys(worlds: list[SpreadWorld], sql: str) -> None:
+    for world in worlds[:3]:
+        plan = plan_query(sql, world.context, StatementCache())
+        assert sorted(world.run(plan).rows) == sorted(world.expected(sql).rows)
 
 
 @pytest.mark.parametrize(
