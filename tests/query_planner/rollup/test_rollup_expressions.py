@@ -63,6 +63,7 @@ buckets | select case when price < 10 then 'low' when price < 100 then 'mid' els
 buckets | select signbit(round(latency / 20)) s, count(*) from events group by 1
 names | select lower(name) as name, count(*) from events where name is not null and price > latency group by lower(name) order by lower(name)
 both | select upper(name), min(id) from events group by name
+paths | select max(payload->'a'->>'b'), min(coalesce(payload->'a'->>'b', '')) from events
 paths | select payload->>'$.a.b', payload->>'a.b', count(*) from events group by 1, 2
 names | select (price > latency) is not true, (name is not null) = false, count(*) from events group by 1, 2
  | select payload->>'$.b.a', count(*) from events group by 1

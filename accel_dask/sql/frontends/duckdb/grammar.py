@@ -93,6 +93,18 @@ class Parser(SpanParser):
         node.meta[IS_PLUS] = True
         return node
 
+    def _parse_lambda_arg(self) -> exp.Expr | None:
+        """Parse a lambda's parameter, unless it is the JSON document in a call like `f(x->'a')`."""
+        match [token.token_type for token in self._tokens[self._index + 1 : self._index + 4]]:
+            case [
+                TokenType.ARROW,
+                TokenType.STRING | TokenType.NUMBER,
+                TokenType.ARROW | TokenType.DARROW | TokenType.COMMA | TokenType.R_PAREN,
+            ]:
+                return None
+            case _:
+                return super()._parse_lambda_arg()
+
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
         node = super()._parse_interval_span(this, *args, **kwargs)
         if isinstance(this, exp.Literal):  # sqlglot replaces the literal and drops its position
