@@ -23,6 +23,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.resolve import bound
+from accel_dask.sql.bind.result_columns import ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import OutputColumn
 from accel_dask.sql.compose import Sql, joined, plain, string
@@ -56,6 +57,7 @@ _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
 """A time at which an expression is evaluated to find out whether it can be evaluated."""
+_SETS: Final = (exp.Rollup, exp.Cube, exp.GroupingSets)
 _SUBQUERY_PARTS: Final = (exp.Alias, exp.Select, exp.Subquery)
 
 
@@ -183,7 +185,7 @@ def clock_template(
     called_names = set(map(called, filter(reads_clock, parsed.nodes)))
     if called_names - CLOCK_KINDS.keys() or (called_names and _has_clock_name(parsed)):
         return ClockTemplate()
-    if not may_have_constants(parsed):
+    if not may_have_constants(parsed) or any(map(_is_clock_constant, _keys_of_sets(parsed))):
         return ClockTemplate()
     has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
     compiler = _Compiler(parsed, values, has_definitions)
@@ -197,6 +199,23 @@ def clock_template(
         if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):
             best = template._replace(simpler=best)
     return best
+
+
+def _keys_of_sets(parsed: ParsedQuery) -> Iterator[exp.Expr]:
+    """Yield the keys of all grouping sets, and the result columns that they might refer to."""
+    for sets in parsed.find_all(*_SETS):
+        items = sets.parent_select.expressions if sets.parent_select else []
+        names = [folded(item.alias) for item in items]
+        for key in sets.walk(
+            prune=lambda node: not isinstance(node, (*_SETS, exp.Tuple, exp.Paren))
+        ):
+            yield key
+            yield from (items[n - 1] for n in ordered_by(key, names) if 0 < n <= len(items))
+
+
+def _is_clock_constant(key: exp.Expr) -> bool:
+    """Return whether `key` reads only the clock. As a key of a set, it is NULL in some rows."""
+    return any(map(reads_clock, key.walk())) and not key.find(exp.Column)
 
 
 class _Compiler:

@@ -150,6 +150,10 @@ def test_random_expressions_keep_value_and_type(site: Site) -> None:
         # Another call would see a different time.
         "SELECT age(ts) AS x FROM events WHERE ts < now()",
         "SELECT current_time AS x FROM events WHERE d < current_date",
+        # The key is NULL in the row of the total, and so is an expression around it.
+        "SELECT current_date + 1 AS x FROM events GROUP BY CUBE (current_date)",
+        "SELECT k, current_date + 1 AS x, current_date AS y FROM events GROUP BY ROLLUP (1, 3)",
+        "SELECT today() + 1 AS x, today() AS y FROM events GROUP BY GROUPING SETS ((k, y), ())",
         # Every run would have to be parsed.
         "SELECT now() - ts AS x, count(*) FROM events WHERE ts < now() GROUP BY 1",
         "SELECT max(now() - ts) AS x FROM events WHERE ts < now()",
@@ -158,6 +162,11 @@ def test_random_expressions_keep_value_and_type(site: Site) -> None:
 )
 def test_left_unchanged(site: Site, sql: str) -> None:
     assert as_of(site, sql) is None
+
+
+def test_clock_beside_grouping_sets_is_replaced(site: Site) -> None:
+    sql = "SELECT current_date AS x, current_date - d AS age FROM events GROUP BY ROLLUP (2)"
+    assert as_of(site, sql) == sql.replace("current_date", "CAST('2026-07-15' AS DATE)")
 
 
 @pytest.mark.parametrize(
