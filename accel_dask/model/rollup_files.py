@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.dimension_tables import dimension_table
 from accel_dask.model.guarantees import add_placement, files_on, promises_of
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
@@ -112,13 +113,18 @@ def awaited_shards(view: ClusterView, epoch: Epoch, placement: Placement) -> fro
 def are_rollups_settled(view: ClusterView, key: DatasetId) -> bool:
     """Return whether each rollup of the dataset is either usable or recorded as not built.
 
-    The result is False while any rollup is still being built or attached.
+    The result is False while any rollup is still being built or attached, or must be rebuilt
+    because one of its dimension tables has changed.
     """
     dataset, route = view.dataset(key), build_routing(view).datasets.get(key)
     if dataset is None or route is None:
         return False
     record = view.rollups(key, route.epoch)
     rollups = record.rollups if record else ()
+    for table in (table for stored in rollups for table in stored.rollup.tables):
+        served = dimension_table(view, DatasetId(key.tenant, table.name))
+        if served is None or served.shards != table.shards:
+            return False
     attached = frozenset[Attachment]().union(*(one.attachments for one in route.executors))
     return {stored.declared for stored in rollups} == set(map(digest, dataset.all_rollups)) and all(
         stored.state is not RollupState.BUILDING

@@ -11,6 +11,7 @@ from simulated_world import SECOND, World, change_quota, make_dataset
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import ShardId, WorkerId
+from accel_dask.model.member import Gateway
 from accel_dask.model.rollup_files import are_rollups_settled, rollup_room
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.executor import ExecutorPlan
@@ -333,3 +334,25 @@ def test_rollup_files_need_the_dimension_table_on_their_host() -> None:
     world.settle()
     wait(world, 60)
     assert readable(world, dataset) == "abcd"
+
+
+def test_rollups_are_not_settled_until_they_follow_a_dimension_table() -> None:
+    days = make_dataset(name="days")
+    world = served(days, "x")
+    dataset = make_dataset(rollups=(parse_rollup("joined: days[day = day].delay; count(*)"),))
+    world.declare(dataset)
+    world.publish(dataset, "ab")
+    world.settle()
+    (outdated,) = world.view.records(EpochRollups)
+    world.publish(days, "y", 2)
+    for _ in range(30):
+        if world.serving_number(days) == 1:
+            world.host_acts(HOST)
+            for gateway in tuple(world.view.records(Gateway)):
+                world.gateway_applies(gateway.gateway)
+            world.reconcile()
+    assert (world.serving_number(days), *world.view.records(EpochRollups)) == (2, outdated)
+    assert not are_rollups_settled(world.view, dataset.dataset_id)
+    world.settle()
+    assert readable(world, dataset, "joined") == "ab"
+    assert are_rollups_settled(world.view, dataset.dataset_id)
