@@ -3,7 +3,10 @@
 Viewers run dashboard queries during and after each step of a random history. Each result must
 equal plain DuckDB's on the rows of the epochs in its receipt, with the same types. These epochs
 must also be current: after a step, they are the epochs that the step left behind. One viewer has
-row policies on both tables.
+row policies and masks on `sales` and `stores`.
+
+After every step, both viewers must also read each kind of rollup, share scans, and skip shards
+through a calendar table. A cluster that only scans rows therefore fails the test.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
+from uuid import uuid4
 
 import duckdb
 import psycopg
@@ -30,8 +34,20 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_actions import GatewayActions
 from query_results import QueryResult, difference, result_of, to_result, without_rewrites
-from reuse_lake import PAGE_ROLLUPS, ShopLake, Tile, by_store, favorites, novel, page
-from waiting import wait_until
+from reuse_lake import (
+    BY_CALENDAR,
+    GRANTS,
+    KINDS,
+    PAGE_ROLLUPS,
+    ROLLUP_OF,
+    ShopLake,
+    Tile,
+    by_store,
+    favorites,
+    novel,
+    page,
+)
+from waiting import LONG_MS, wait_until
 from whole_cluster import Lakehouse, adbc
 
 from accel_dask import admin
@@ -58,11 +74,6 @@ ROLLUPS = [
         "date_trunc('hour', ts), channel; count(*), sum(price), max(quantity), min(price)",
     )
 ]
-OTHER_ROLLUPS = [
-    parse_rollup(f"{name}: date_trunc('day', ts), channel, {rest}")
-    for name, rest in PAGE_ROLLUPS.items()
-]
-POLICIES = {"sales": "channel <> 'c3'", "stores": "region <> 'r0'"}
 ALL_IN_MEMORY = {"cold": ColdPolicy.REFUSE, "hot_shards": None, "retain_epochs": 1}
 CLIENT_ERRORS = (dbapi.Error, psycopg.Error, pymysql.Error, AccelError, OSError)
 
@@ -155,6 +166,15 @@ def _epochs_of(receipt: dict[str, Any]) -> list[tuple[str, int]]:
     ]
 
 
+def _sales_of(seen: Seen) -> dict[str, Any]:
+    return next(used for used in seen.receipt["datasets"] if used["dataset"].endswith("sales"))
+
+
+def _reads_its_rollup(seen: Seen) -> bool:
+    name = _sales_of(seen)["rollup"]
+    return bool(seen.receipt["reuse"] == "rollup" and name == ROLLUP_OF.get(seen.tile.kind, name))
+
+
 class History:
     """One tenant's datasets, the steps that change them, and the rows of every epoch."""
 
@@ -176,15 +196,21 @@ class History:
         self.oracle = duckdb.connect(config={"threads": 1})
         self.oracle.execute("SET TimeZone = 'UTC'")
         without_rewrites(self.oracle)
+        self._senders = [self._batch, self._separately]
+        """How each of the two viewers sends a page. They swap after every step."""
+        self._loaded: dict[tuple[str, bool], int] = {}
         self._expected: dict[str, QueryResult] = {}
-        cluster.create_dataset(lakehouse.dataset(self.tenant, "stores", retain_epochs=1))
-        self._publish("stores")
+        for name in ("stores", "days"):
+            cluster.create_dataset(lakehouse.dataset(self.tenant, name, retain_epochs=1))
+            self._publish(name)
         self._declare_sales()
         self._publish("sales")
         self._user = f"clerk{seed}"
-        grants = (Grant(table=table, where=where) for table, where in POLICIES.items())
-        cluster.create_role(self.tenant, "clerk", *grants)
-        self._tokens = token, cluster.create_user(self.tenant, self._user, ["clerk"])
+        cluster.create_role(self.tenant, "clerk", *GRANTS.values())
+        self._tokens = {
+            self.tenant: token,
+            self._user: cluster.create_user(self.tenant, self._user, ["clerk"]),
+        }
 
     def close(self) -> None:
         self.viewer.close()
@@ -205,7 +231,8 @@ class History:
                     during.append(self.viewer.run(self._any_tile()))
                     if self.query_rng.random() < 0.15:
                         with suppress(EpochRetired):
-                            during += self._page(is_restricted=self.query_rng.random() < 0.5)
+                            user = self.query_rng.choice([*self._tokens])
+                            during += self._batch(user, page(self.query_rng))
                 with suppress(TimeoutError):  # Leave most of the CPU time to the step.
                     running.exception(timeout=0.1)
             running.result()
@@ -214,6 +241,10 @@ class History:
         if may_fail:
             wait_until(self._is_available, TIMEOUT_SECONDS)
         self.show_dashboard()
+        self._senders.reverse()
+        for user, run_page in zip(self._tokens, self._senders, strict=True):
+            self._expect_reuse(user, run_page)
+            self._expect_calendar_pruning(user)
 
     def show_dashboard(self) -> None:
         # The PostgreSQL and MySQL servers store their response after the first hit.
@@ -223,14 +254,70 @@ class History:
         self.query_rng.shuffle(tiles)
         for tile in tiles:
             self.check(self.viewer.run(tile), set(self.current.items()))
-        for seen in (*self._page(is_restricted=False), *self._page(is_restricted=True)):
-            self.check(seen, set(self.current.items()))
 
-    def _page(self, *, is_restricted: bool) -> list[Seen]:
+    def _expect_reuse(self, user: str, run_page: Callable[[str, list[Tile]], list[Seen]]) -> None:
+        """Check new pages until each kind has read its rollup and some tiles have shared a scan.
+
+        The first page may run while rollups are rebuilt, or before the gateway knows its tiles.
+        """
+        missing = {"shared scan", *KINDS}
+        keys = self._served("stores")["store"].drop_null()
+        if len(keys.unique()) < len(keys):
+            missing -= {"attribute", "outer attribute"}
+        if user == self._user:  # No rollup replaces a left join with a table that has a row policy.
+            missing.discard("outer attribute")
+
+        def is_complete(*, whole_days: bool = True) -> bool:
+            for seen in run_page(user, page(self.query_rng, whole_days=whole_days)):
+                self.check(seen, set(self.current.items()))
+                if _reads_its_rollup(seen):
+                    missing.discard(seen.tile.kind)
+                if seen.receipt["shared_by"]:
+                    missing.discard("shared scan")
+            return not missing
+
+        if is_complete(whole_days=False):
+            return
+        self.cluster.wait_for_rollups(*self.sales, TIMEOUT_SECONDS)
+        try:
+            wait_until(is_complete, TIMEOUT_SECONDS)
+        except AssertionError as error:
+            error.add_note(f"Not yet used by {user}: {sorted(missing)}")
+            raise
+
+    def _expect_calendar_pruning(self, user: str) -> None:
+        """Check that a period of the calendar reads as many shards as its literal dates do."""
+        for period in (0, 1):
+            days = self._served("days").filter(pc.field("period") == period)["day"].to_pylist()
+            dates = f"ts >= '{min(days)}' AND ts < '{max(days) + dt.timedelta(days=1)}'"
+            tiles = [Tile(BY_CALENDAR.format(when=when)) for when in (f"period = {period}", dates)]
+            results = self._separately(user, tiles)
+            for seen in results:
+                self.check(seen, set(self.current.items()))
+            by_period, by_dates = map(_sales_of, results)
+            assert by_period["shards"] == by_dates["shards"], dates
+            self.counts["pruned"] += by_period["shards"] < by_period["total_shards"]
+
+    def _separately(self, user: str, tiles: list[Tile]) -> list[Seen]:
+        """Run tiles concurrently, each on its own connection."""
+        today = dt.datetime.now(dt.UTC).date()
+
+        def run(tile: Tile) -> tuple[QueryResult, str]:
+            with GatewayActions(self.cluster.gateway_urls[0], user, self._tokens[user]) as client:
+                stream = client.query(tile.sql, timeout_ms=LONG_MS, headers={}, name=uuid4().hex)
+                rows = pa.Table.from_batches(stream.batches(), stream.schema)
+                return to_result(rows), stream.receipt()["query_id"]
+
+        with ThreadPoolExecutor(4) as pool:
+            return [
+                Seen(tile, rows, self.viewer.receipt(query_id), today)
+                for tile, (rows, query_id) in zip(tiles, pool.map(run, tiles), strict=True)
+            ]
+
+    def _batch(self, user: str, tiles: list[Tile]) -> list[Seen]:
         """Run a page as a batch, and check that all of its tiles read the same epochs."""
-        tiles, today = page(self.query_rng), dt.datetime.now(dt.UTC).date()
-        user, token = (self._user if is_restricted else self.tenant), self._tokens[is_restricted]
-        with connect(self.cluster.gateway_urls[0], user=user, token=token) as session:
+        today = dt.datetime.now(dt.UTC).date()
+        with connect(self.cluster.gateway_urls[0], user=user, token=self._tokens[user]) as session:
             results = dict(session.batch({str(n): tile.sql for n, tile in enumerate(tiles)}))
         seen = []
         for number, tile in enumerate(tiles):
@@ -250,11 +337,7 @@ class History:
         key = repr((sql, tile.parameters, read, is_restricted))
         if key not in self._expected:
             for name, epoch in read:
-                self.oracle.register(f"all_{name}", self.rows[name, epoch])
-                where = POLICIES[name] if is_restricted else "true"
-                self.oracle.execute(
-                    f"CREATE OR REPLACE VIEW {name} AS FROM all_{name} WHERE {where}"
-                )
+                self._load_oracle(name, epoch, is_restricted=is_restricted)
             self._expected[key] = result_of(self.oracle.sql(sql, params=tile.parameters or None))
         expected = self._expected[key]
         if tile.protocol != "flight":  # The types of the Python values are still compared.
@@ -279,17 +362,33 @@ class History:
         )
         self._count(seen)
 
+    def _load_oracle(self, name: str, epoch: int, *, is_restricted: bool) -> None:
+        """Define `name` in plain DuckDB as the rows that a viewer can see in an epoch."""
+        table = f"{name}_{is_restricted}"
+        if self._loaded.get((name, is_restricted)) != epoch:
+            grant = GRANTS[name] if is_restricted else Grant(table=name)
+            masks = {one.column: f"{one.expression} AS {one.column}" for one in grant.masks}
+            columns = ", ".join(masks.get(one, one) for one in grant.columns or ["*"])
+            self.oracle.register("published", self.rows[name, epoch])
+            self.oracle.execute(
+                f"CREATE OR REPLACE TABLE {table} AS "
+                f"SELECT {columns} FROM published WHERE {grant.where or 'true'}"
+            )
+            self._loaded[name, is_restricted] = epoch
+        self.oracle.execute(f"CREATE OR REPLACE VIEW {name} AS FROM {table}")
+
     def _count(self, seen: Seen) -> None:
         reuse, datasets = seen.receipt["reuse"], seen.receipt["datasets"]
         self.counts[reuse] += 1
         self.counts[f"{seen.tile.protocol} hit"] += reuse == "hit"
         self.counts["merged"] += any(used["same_rows_as"] for used in datasets)
         self.counts["cold"] += any(used["cold_shards"] for used in datasets)
-        user = "restricted " * (seen.receipt["user"] == self._user)
-        self.counts[f"{user}shared"] += seen.receipt["shared_by"] > 0
-        for kind in ("declared", "auto", *PAGE_ROLLUPS):
+        for kind in ("declared", "auto"):
             is_read = any(used["rollup"].startswith(kind) for used in datasets)
-            self.counts[user + kind] += reuse == "rollup" and is_read
+            self.counts[kind] += reuse == "rollup" and is_read
+
+    def _served(self, name: str) -> pa.Table:
+        return self.rows[name, self.current[name]]
 
     def _any_tile(self) -> Tile:
         rng = self.query_rng
@@ -324,8 +423,10 @@ class History:
         self.lake.rewrite()
         self._publish("sales")
 
-    def move_stores(self) -> None:
+    def change_dimensions(self) -> None:
         self.lake.move_stores()
+        self.lake.swap_periods(self._served("days"))
+        self._publish("days")
         self._publish("stores")
 
     def repeat_store(self) -> None:
@@ -333,24 +434,26 @@ class History:
         self.lake.move_stores(duplicates=1)
         self._publish("stores")
 
+    def roll_back_dimensions(self) -> None:
+        self._restore("days")
+        self._restore("stores")
+
     def roll_back_stores(self) -> None:
-        (restored,) = admin.roll_back(self.cluster.store, DatasetId(self.tenant, "stores"))
-        previous = restored.same_rows_as or restored.number
-        assert previous < self.current["stores"]
-        self.current["stores"] = previous
-        self.cluster.wait_routed()
+        self._restore("stores")
 
     def change_schema(self) -> None:
         self.lake.change_schema()
         self._publish("sales")
 
     def roll_back(self) -> None:
-        """Publish wrong rows, and return to the previous epoch."""
+        """Publish wrong rows, and return to the previous epoch, whose attributes are outdated."""
         if admin.find_dataset(self.cluster.view, self.sales).cold is ColdPolicy.ALLOW:
             self._change(**ALL_IN_MEMORY)
             self.append()
         previous = self.current["sales"]
         self.rewrite()
+        self.lake.move_stores()
+        self._publish("stores")
         (restored,) = admin.roll_back(self.cluster.store, self.sales)
         assert (restored.same_rows_as or restored.number) == previous
         self.current["sales"] = previous
@@ -383,7 +486,7 @@ class History:
         self.hidden_store = (self.hidden_store + 2) % 12
         self._declare_sales()
         self._publish("sales")
-        self.cluster.grant(self.tenant, "clerk", Grant(table="sales", where=POLICIES["sales"]))
+        self.cluster.grant(self.tenant, "clerk", GRANTS["sales"])
 
     def evict_shards(self) -> None:
         self._change(cold=ColdPolicy.ALLOW, hot_shards=1, retain_epochs=0)
@@ -433,16 +536,24 @@ class History:
 
         wait_until(publishes, TIMEOUT_SECONDS)
 
+    def _restore(self, name: str) -> None:
+        (restored,) = admin.roll_back(self.cluster.store, DatasetId(self.tenant, name))
+        previous = restored.same_rows_as or restored.number
+        assert previous < self.current[name]
+        self.current[name] = previous
+        self.cluster.wait_routed()
+
     def _declare_sales(self) -> None:
+        visible = f"store IS NULL OR store <> {self.hidden_store}"
         dataset = self.lake.lakehouse.dataset(
             self.tenant,
             "sales",
-            row_filter=f"store <> {self.hidden_store}" if self.hidden_store >= 0 else None,
+            row_filter=visible if self.hidden_store >= 0 else None,
             sort_by=("ts",),
             shard_target_bytes=512 * 1024,
             merged_shard_bytes=0,
             retain_epochs=1,
-            rollups=(ROLLUPS[0], *OTHER_ROLLUPS),
+            rollups=(ROLLUPS[0], *PAGE_ROLLUPS),
         )
         self.cluster.create_dataset(dataset)
 
@@ -453,7 +564,7 @@ class History:
         admin.release_dataset(self.cluster.store, DatasetId(self.tenant, name))
         rows = self.lake.rows[name]
         if name == "sales":
-            rows = rows.filter(pc.field("store") != self.hidden_store)
+            rows = rows.filter(~pc.field("store").isin([self.hidden_store]))
         epoch = self.cluster.publish(self.tenant, name).epoch
         self.current[name] = epoch.same_rows_as or epoch.number
         self.rows[name, self.current[name]] = rows
@@ -466,7 +577,7 @@ def run_history(
     print(f"ACCEL_CHAOS_SEED={seed}")
     with closing(History(cluster, lakehouse, seed)) as history:
         steps = [
-            history.rewrite, history.move_stores, history.change_schema, history.roll_back,
+            history.rewrite, history.change_dimensions, history.change_schema, history.roll_back,
             history.merge, history.redefine_rollup, history.evict_shards, history.kill_executor,
         ]  # fmt: skip
         if is_long:
@@ -478,7 +589,8 @@ def run_history(
             # Dropping the dataset also drops its automatic rollups, so it ends the round.
             for step in (*steps, history.recreate, history.evict_results):
                 history.take(step)
-                if step == history.move_stores:
+                if step == history.change_dimensions:
+                    history.take(history.roll_back_dimensions)
                     history.take(history.repeat_store)
                     history.take(history.roll_back_stores)
                 assert not any(gateway.mismatches for gateway in cluster.view.records(Gateway))
@@ -486,9 +598,7 @@ def run_history(
         print(counts)
         for kind in ("flight hit", "postgres hit", "mysql hit", "declared", "auto", "merged"):
             assert counts[kind] > rounds, kind
-        for kind in ("shared", *PAGE_ROLLUPS):
-            assert counts[kind] > rounds, kind
-            assert counts[f"restricted {kind}"] > rounds, kind
+        assert counts["pruned"]
         assert counts["cold"]
         assert counts["scan"]
 

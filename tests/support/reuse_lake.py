@@ -15,6 +15,9 @@ from pyiceberg.table import Table
 from pyiceberg.types import DecimalType, IntegerType, LongType
 from whole_cluster import Lakehouse
 
+from accel_dask.model.access.roles import Grant, Mask
+from accel_dask.model.datasets.rollup import parse_rollup
+
 PARTS: Final = 4
 """The initial number of files of `sales`. Each file has the rows of ten days."""
 _PART_DAYS: Final = 10
@@ -22,7 +25,7 @@ _PART_ROWS: Final = 40_000
 _FIRST_DAY: Final = dt.datetime.now(dt.UTC).date() - dt.timedelta(days=PARTS * _PART_DAYS)
 _SALES: Final = """
 SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
-    ts::TIMESTAMPTZ AS tz, (hash(i, {salt}) % 12)::INT AS store,
+    ts::TIMESTAMPTZ AS tz, nullif(hash(i, {salt}) % 13, 12)::INT AS store,
     nullif('c' || hash({salt}, i) % 4, 'c0') AS channel,
     ((hash(i + {salt}) % 9973)::INT * 0.01)::DECIMAL(9, 2) AS price,
     nullif(hash(i, i, {salt}) % 7, 0)::INT AS quantity,
@@ -37,10 +40,31 @@ UNION ALL SELECT NULL, 'r1' FROM range(2)
 UNION ALL SELECT 3, 'r2' FROM range({duplicates})
 """
 """Store 11 is missing, and two stores have no key."""
+_DAYS: Final = """
+SELECT DATE '{first}' + i::INT AS day, xor(datediff('month', DATE '{first}', day), {swap}) AS period
+FROM range(120) t(i)
+"""
+"""A calendar in which periods 0 and 1 are the first two months of `sales`, in either order."""
+GRANTS: Final = {
+    "sales": Grant(
+        table="sales",
+        columns=("ts", "store", "channel", "price", "quantity", "customer", "payload"),
+        where="channel <> 'c3'",
+        masks=(Mask(column="channel", expression="upper(channel)"),),
+    ),
+    "stores": Grant(
+        table="stores",
+        columns=("store", "region"),
+        where="region <> 'r0'",
+        masks=(Mask(column="region", expression="nullif(region, 'r2')"),),
+    ),
+    "days": Grant(table="days"),
+}
+"""The grants of the restricted viewer."""
 
 
 class ShopLake:
-    """The tables `sales` and `stores`, with a copy of the current rows of each."""
+    """The tables `sales`, `stores` and `days`, with a copy of the current rows of each."""
 
     def __init__(self, lakehouse: Lakehouse, rng: random.Random) -> None:
         self.lakehouse = lakehouse
@@ -50,8 +74,10 @@ class ShopLake:
         self.rows = {
             "sales": pa.concat_tables(sales),
             "stores": self._generate(_STORES, duplicates=0),
+            "days": self._generate(_DAYS, first=_FIRST_DAY, swap=0),
         }
-        for name, files in (("sales", sales), ("stores", [self.rows["stores"]])):
+        for name, whole in self.rows.items():
+            files = sales if name == "sales" else [whole]
             table = lakehouse.catalog.create_table(f"ns.{name}", schema=files[0].schema)
             for rows in files:
                 table.append(rows)
@@ -75,6 +101,12 @@ class ShopLake:
         """Assign the stores to other regions, and repeat one key `duplicates` times."""
         rows = self.rows["stores"] = self._generate(_STORES, duplicates=duplicates)
         self._commit("stores", lambda table: table.overwrite(rows))
+
+    def swap_periods(self, served: pa.Table) -> None:
+        """Replace `days` with a calendar whose periods are other months than in `served`."""
+        swap = 1 - served["period"][0].as_py()
+        rows = self.rows["days"] = self._generate(_DAYS, first=_FIRST_DAY, swap=swap)
+        self._commit("days", lambda table: table.overwrite(rows))
 
     def change_schema(self) -> None:
         """Add a column to `sales` and widen two others, without rewriting any file."""
@@ -102,7 +134,7 @@ class ShopLake:
     def _generate(self, sql: str, **values: object) -> pa.Table:
         with duckdb.connect() as engine:
             engine.execute("SET TimeZone = 'UTC'")
-            salt = self._rng.randrange(10**6)
+            salt = self._rng.randrange(10**6) if "{salt}" in sql else None
             return engine.sql(sql.format(salt=salt, **values)).to_arrow_table()
 
     def _conformed(self, rows: pa.Table) -> pa.Table:
@@ -127,6 +159,8 @@ class Tile(NamedTuple):
     sql: str
     protocol: str = "flight"
     parameters: tuple[Any, ...] = ()
+    kind: str = ""
+    """The key in `KINDS`, if the query needs that kind of rollup."""
 
 
 _TILES: Final = (
@@ -165,30 +199,52 @@ _TILES: Final = (
 )
 _PORTABLE: Final = _TILES[:2]
 """The tiles that mean the same in all three dialects."""
-_PAGE: Final = (
-    *_TILES[:3],
-    "SELECT payload->>'kind' AS kind, count(*) AS n FROM sales WHERE {when} GROUP BY 1 ORDER BY 1",
-    "SELECT count(*) FILTER (WHERE payload->>'kind' = 'buy') AS n FROM sales WHERE {when}",
-    "SELECT count(DISTINCT customer) AS n FROM sales WHERE {when}",
-    "SELECT median(quantity) AS m, quantile_disc(quantity, 0.9) AS q FROM sales WHERE {when}",
-    (
+KINDS: Final = {
+    "expression": (
+        "SELECT payload->>'kind' AS kind, count(*) AS n FROM sales WHERE {when} "
+        "GROUP BY 1 ORDER BY 1"
+    ),
+    "distinct": "SELECT count(DISTINCT customer) AS n FROM sales WHERE {when}",
+    "percentile": (
+        "SELECT median(quantity) AS m, quantile_disc(quantity, 0.9) AS q FROM sales WHERE {when}"
+    ),
+    "attribute": (
         "SELECT region, sum(price) AS total FROM sales JOIN stores ON sales.store = stores.store "
         "WHERE {when} GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 2"
     ),
-    "SELECT count(*) AS n FROM sales JOIN stores ON sales.store = stores.store WHERE {when}",
-    _TILES[7],
-    (
+    "outer attribute": _TILES[7],
+    "subquery": (
         "SELECT max(total) AS best FROM (SELECT date_trunc('day', ts), sum(price) AS total "
         "FROM sales WHERE {when} GROUP BY 1)"
     ),
-)
-PAGE_ROLLUPS: Final = {
-    "kinds": "payload->>'kind'; count(*)",
-    "customers": "; bitstring_agg(customer, 0, 499)",
-    "quantities": "quantity; count(*)",
-    "regions": "stores[store = store].region; sum(price)",
 }
-"""For each kind of rollup that a `page` reads, its definition apart from the day and channel."""
+"""A tile for each kind of query that a rollup can serve."""
+_PAGE: Final = (
+    *_TILES[:3],
+    "SELECT count(*) FILTER (WHERE payload->>'kind' = 'buy') AS n FROM sales WHERE {when}",
+    "SELECT count(*) AS n FROM sales JOIN stores ON sales.store = stores.store WHERE {when}",
+)
+PAGE_ROLLUPS: Final = tuple(
+    parse_rollup(f"{name}: date_trunc('day', ts), channel, {rest}")
+    for name, rest in {
+        "kinds": "payload->>'kind'; count(*)",
+        "customers": "; bitstring_agg(customer, 0, 499)",
+        "quantities": "quantity; count(*)",
+        "regions": "stores[store = store].region; sum(price)",
+    }.items()
+)
+ROLLUP_OF: Final = {
+    "expression": "kinds",
+    "distinct": "customers",
+    "percentile": "quantities",
+    "attribute": "regions",
+    "outer attribute": "regions",
+}
+"""The rollup that each kind must read. The subquery can read any rollup of `sum(price)`."""
+BY_CALENDAR: Final = (
+    "SELECT channel, sum(price) AS total FROM sales JOIN days ON CAST(ts AS DATE) = day "
+    "WHERE {when} GROUP BY 1 ORDER BY 1"
+)
 NO_SHARD: Final = "SELECT * FROM sales WHERE ts < '1999-01-01'"
 """A query for which pruning rules out every shard, but whose result changes with the columns."""
 
@@ -205,6 +261,7 @@ def favorites(rng: random.Random) -> list[Tile]:
         *(Tile(_TILES[0].format(when=f"part = 0 AND store = {store}")) for store in (1, 2)),
         Tile(_TILES[1].format(when="ts >= current_date - 25")),
         Tile(NO_SHARD),
+        Tile(BY_CALENDAR.format(when="period = 0")),
     ]
 
 
@@ -214,12 +271,18 @@ def novel(rng: random.Random) -> Tile:
     return _tile(rng, rng.choice(_TILES if protocol == "flight" else _PORTABLE), protocol)
 
 
-def page(rng: random.Random) -> list[Tile]:
+def page(rng: random.Random, *, whole_days: bool = False) -> list[Tile]:
     """Return tiles that have one new period, in which whole days are the majority."""
     start = _FIRST_DAY + dt.timedelta(days=rng.randrange(15))
-    time = f"{rng.randrange(24):02}:{rng.randrange(60):02}" if rng.random() < 0.3 else "00:00"
+    is_partial = not whole_days and rng.random() < 0.3
+    time = f"{rng.randrange(24):02}:{rng.randrange(60):02}" if is_partial else "00:00"
     when = f"ts >= '{start} {time}' AND ts < '{start + dt.timedelta(days=rng.randint(25, 900))}'"
-    return [Tile(sql.format(when=when, t="ts")) for sql in _PAGE]
+    # With this filter, no automatic rollup for a tile is smaller than the declared one.
+    when += " AND (channel IS NULL OR channel <> 'c2')"
+    return [
+        *(Tile(sql.format(when=when, t="ts")) for sql in _PAGE),
+        *(Tile(sql.format(when=when), kind=kind) for kind, sql in KINDS.items()),
+    ]
 
 
 def by_store(rng: random.Random) -> Tile:
