@@ -185,7 +185,7 @@ def clock_template(
     called_names = set(map(called, filter(reads_clock, parsed.nodes)))
     if called_names - CLOCK_KINDS.keys() or (called_names and _has_clock_name(parsed)):
         return ClockTemplate()
-    if not may_have_constants(parsed) or any(map(_is_clock_constant, _keys_of_sets(parsed))):
+    if not may_have_constants(parsed) or any(map(_may_be_constant_time, _keys_of_sets(parsed))):
         return ClockTemplate()
     has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
     compiler = _Compiler(parsed, values, has_definitions)
@@ -213,9 +213,10 @@ def _keys_of_sets(parsed: ParsedQuery) -> Iterator[exp.Expr]:
             yield from (items[n - 1] for n in ordered_by(key, names) if 0 < n <= len(items))
 
 
-def _is_clock_constant(key: exp.Expr) -> bool:
-    """Return whether `key` reads only the clock. As a key of a set, it is NULL in some rows."""
-    return any(map(reads_clock, key.walk())) and not key.find(exp.Column)
+def _may_be_constant_time(key: exp.Expr) -> bool:
+    """Return whether a replacement could hide or match `key`, which is NULL in some rows."""
+    has_time = key.find(exp.Cast) is not None or any(map(reads_clock, key.walk()))
+    return has_time and not key.find(exp.Column)
 
 
 class _Compiler:

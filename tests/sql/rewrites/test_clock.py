@@ -154,6 +154,7 @@ def test_random_expressions_keep_value_and_type(site: Site) -> None:
         "SELECT current_date + 1 AS x FROM events GROUP BY CUBE (current_date)",
         "SELECT k, current_date + 1 AS x, current_date AS y FROM events GROUP BY ROLLUP (1, 3)",
         "SELECT today() + 1 AS x, today() AS y FROM events GROUP BY GROUPING SETS ((k, y), ())",
+        "SELECT current_date AS x FROM events GROUP BY ROLLUP (DATE '2026-07-15')",
         # Every run would have to be parsed.
         "SELECT now() - ts AS x, count(*) FROM events WHERE ts < now() GROUP BY 1",
         "SELECT max(now() - ts) AS x FROM events WHERE ts < now()",
