@@ -12,6 +12,7 @@ import psutil
 import pyarrow as pa
 import pytest
 from gateway_world import World, flights
+from msgspec import structs
 
 from accel_dask.errors import (
     AccelError,
@@ -29,6 +30,8 @@ from flightsql_gateway.pipeline.catalog.recognize import DUCKDB
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
+from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.translation.duckdb import DuckDbDialect
 
 pytestmark = pytest.mark.conformance
 
@@ -51,14 +54,15 @@ def world() -> Iterator[World]:
     world.close()
 
 
-def query(sql: str, tenant: str = "acme", **more: Any) -> Query:
-    return Query(
-        sql=sql, principal=Principal(user=tenant, tenant=TenantId(tenant), roles=("admin",)), **more
-    )
+def query(world: World, sql: str, tenant: str) -> Query:
+    principal = Principal(user=tenant, tenant=TenantId(tenant), roles=("admin",))
+    request = Request(principal=principal, dialect=DuckDbDialect(), text=sql)
+    return world.app.pipeline.translate(request, lambda: False)[0]
 
 
 def execute(world: World, sql: str, tenant: str = "acme", **more: Any) -> list[tuple[Any, ...]]:
-    with world.app.pipeline.run(query(sql, tenant, **more), lambda: False) as answer:
+    changed = structs.replace(query(world, sql, tenant), **more)
+    with world.app.pipeline.run(changed, lambda: False) as answer:
         return [tuple(row.values()) for batch in answer.batches() for row in batch.to_pylist()]
 
 
@@ -191,7 +195,9 @@ def test_idle_process_is_evicted_at_the_limit(world: World) -> None:
     before, catalogs, watch = processes(), Catalogs(max_processes=1), CancelMonitor()
     call = watch.open(lambda: False, time.monotonic() + 100, "too long")
     for tenant in ("acme", "order"):
-        catalogs.execute(query("SHOW TABLES", tenant), DUCKDB, world.app.routing.current(), call)
+        catalogs.execute(
+            query(world, "SHOW TABLES", tenant), DUCKDB, world.app.routing.current(), call
+        )
         assert [process.cmdline()[-1] for process in processes() - before] == [tenant]
     catalogs.close()
     watch.close()
