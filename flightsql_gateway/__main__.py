@@ -26,7 +26,7 @@ from accel_dask.system.logs import configure_logging
 from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import GatewayApp
-from flightsql_gateway.pipeline.requests.interpreter import FULL_COLLECTIONS
+from flightsql_gateway.pipeline.requests.interpreter import FullCollections
 from flightsql_gateway.protocols.flight_sql import thread_state
 
 log = logging.getLogger("flightsql_gateway")
@@ -138,7 +138,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     try:
         app.trace(settings.tracing)
         CertificateReporter(store, f"gateway {app.start()}").start()
-        FULL_COLLECTIONS.install()
+        FullCollections(app.pipeline.planner.cached_bytes).install()
         if is_on(Speedup.FROZEN_OBJECTS):
             # Objects created during startup are permanent. A full garbage collection that scans
             # them takes as long as several queries.

@@ -59,12 +59,17 @@ class BoundedCache(Generic[_K, _V]):
         # Charging every entry a minimum size makes the byte limit enforce the entry limit too.
         self._min_size: Final = max(budget.bytes // budget.entries, 1)
         self._max_size: Final = max(budget.bytes // _MAX_SHARE, self._min_size)
-        self._free = self._min_size * budget.entries
+        self._capacity = self._free = self._min_size * budget.entries
         self._entries: OrderedDict[_K, tuple[_V, int]] = OrderedDict()
         self._lock: Final = threading.Lock()
 
     def __len__(self) -> int:
         return len(self._entries)
+
+    @property
+    def used_bytes(self) -> int:
+        """The estimated size of all entries."""
+        return self._capacity - self._free
 
     def get(self, key: _K) -> _V | None:
         """Return the value of `key`, or None if it is missing. A hit counts as a recent use."""

@@ -149,7 +149,9 @@ class AuthorizationStage:
         pinned, wanted = seen_by(table, tenant, pins, query.transaction)
         full = self._snapshot(tenant, pinned).schema
         schema, quota = self._schema(principal, full), table.quota_of(tenant)
-        lock = self._compile_locks.of(tenant, is_cancelled, len(source.text), principal.user)
+        lock = self._compile_locks.of(
+            tenant, is_cancelled, len(source.text), principal.user, query.compilation
+        )
         known = self._tables(principal, schema, source, quota, lock)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if principal.is_restricted and options.limits and _depends_on_hidden(known, pinned):

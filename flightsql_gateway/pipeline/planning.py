@@ -279,10 +279,14 @@ class Planner:
         except (QueryError, NotResident):
             return Lineage()
 
+    def cached_bytes(self) -> int:
+        """Return the estimated size of all tenants' statement caches, without taking a lock."""
+        return sum(cache.entries.used_bytes for _, cache in self.caches.items())
+
     def lock(self, query: Query, is_cancelled: Callable[[], bool]) -> CompileLock:
         """Return the lock that limits how much the tenant of `query` compiles at once."""
         tenant, user = query.principal.tenant, query.principal.user
-        return self._compile_locks.of(tenant, is_cancelled, len(query.sql), user)
+        return self._compile_locks.of(tenant, is_cancelled, len(query.sql), user, query.compilation)
 
     def _pinned_context(self, query: Query) -> PlanContext:
         tenant, pins = query.principal.tenant, query.options.pins

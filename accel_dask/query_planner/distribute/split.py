@@ -79,9 +79,8 @@ class Printer:
                     names = self.rebound(run.scans, context)
                     self._spread = SpreadQuery(distributable(names, context))
             return self._spread.fragment(run, assignment.spread, series, context, compile_lock)
-        key = guard_key(series)
-        template = self._local.get(key) or self._local.put(
-            key, self._compile_local(run.scans, series, context)
+        template = self._local.compute(
+            guard_key(series), compile_lock, lambda: self._compile_local(run.scans, series, context)
         )
         sql = template.fill(run)
         return Fragment(

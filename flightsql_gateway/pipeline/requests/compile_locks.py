@@ -71,6 +71,17 @@ class _Account:
     """The monotonic time at which the tenant's CPU use will be back within its share."""
 
 
+@dataclass(slots=True, eq=False)
+class Compilation:
+    """The progress of one statement, which can take the compile lock in several stages.
+
+    A large statement is throttled only before its first stage. If it also waited between stages,
+    every waiting connection would hold a syntax tree of several megabytes.
+    """
+
+    has_started: bool = False
+
+
 class CompileLocks:
     """The compile locks of all tenants in one gateway. Thread-safe."""
 
@@ -102,21 +113,23 @@ class CompileLocks:
         is_cancelled: Callable[[], bool],
         length: int = 0,
         user: str = NO_USER,
+        compilation: Compilation | None = None,
     ) -> CompileLock:
         """Return the lock under which `user` of `tenant` can compile one statement.
 
-        `length` is the statement's length in characters.
+        `length` is the statement's length in characters. Its stages pass the same `compilation`.
         """
         self.mark_active(tenant)
-        return CompileLock(self, tenant, user, is_cancelled, length >= LARGE_STATEMENT)
+        large = (compilation or Compilation()) if length >= LARGE_STATEMENT else None
+        return CompileLock(self, tenant, user, is_cancelled, large)
 
-    def user_lock(self, tenant: TenantId, user: str, *, is_large: bool) -> threading.Lock:
+    def user_lock(self, tenant: TenantId, user: str, *, may_throttle: bool) -> threading.Lock:
         """Return the lock that a user's statement holds while it waits for the tenant's lock.
 
-        Large statements have their own lock, because they can be throttled.
+        Statements that can be throttled have their own lock.
         """
         with self._guard:
-            return self._user_locks.setdefault((tenant, user, is_large), threading.Lock())
+            return self._user_locks.setdefault((tenant, user, may_throttle), threading.Lock())
 
     def mark_active(self, tenant: TenantId) -> None:
         """Record that `tenant` has sent a statement. This pauses the bulk work of other tenants."""
@@ -124,13 +137,13 @@ class CompileLocks:
             self._previous = self._latest
         self._latest = tenant, self._clock()
 
-    def try_acquire(self, tenant: TenantId, *, is_large: bool) -> threading.RLock | None:
+    def try_acquire(self, tenant: TenantId, *, may_throttle: bool) -> threading.RLock | None:
         """Acquire and return the tenant's lock, or return None if it is not free very soon."""
         account = self._accounts[tenant]
         if not account.lock.acquire(timeout=_POLL_SECONDS):
             return None
         is_ahead = account.paid_at - self._clock() > BURST_SECONDS / self._share
-        if is_large and is_ahead and self.others_are_active(tenant):
+        if may_throttle and is_ahead and self.others_are_active(tenant):
             account.lock.release()
             time.sleep(_POLL_SECONDS)
             return None
@@ -184,13 +197,14 @@ class CompileLock:
         tenant: TenantId,
         user: str,
         is_cancelled: Callable[[], bool],
-        is_large: bool,
+        large: Compilation | None,
     ) -> None:
         self._locks = locks
         self._tenant = tenant
         self._user = user
         self._is_cancelled = is_cancelled
-        self._is_large = is_large
+        self._large = large
+        """The compilation of a large statement, or None if the statement is small."""
 
     def __call__(self) -> CompileLock:
         """Return `self`, so that the lock can be used in place of a function that returns one."""
@@ -198,25 +212,28 @@ class CompileLock:
 
     def __enter__(self) -> None:
         deadline = time.monotonic() + MAX_WAIT_SECONDS
-        is_large = self._is_large and not self._held
+        may_throttle = self._large is not None and not (self._held or self._large.has_started)
         # A nested acquisition must not queue behind a statement that waits for the outer one.
         entered = getattr(_this_thread, "depth", 0)
         user_lock = (
             threading.Lock()
             if entered
-            else self._locks.user_lock(self._tenant, self._user, is_large=is_large)
+            else self._locks.user_lock(self._tenant, self._user, may_throttle=may_throttle)
         )
         while not user_lock.acquire(timeout=_QUEUE_POLL_SECONDS):
             self._check_wait(deadline)
         try:
-            while (lock := self._locks.try_acquire(self._tenant, is_large=is_large)) is None:
+            while (
+                lock := self._locks.try_acquire(self._tenant, may_throttle=may_throttle)
+            ) is None:
                 self._check_wait(deadline)
         finally:
             user_lock.release()
         if not self._held:
             self._cpu_at_start = time.thread_time()
             self._next_check = time.monotonic() + _POLL_SECONDS
-            if is_large:
+            if self._large is not None:
+                self._large.has_started = True
                 self._tune()
         self._held += (lock,)
         _this_thread.depth = entered + 1
@@ -242,13 +259,10 @@ class CompileLock:
 
     def _tune(self) -> None:
         tuning = self._tuning = ExitStack()
-        pause = partial(self._locks.pause, self._tenant)
-        pause()  # `begin` and `end` collect garbage, which cannot be paused once it has started.
         LONG_COMPILATIONS.begin()
         tuning.callback(LONG_COMPILATIONS.end)
-        tuning.callback(pause)
         if self._locks.others_are_active(self._tenant):
-            tuning.enter_context(pausing(pause))
+            tuning.enter_context(pausing(partial(self._locks.pause, self._tenant)))
 
     def check(self) -> None:
         """Check for cancellation and for the CPU time limit. Call this at each translation step.

@@ -11,8 +11,6 @@ from contextlib import contextmanager
 from typing import Final
 
 _SWITCH_SECONDS: Final = 1e-5
-FULL_COLLECTION_INTERVAL: Final = 64
-"""The minimum number of long compilations between two full garbage collections."""
 MAX_PAUSE_SECONDS: Final = 1.0
 """The limit on the total time that one compilation spends paused."""
 _CALLS_PER_CHECK: Final = 64
@@ -20,6 +18,8 @@ HEAP_GROWTH: Final = 1.5
 """The factor by which the heap must have grown since the last full garbage collection."""
 _COLLECTIONS_PER_CHECK: Final = 10
 """Measuring the heap takes as long as a young collection, so it is not done after each."""
+_BYTES_PER_BLOCK: Final = 64
+"""A low estimate of the mean size of the allocations that make up a compiled statement."""
 _NEVER: Final = 2**31 - 1
 
 
@@ -29,11 +29,15 @@ class FullCollections:
     A full collection stops all threads for about a second per million objects, and a tenant's
     cached statements can have that many. By default, Python starts one when enough objects are new,
     even if as many old objects have been freed. The caches and receipts of a busy gateway would
-    then cause regular pauses, although they leave no garbage.
+    then cause regular pauses, although they leave no garbage. For the same reason, the growth of
+    the statement caches does not count as growth of the heap.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, cached_bytes: Callable[[], int]) -> None:
+        """`cached_bytes` returns the size of all statement caches. It must not take a lock."""
+        self._cached_bytes = cached_bytes
         self._limit = 0.0
+        self._cached_before = 0
         self._collections = itertools.count(1)
 
     def install(self) -> None:
@@ -42,20 +46,19 @@ class FullCollections:
             gc.callbacks.append(self._on_collection)
             self._on_collection("stop", {"generation": 2})
 
-    def is_due(self) -> bool:
-        return sys.getallocatedblocks() >= self._limit
+    def _is_due(self) -> bool:
+        excess = (sys.getallocatedblocks() - self._limit) * _BYTES_PER_BLOCK
+        return excess >= 0 and excess >= self._cached_bytes() - self._cached_before
 
     def _on_collection(self, phase: str, details: dict[str, int]) -> None:
         if phase != "stop" or details["generation"] == 0:
             return
         if details["generation"] == 2:
             self._limit = HEAP_GROWTH * sys.getallocatedblocks()
+            self._cached_before = self._cached_bytes()
             gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
-        elif next(self._collections) % _COLLECTIONS_PER_CHECK == 0 and self.is_due():
+        elif next(self._collections) % _COLLECTIONS_PER_CHECK == 0 and self._is_due():
             gc.set_threshold(*gc.get_threshold()[:2], 0)
-
-
-FULL_COLLECTIONS: Final = FullCollections()
 
 
 @contextmanager
@@ -85,43 +88,32 @@ def pausing(pause: Callable[[], float]) -> Iterator[None]:
 
 
 class LongCompilations:
-    """Tunes the interpreter while at least one long compilation is in progress.
+    """Shortens the thread switch interval while at least one long compilation is in progress.
 
-    The thread switch interval is shortened. A query acquires the GIL dozens of times. Each time, it
-    waits one interval if another thread is compiling.
+    A query acquires the GIL dozens of times. Each time, it waits one interval if another thread is
+    compiling.
 
-    Automatic garbage collection is disabled. Otherwise, a large syntax tree would trigger full
-    collections, and each would stop all threads for tens of milliseconds. Young objects are
-    collected before and after each compilation instead. As a side effect, Python never starts a
-    full collection, so this class runs one if the heap has grown; see `FullCollections`.
+    Garbage collection stays enabled. It then scans a large syntax tree in many short steps, between
+    which the compilation can pause.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._count = 0
-        self._numbers = itertools.count(1)
-        self._saved = sys.getswitchinterval(), gc.isenabled()
+        self._interval = sys.getswitchinterval()
 
     def begin(self) -> None:
-        # Free the previous syntax tree now. Freeing many trees at once would cause a long pause.
-        is_full = next(self._numbers) % FULL_COLLECTION_INTERVAL == 0 and FULL_COLLECTIONS.is_due()
-        gc.collect(2 if is_full else 1)
         with self._lock:
             if not self._count:
-                self._saved = sys.getswitchinterval(), gc.isenabled()
+                self._interval = sys.getswitchinterval()
                 sys.setswitchinterval(_SWITCH_SECONDS)
-                gc.disable()
             self._count += 1
 
     def end(self) -> None:
-        gc.collect(0)
         with self._lock:
             self._count -= 1
             if not self._count:
-                interval, was_collecting = self._saved
-                sys.setswitchinterval(interval + 1e-7)  # Python rounds down to microseconds.
-                if was_collecting:
-                    gc.enable()
+                sys.setswitchinterval(self._interval + 1e-7)  # Python rounds down to microseconds.
 
 
 LONG_COMPILATIONS: Final = LongCompilations()

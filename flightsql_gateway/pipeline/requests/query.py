@@ -8,13 +8,14 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 import pyarrow as pa
-from msgspec import Struct, structs
+from msgspec import Struct, field, structs
 
 from accel_dask.access.relations import Relation
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from flightsql_gateway.pipeline.requests.compile_locks import Compilation
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
 
@@ -108,6 +109,7 @@ class Query(Struct, frozen=True, kw_only=True):
     """The result of the authorization stage. The planner requires it if the user is restricted."""
     source: Statement | None = None
     """The statement in `sql`, without any EXPLAIN, as the previous stage has left it."""
+    compilation: Compilation = field(default_factory=Compilation)
 
     def statement(self) -> Statement:
         """Return the statement in `sql`. The gate rejects it if it has EXPLAIN."""
@@ -137,6 +139,7 @@ class Query(Struct, frozen=True, kw_only=True):
 
     def release(self) -> None:
         """Free the trees of a query that has ended; see `Statement.release`."""
+        self.compilation.has_started = False
         for statement in (self.source, self.authorization.source if self.authorization else None):
             if statement is not None:
                 statement.release()
@@ -150,5 +153,11 @@ class Query(Struct, frozen=True, kw_only=True):
         only if authorizing the client's own query yields the same SQL.
         """
         return structs.replace(
-            self, options=DEFAULTS, transaction=None, verify=None, text="", source=None
+            self,
+            options=DEFAULTS,
+            transaction=None,
+            verify=None,
+            text="",
+            source=None,
+            compilation=Compilation(),
         )

@@ -76,7 +76,9 @@ class SharedScans:
         try:
             if len(member.page.members) > 1:
                 is_cancelled, length = running.raise_if_ended, len(query.sql)
-                lock = self._compile_locks.of(plan.tenant, is_cancelled, length, principal.user)
+                lock = self._compile_locks.of(
+                    plan.tenant, is_cancelled, length, principal.user, query.compilation
+                )
                 with suppress(ResourceExhausted):  # The statement can run without compiling more.
                     pages.analyze(member, rights, lock)
             if (stream := self._shared(running, plan, pages, member, admit)) is not None:

@@ -13,7 +13,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
-from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
+from flightsql_gateway.pipeline.requests.compile_locks import Compilation, CompileLocks
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
 from flightsql_gateway.pipeline.translation.clock import Clock, utc_now
@@ -68,8 +68,9 @@ class TranslationStage:
             pins = self._access.own_pins(principal, self._routing.current(), (*options.pins, *pins))
             options = replace(options, pins=pins)
             self._routing.catch_up(principal.tenant, pins)
+        compilation = Compilation()
         context = self.context(
-            principal, options.pins, request.transaction, is_cancelled, len(text)
+            principal, options.pins, request.transaction, is_cancelled, len(text), compilation
         )
         now = self.now()
         translation = request.dialect.translate(text, context._replace(now=lambda: now))
@@ -77,6 +78,7 @@ class TranslationStage:
         query = Query(
             sql=f"{translation.explain} {source.text}" if translation.explain else source.text,
             source=source,
+            compilation=compilation,
             explain=translation.explain,
             principal=principal,
             parameters=request.parameters,
@@ -105,6 +107,7 @@ class TranslationStage:
         transaction: Transaction | None,
         is_cancelled: Callable[[], bool],
         length: int,
+        compilation: Compilation | None = None,
     ) -> TranslationContext:
         """Return the context for parsing or translating a statement of `length` characters."""
         tenant = principal.tenant
@@ -117,7 +120,9 @@ class TranslationStage:
             query = self._access.authorize(query, self._routing.current(), is_cancelled)
             self._planner.check(query, is_cancelled)
 
-        compile_lock = self._compile_locks.of(tenant, is_cancelled, length, principal.user)
+        compile_lock = self._compile_locks.of(
+            tenant, is_cancelled, length, principal.user, compilation
+        )
         return TranslationContext(
             principal, routing, check_dataset, self._translators[tenant], compile_lock, self.now
         )

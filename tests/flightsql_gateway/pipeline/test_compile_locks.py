@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import copy
-import gc
 import subprocess
 import sys
 import threading
-import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -74,9 +72,9 @@ def test_only_one_statement_of_each_user_competes_for_the_lock(
     gateway, waiting, competing = CompileLocks(), set[int](), set[int]()
     try_acquire = gateway.try_acquire
 
-    def compete(tenant: TenantId, *, is_large: bool) -> object:
+    def compete(tenant: TenantId, *, may_throttle: bool) -> object:
         competing.add(threading.get_ident())
-        return try_acquire(tenant, is_large=is_large)
+        return try_acquire(tenant, may_throttle=may_throttle)
 
     def take_lock(user: str) -> None:
         with gateway.of(ACME, lambda: bool(waiting.add(threading.get_ident())), user=user):
@@ -136,48 +134,50 @@ def test_large_statements_wait_for_their_share_only_while_other_tenants_are_acti
     assert not must_wait(compile_locks.LARGE_STATEMENT)
 
 
+def test_large_statement_is_throttled_only_before_its_first_stage(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with shared_gateway() as world:
+        pipeline, attempts = world.app.pipeline, list[bool]()
+        try_acquire = pipeline.compile_locks.try_acquire
+
+        def record(tenant: TenantId, *, may_throttle: bool) -> object:
+            attempts.append(may_throttle)
+            return try_acquire(tenant, may_throttle=may_throttle)
+
+        monkeypatch.setattr(pipeline.compile_locks, "try_acquire", record)
+        items = ", ".join(f"id * {number}" for number in range(300))
+        for name in "ab":
+            attempts.clear()
+            cached = pipeline.planner.cached_bytes()
+            text = f"SELECT count(*) AS {name} FROM flights WHERE id IN ({items})"
+            principal = Principal("acme", ACME, roles=("admin",))
+            request = Request(principal=principal, dialect=DUCKDB, text=text)
+            pipeline.run(request, lambda: False).close()
+            assert attempts[0]
+            assert set(attempts[1:]) == {False}
+            assert pipeline.planner.cached_bytes() > cached
+
+
 def test_interpreter_settings_are_restored_after_the_last_large_statement() -> None:
     gateway, before = CompileLocks(), sys.getswitchinterval()
     with gateway.of(ACME, lambda: False, compile_locks.LARGE_STATEMENT):
         with pytest.raises(ValueError, match="failed"), gateway.of(OTHER, lambda: False, 10**5):
             raise ValueError("failed")
         assert sys.getswitchinterval() < before
-        assert not gc.isenabled()
     assert sys.getswitchinterval() == pytest.approx(before, abs=2e-6)
-    assert gc.isenabled()
-
-
-def test_old_garbage_is_freed_during_a_stream_of_large_statements(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    class Tree:
-        def __init__(self) -> None:
-            self.parent = self
-
-    monkeypatch.setattr(interpreter, "FULL_COLLECTION_INTERVAL", 4)
-    compilations, cached = interpreter.LongCompilations(), Tree()
-    evicted = weakref.ref(cached)
-    compilations.begin()  # Overlaps with all others, so automatic collection stays disabled.
-    try:
-        del cached
-        for _ in range(4):
-            compilations.begin()
-            compilations.end()
-        assert evicted() is None
-    finally:
-        compilations.end()
 
 
 _COLLECTIONS = """
 import collections, gc
-from flightsql_gateway.pipeline.requests.interpreter import FULL_COLLECTIONS
+from flightsql_gateway.pipeline.requests.interpreter import FullCollections
 
-cache = collections.deque(([] for _ in range(300_000)), maxlen=300_000)
-FULL_COLLECTIONS.install()
+cache = collections.deque(([] for _ in range(100_000)), maxlen=300_000)
+FullCollections(lambda: 64 * len(cache)).install()
 gc.collect()
 full = lambda: gc.get_stats()[2]["collections"]
 before = full()
-for _ in range(200):  # Replace the entries several times, as a busy cache does.
+for _ in range(200):  # Fill the cache, and replace its entries several times.
     cache.extend([[] for _ in range(30_000)])
 print(full() - before)
 for _ in range(2_000_000):  # Now each evicted entry is garbage with a cycle.
@@ -188,7 +188,7 @@ print(full() - before, len(gc.get_objects()))
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 14), reason="The collector can be incremental.")
-def test_full_collection_runs_only_if_heap_grows() -> None:
+def test_full_collection_runs_only_if_heap_grows_more_than_caches() -> None:
     output = subprocess.check_output([sys.executable, "-c", _COLLECTIONS], text=True)
     without_garbage, with_garbage, objects = map(int, output.split())
     assert without_garbage == 0
@@ -226,9 +226,9 @@ def test_every_wait_for_the_lock_ends_with_the_query(
         is_waiting = threading.Event()
         try_acquire = pipeline.compile_locks.try_acquire
 
-        def report_waiting(tenant: TenantId, *, is_large: bool) -> object:
+        def report_waiting(tenant: TenantId, *, may_throttle: bool) -> object:
             is_waiting.set()
-            return try_acquire(tenant, is_large=is_large)
+            return try_acquire(tenant, may_throttle=may_throttle)
 
         with pipeline.compile_locks.of(ACME, lambda: False):
             monkeypatch.setattr(pipeline.compile_locks, "try_acquire", report_waiting)
