@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
+from sqlglot import exp
 
 from flightsql_gateway.pipeline.batch import within_tile_limit
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows
 
-_ORDER: Final = re.compile(r"\border\b", re.IGNORECASE)
 _SLICE_ROWS: Final = 2048
 """The size limit is checked each time this many rows have been encoded."""
 
@@ -36,7 +35,8 @@ def content_of(result: QueryResult, limit: int) -> Content:
     )
     compared = rows = b"[%s]" % b",".join(within_tile_limit(pieces, limit))
     columns, count = msgspec.json.encode(columns_of(result.schema)), result.record.rows
-    if count > 1 and not _ORDER.search(result.record.query.sql):
+    statement = result.plan.statement
+    if count > 1 and statement is not None and not statement.parsed.find_all(exp.Order):
         # Without ORDER BY, two runs can return the same rows in a different order.
         ordered = sorted(map(bytes, msgspec.json.decode(rows, type=list[msgspec.Raw])))
         compared = b"[%s]" % b",".join(ordered)

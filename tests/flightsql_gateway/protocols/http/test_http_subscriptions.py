@@ -148,7 +148,7 @@ def test_publish_sends_only_the_tiles_whose_rows_changed(world: World) -> None:
 
 
 def test_order_of_rows_counts_only_with_order_by(world: World) -> None:
-    rows = "SELECT id FROM flights WHERE id < 2"
+    rows = 'SELECT id AS "order" FROM flights WHERE id < 2'
     with subscribed(world, plain=rows, ordered=f"{rows} ORDER BY delay") as stream:
         stream.update()
         publish(world, 2, flights().set_column(0, "id", pa.array(range(99, -1, -1))))
