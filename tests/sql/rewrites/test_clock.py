@@ -234,7 +234,8 @@ def test_constants_prune_without_parsing(site: Site, condition: str) -> None:
         assert not re.search("now|current|local", sql)
         (used,) = plan_query(sql, site.context, cache, turn).datasets
         assert 0 < used.shards < used.total_shards
-    assert len(turns) <= 2
+        assert bool(turns) == (tick == 0)
+        turns.clear()
 
 
 @pytest.mark.parametrize(
@@ -255,7 +256,8 @@ def test_clock_in_a_result_column_is_a_parameter(site: Site, select: str) -> Non
         assert 0 < plan.datasets[0].shards < plan.datasets[0].total_shards
         assert now.isoformat(" ") in plan.fragments[-1].sql
         assert site.differs(sql) == ""
-    assert turn.call_count <= 2
+        assert turn.called == (tick == 0)
+        turn.reset_mock()
 
 
 @pytest.mark.parametrize("column", ["d", "ts", "tz"])
