@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import gc
 import subprocess
 import sys
 import threading
@@ -165,7 +166,9 @@ def test_interpreter_settings_are_restored_after_the_last_large_statement() -> N
         with pytest.raises(ValueError, match="failed"), gateway.of(OTHER, lambda: False, 10**5):
             raise ValueError("failed")
         assert sys.getswitchinterval() < before
+        assert gc.isenabled()
     assert sys.getswitchinterval() == pytest.approx(before, abs=2e-6)
+    assert gc.isenabled()
 
 
 _COLLECTIONS = """

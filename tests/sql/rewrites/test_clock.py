@@ -234,7 +234,7 @@ def test_constants_prune_without_parsing(site: Site, condition: str) -> None:
         assert not re.search("now|current|local", sql)
         (used,) = plan_query(sql, site.context, cache, turn).datasets
         assert 0 < used.shards < used.total_shards
-        assert bool(turns) == (tick == 0)
+        assert len(turns) == (0 if tick else 3)
         turns.clear()
 
 
@@ -256,7 +256,7 @@ def test_clock_in_a_result_column_is_a_parameter(site: Site, select: str) -> Non
         assert 0 < plan.datasets[0].shards < plan.datasets[0].total_shards
         assert now.isoformat(" ") in plan.fragments[-1].sql
         assert site.differs(sql) == ""
-        assert turn.called == (tick == 0)
+        assert turn.call_count == (0 if tick else 3)
         turn.reset_mock()
 
 
