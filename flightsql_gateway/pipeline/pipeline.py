@@ -135,7 +135,7 @@ class Pipeline:
             routing, parts.observations, tenants, is_enabled=parts.caches_results
         )
         self.sharing: Final = SharedScans(
-            self.access, parts.execution, parts.monitor, self.compile_locks, tenants
+            self.access, parts.execution, parts.monitor, self.planner, tenants
         )
         background = BackgroundQueries(
             self.planner, parts.admission, parts.execution, parts.monitor

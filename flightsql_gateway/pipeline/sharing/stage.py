@@ -16,9 +16,9 @@ from accel_dask.query_planner.sharing.tiles import Candidate
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
+from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
-from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.sharing.pages import Member, Pages, ScanRun
 from flightsql_gateway.pipeline.sharing.rows import SharedRows
@@ -43,13 +43,13 @@ class SharedScans:
         access: AuthorizationStage,
         execution: Execution,
         monitor: CancelMonitor,
-        compile_locks: CompileLocks,
+        planner: Planner,
         tenants: TenantStates,
     ) -> None:
         self._access = access
         self._execution = execution
         self._monitor = monitor
-        self._compile_locks = compile_locks
+        self._planner = planner
         self.pages: Final = TenantLocal(tenants, lambda _: Pages())
 
     def compute(
@@ -75,10 +75,7 @@ class SharedScans:
         member = pages.join(page, candidate)
         try:
             if len(member.page.members) > 1:
-                is_cancelled, length = running.raise_if_ended, len(query.sql)
-                lock = self._compile_locks.of(
-                    plan.tenant, is_cancelled, length, principal.user, query.compilation
-                )
+                lock = self._planner.lock(query, running.raise_if_ended)
                 with suppress(ResourceExhausted):  # The statement can run without compiling more.
                     pages.analyze(member, rights, lock)
             if (stream := self._shared(running, plan, pages, member, admit)) is not None:
