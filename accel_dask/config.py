@@ -391,7 +391,7 @@ class GatewaySettings:
     gateway takes a sample of cached results and rollup results, and recomputes them from the rows.
     The executors' CPU time counts toward the limit. With 0, nothing is verified.
     """
-    compile_cpu_percent: float = 5.0
+    compile_cpu_percent: float = 2.0
     """Maximum percentage of a gateway's time spent on parsing one tenant's large, uncached
     statements. If a tenant exceeds this limit, the gateway delays that tenant's large statements.
     The limit applies only while other tenants are active.

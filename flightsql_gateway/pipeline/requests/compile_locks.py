@@ -27,7 +27,7 @@ from typing import Final
 from accel_dask.errors import QueryCancelled, ResourceExhausted, TextLimit
 from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.ids import TenantId
-from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS, pausing
+from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
@@ -41,7 +41,7 @@ LARGE_STATEMENT: Final = 2048
 share of CPU time for compiling large statements.
 """
 FREE_SECONDS: Final = 0.05
-"""The CPU time that each compilation can use without counting against the tenant's share."""
+"""The CPU time that each statement can use without counting against the tenant's share."""
 BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant can exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
@@ -80,6 +80,14 @@ class Compilation:
     """
 
     has_started: bool = False
+    free_seconds: float = FREE_SECONDS
+    """The CPU time that the remaining stages can use without counting against the share."""
+
+    def spend(self, cpu_seconds: float) -> float:
+        """Record the CPU time of one stage, and return the part of it that is not free."""
+        free = min(cpu_seconds, self.free_seconds)
+        self.free_seconds -= free
+        return cpu_seconds - free
 
 
 class CompileLocks:
@@ -88,7 +96,7 @@ class CompileLocks:
     def __init__(
         self,
         tenants: TenantStates | None = None,
-        share: float = 0.05,
+        share: float = 0.02,
         clock: Callable[[], float] = time.monotonic,
         others_have_slots: Callable[[TenantId], bool] = lambda _: False,
     ) -> None:
@@ -150,11 +158,10 @@ class CompileLocks:
         return account.lock
 
     def charge(self, tenant: TenantId, cpu_seconds: float) -> None:
-        """Count a compilation against the tenant's share. The caller must hold the lock."""
-        if cpu_seconds > FREE_SECONDS and self.others_are_active(tenant):
+        """Count CPU time against the tenant's share. The caller must hold the lock."""
+        if cpu_seconds and self.others_are_active(tenant):
             account = self._accounts[tenant]
-            cost = (cpu_seconds - FREE_SECONDS) / self._share
-            account.paid_at = max(account.paid_at, self._clock()) + cost
+            account.paid_at = max(account.paid_at, self._clock()) + cpu_seconds / self._share
 
     def pause(self, tenant: TenantId) -> float:
         """Wait while another tenant is running a short query, and return the seconds waited.
@@ -234,7 +241,8 @@ class CompileLock:
             self._next_check = time.monotonic() + _POLL_SECONDS
             if self._large is not None:
                 self._large.has_started = True
-                self._tune()
+                pause, self._tuning = partial(self._locks.pause, self._tenant), ExitStack()
+                self._tuning.enter_context(LONG_COMPILATIONS.at_low_priority(pause))
         self._held += (lock,)
         _this_thread.depth = entered + 1
 
@@ -253,16 +261,10 @@ class CompileLock:
         if not self._held:
             if self._tuning is not None:
                 self._tuning.close()
-            self._locks.charge(self._tenant, time.thread_time() - self._cpu_at_start)
+            used = time.thread_time() - self._cpu_at_start
+            self._locks.charge(self._tenant, (self._large or Compilation()).spend(used))
             self._next_check = float("inf")
         lock.release()
-
-    def _tune(self) -> None:
-        tuning = self._tuning = ExitStack()
-        LONG_COMPILATIONS.begin()
-        tuning.callback(LONG_COMPILATIONS.end)
-        if self._locks.others_are_active(self._tenant):
-            tuning.enter_context(pausing(partial(self._locks.pause, self._tenant)))
 
     def check(self) -> None:
         """Check for cancellation and for the CPU time limit. Call this at each translation step.

@@ -6,14 +6,17 @@ import gc
 import itertools
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from accel_dask.system.priority import timer_slack
+
 _SWITCH_SECONDS: Final = 1e-5
+_SLACK_SECONDS: Final = 0.005
 MAX_PAUSE_SECONDS: Final = 1.0
 """The limit on the total time that one compilation spends paused."""
-_CALLS_PER_CHECK: Final = 64
 HEAP_GROWTH: Final = 1.5
 """The factor by which the heap must have grown since the last full garbage collection."""
 _COLLECTIONS_PER_CHECK: Final = 10
@@ -61,59 +64,57 @@ class FullCollections:
             gc.set_threshold(*gc.get_threshold()[:2], 0)
 
 
-@contextmanager
-def pausing(pause: Callable[[], float]) -> Iterator[None]:
-    """Call `pause` regularly while the `with` block runs.
-
-    `pause` must return the number of seconds that it waited.
-
-    The parser cannot be interrupted, so `pause` is called from the thread's trace function. Python
-    calls the trace function on entry to every function. If a debugger or a coverage tool has
-    already set a trace function, the block is never paused.
-    """
-    calls, allowance = 0, MAX_PAUSE_SECONDS
-
-    def on_call(*_: object) -> None:
-        nonlocal calls, allowance
-        calls += 1
-        if calls % _CALLS_PER_CHECK == 0 and allowance > 0:
-            allowance -= pause()
-
-    previous = sys.gettrace()
-    sys.settrace(previous or on_call)
-    try:
-        yield
-    finally:
-        sys.settrace(previous)
-
-
 class LongCompilations:
-    """Shortens the thread switch interval while at least one long compilation is in progress.
+    """Gives other threads priority over those that compile large statements. Thread-safe.
 
-    A query acquires the GIL dozens of times. Each time, it waits one interval if another thread is
-    compiling.
+    The GIL has no priorities. A thread requests it from its holder after waiting for one switch
+    interval, and a query does so dozens of times. During a long compilation, the interval is
+    therefore very short, but timer slack prolongs it for the compiling thread.
 
-    Garbage collection stays enabled. It then scans a large syntax tree in many short steps, between
-    which the compilation can pause.
+    The compiler cannot be interrupted either. However, it allocates objects all the time, so it can
+    pause whenever it starts a garbage collection. A trace function would offer more opportunities,
+    but would make compilation three times slower.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._count = 0
+        self._pauses: dict[int, tuple[Callable[[], object], float]] = {}
+        """For each compiling thread, its `pause` and the seconds for which it can still pause."""
         self._interval = sys.getswitchinterval()
 
-    def begin(self) -> None:
+    @contextmanager
+    def at_low_priority(self, pause: Callable[[], object]) -> Iterator[None]:
+        """Lower this thread's priority in the `with` block, and call `pause` regularly.
+
+        `pause` can wait, but must not take a lock, because it interrupts arbitrary code.
+        """
+        thread = threading.get_ident()
+        if thread in self._pauses:
+            yield
+            return
         with self._lock:
-            if not self._count:
+            if not self._pauses:
                 self._interval = sys.getswitchinterval()
                 sys.setswitchinterval(_SWITCH_SECONDS)
-            self._count += 1
+                gc.callbacks.append(self._on_collection)
+            self._pauses[thread] = pause, MAX_PAUSE_SECONDS
+        try:
+            with timer_slack(_SLACK_SECONDS):
+                yield
+        finally:
+            with self._lock:
+                del self._pauses[thread]
+                if not self._pauses:
+                    gc.callbacks.remove(self._on_collection)
+                    sys.setswitchinterval(self._interval + 1e-7)  # Python rounds down.
 
-    def end(self) -> None:
-        with self._lock:
-            self._count -= 1
-            if not self._count:
-                sys.setswitchinterval(self._interval + 1e-7)  # Python rounds down to microseconds.
+    def _on_collection(self, phase: str, _: object) -> None:
+        if phase == "start" and (thread := threading.get_ident()) in self._pauses:
+            pause, allowance = self._pauses[thread]
+            if allowance > 0:
+                started = time.monotonic()
+                pause()
+                self._pauses[thread] = pause, allowance - (time.monotonic() - started)
 
 
 LONG_COMPILATIONS: Final = LongCompilations()

@@ -10,6 +10,8 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import mysql_cases
@@ -27,7 +29,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.requests import compile_locks, interpreter
-from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
+from flightsql_gateway.pipeline.requests.compile_locks import Compilation, CompileLocks
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
@@ -123,7 +125,7 @@ def test_large_statements_wait_for_their_share_only_while_other_tenants_are_acti
     gateway.charge(ACME, 60)
     gateway.of(OTHER, lambda: False)
     assert not must_wait(compile_locks.LARGE_STATEMENT), "time used while alone is free"
-    gateway.charge(ACME, compile_locks.FREE_SECONDS + compile_locks.BURST_SECONDS + 1)
+    gateway.charge(ACME, compile_locks.BURST_SECONDS + 1)
     assert must_wait(compile_locks.LARGE_STATEMENT)
     assert not must_wait(compile_locks.LARGE_STATEMENT - 1)
     now += 2 * compile_locks.ACTIVE_SECONDS
@@ -259,19 +261,39 @@ def test_bulk_work_pauses_only_for_recent_queries_of_other_tenants() -> None:
     assert gateway.pause(ACME) == 0, "the other tenant's query is a long one"
 
 
-def test_compilation_is_paused_for_a_limited_total_time() -> None:
-    pauses: list[float] = []
+def allocate() -> None:
+    assert [[] for _ in range(100_000)]
 
-    def pause() -> float:
-        pauses.append(interpreter.MAX_PAUSE_SECONDS / 4)
-        return pauses[-1]
 
-    tracer = sys.gettrace()
-    sys.settrace(None)
-    try:
-        with interpreter.pausing(pause):
-            sorted(range(10_000), key=lambda number: -number)
-        assert sys.gettrace() is None
-    finally:
-        sys.settrace(tracer)
+def test_compilation_is_paused_for_a_limited_total_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    gateway, pauses = CompileLocks(), list[float]()
+    monkeypatch.setattr(interpreter, "time", SimpleNamespace(monotonic=lambda: sum(pauses)))
+    quarter = interpreter.MAX_PAUSE_SECONDS / 4
+    monkeypatch.setattr(gateway, "pause", lambda _: pauses.append(quarter))
+    # No other tenant is active yet, but one could arrive during the compilation.
+    with gateway.of(ACME, lambda: False, compile_locks.LARGE_STATEMENT):
+        allocate()
     assert len(pauses) == 4
+
+
+def test_only_the_compiling_thread_has_a_low_priority() -> None:
+    def slack() -> int:
+        allocate()
+        return int(Path(f"/proc/{threading.get_native_id()}/timerslack_ns").read_text())
+
+    compilations, paused = interpreter.LONG_COMPILATIONS, set[int]()
+    with ThreadPoolExecutor(1) as other:
+        usual, callbacks, tracer = other.submit(slack).result(), [*gc.callbacks], sys.gettrace()
+        with compilations.at_low_priority(lambda: paused.add(threading.get_ident())):
+            with compilations.at_low_priority(lambda: None):
+                assert other.submit(slack).result() == usual
+            assert slack() > usual
+            assert sys.gettrace() is tracer, "tracing triples the CPU time of a compilation"
+    assert paused == {threading.get_ident()}
+    assert (slack(), gc.callbacks) == (usual, callbacks)
+
+
+def test_stages_of_a_statement_share_its_free_time() -> None:
+    compilation, third = Compilation(), compile_locks.FREE_SECONDS / 3
+    charged = [compilation.spend(2 * third) for _ in range(3)]
+    assert charged == pytest.approx([0, third, 2 * third])
