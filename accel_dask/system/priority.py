@@ -9,18 +9,15 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import ctypes
 import gc
 import math
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from functools import cache
 from pathlib import Path
 from typing import Final
-
-from accel_dask.system.syscall import LIBC
 
 LOWEST: Final = 19
 BACKGROUND_NICE: Final = 10
@@ -48,7 +45,6 @@ The process is considered starved if a sleeping thread wakes up late by more tha
 A delay this long means that other processes are monopolizing the CPU.
 """
 _BOOST_SECONDS: Final = 5.0
-_PR_SET_TIMERSLACK: Final = 29
 
 
 def nice_of(weight: int, full_weight: int) -> int:
@@ -107,20 +103,6 @@ def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
     except OSError:
         return False
     return True
-
-
-@contextlib.contextmanager
-def timer_slack(seconds: float) -> Iterator[None]:
-    """Let the timeouts of this thread expire up to `seconds` late in the `with` block.
-
-    This has an effect only on Linux; see PR_SET_TIMERSLACK in prctl(2).
-    """
-    prctl = getattr(LIBC, "prctl", lambda *_: None)
-    prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(round(seconds * 1e9)))
-    try:
-        yield
-    finally:
-        prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(0))  # Zero restores the thread's default.
 
 
 def skip_final_gc() -> None:

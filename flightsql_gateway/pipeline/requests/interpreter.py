@@ -11,10 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from accel_dask.system.priority import timer_slack
-
 _SWITCH_SECONDS: Final = 1e-5
-_SLACK_SECONDS: Final = 0.005
 MAX_PAUSE_SECONDS: Final = 1.0
 """The limit on the total time that one compilation spends paused."""
 HEAP_GROWTH: Final = 1.5
@@ -67,13 +64,12 @@ class FullCollections:
 class LongCompilations:
     """Gives other threads priority over those that compile large statements. Thread-safe.
 
-    The GIL has no priorities. A thread requests it from its holder after waiting for one switch
-    interval, and a query does so dozens of times. During a long compilation, the interval is
-    therefore very short, but timer slack prolongs it for the compiling thread.
+    A query acquires the GIL dozens of times. Each time, it waits one switch interval if another
+    thread is compiling. The interval is therefore shortened during a long compilation.
 
-    The compiler cannot be interrupted either. However, it allocates objects all the time, so it can
-    pause whenever it starts a garbage collection. A trace function would offer more opportunities,
-    but would make compilation three times slower.
+    The compiler has no interruption points. However, it allocates many objects, so it can pause
+    whenever it starts a garbage collection. A trace function would offer more opportunities, but
+    would make compilation three times slower.
     """
 
     def __init__(self) -> None:
@@ -84,7 +80,7 @@ class LongCompilations:
 
     @contextmanager
     def at_low_priority(self, pause: Callable[[], object]) -> Iterator[None]:
-        """Lower this thread's priority in the `with` block, and call `pause` regularly.
+        """Treat the `with` block as a long compilation, and call `pause` regularly in it.
 
         `pause` can wait, but must not take a lock, because it interrupts arbitrary code.
         """
@@ -99,8 +95,7 @@ class LongCompilations:
                 gc.callbacks.append(self._on_collection)
             self._pauses[thread] = pause, MAX_PAUSE_SECONDS
         try:
-            with timer_slack(_SLACK_SECONDS):
-                yield
+            yield
         finally:
             with self._lock:
                 del self._pauses[thread]

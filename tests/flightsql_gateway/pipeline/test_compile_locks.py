@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -276,21 +275,16 @@ def test_compilation_is_paused_for_a_limited_total_time(monkeypatch: pytest.Monk
     assert len(pauses) == 4
 
 
-def test_only_the_compiling_thread_has_a_low_priority() -> None:
-    def slack() -> int:
-        allocate()
-        return int(Path(f"/proc/{threading.get_native_id()}/timerslack_ns").read_text())
-
+def test_only_the_compiling_thread_pauses() -> None:
     compilations, paused = interpreter.LONG_COMPILATIONS, set[int]()
-    with ThreadPoolExecutor(1) as other:
-        usual, callbacks, tracer = other.submit(slack).result(), [*gc.callbacks], sys.gettrace()
-        with compilations.at_low_priority(lambda: paused.add(threading.get_ident())):
-            with compilations.at_low_priority(lambda: None):
-                assert other.submit(slack).result() == usual
-            assert slack() > usual
-            assert sys.gettrace() is tracer, "tracing triples the CPU time of a compilation"
+    callbacks, tracer = [*gc.callbacks], sys.gettrace()
+    with compilations.at_low_priority(lambda: paused.add(threading.get_ident())):
+        with compilations.at_low_priority(lambda: None), ThreadPoolExecutor(1) as other:
+            other.submit(allocate).result()
+        allocate()
+        assert sys.gettrace() is tracer, "tracing triples the CPU time of a compilation"
     assert paused == {threading.get_ident()}
-    assert (slack(), gc.callbacks) == (usual, callbacks)
+    assert gc.callbacks == callbacks
 
 
 def test_stages_of_a_statement_share_its_free_time() -> None:
