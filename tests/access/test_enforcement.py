@@ -196,6 +196,27 @@ def test_policy_and_mask_apply_to_whole_rows_samples_and_series(site: AccessSite
         assert site.rows(user, sql, "postgres") == [(expected,)], sql
 
 
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "lower(json_object('EU', id)->region) = '3'",
+        "id > 1 AND '3' = json_object('ab', id)->'a'||'b'",
+        "coalesce(code->region, email) IS NULL",
+        "email IS UNKNOWN AND region = 'EU' IS NOT UNKNOWN",
+        "trim(BOTH FROM region, 'E') = 'U'",
+        "'Ub' IN region || 'b' OR 'user' IN email || 'b'",
+    ],
+)
+def test_policy_and_mask_apply_to_duckdb_operators(site: AccessSite, condition: str) -> None:
+    policy = "id < 20 AND 'true' = json_object('paid', NOT paid)->'paid'"
+    user = site.grantee(on_orders(policy, masks=NO_EMAIL))
+    visible = f"SELECT * REPLACE (NULL::TEXT AS email) FROM ({ORDERS}) WHERE {policy}"
+    sql = f"{COUNT} WHERE {condition}"
+    with duckdb.connect() as oracle:
+        oracle.execute(f"CREATE TABLE orders AS {visible}")
+        assert site.rows(user, sql, "flight") == oracle.execute(sql).fetchall() != [(0,)]
+
+
 # Caches and revocation
 
 

@@ -49,6 +49,20 @@ QUERIES = """
 SELECT s.y, trips.s.z, acme.trips.s."B b".deep, s['y'], (s)."b B".l[1], S.Z FROM trips
 SELECT l[1], l[-1], l[2:3], l[1:-1:2], items[1].k, items[1]['v'], m['a'] FROM trips
 SELECT j->'k', j->>'$.o.p', j.k, json_extract_string(j, '$.o.p'), json_object('a', id, 'b', s.z), to_json(s) FROM trips
+SELECT lower(j->k), coalesce(j->k, j), lower((j)->'k'), lower(j->'$.'||k) FROM trips, (SELECT 'o' AS k)
+SELECT j->'$.'||'k' AS a, count(*) FROM trips GROUP BY ALL
+SELECT j->'o' AS a, j->'o'||'' AS b, max(j->'$.'||'k') AS c FROM trips GROUP BY ALL
+SELECT j->'k'||min(s.z) AS a FROM trips GROUP BY j, j->'k'
+SELECT list(j->'k' ORDER BY id) AS a FROM trips
+SELECT y, count(*) FROM trips WHERE id > 3 AND '1' = j->'k' GROUP BY y
+SELECT t.id FROM trips t JOIN trips u ON t.g = u.id WHERE u.id > 3 AND '1' = t.j->'k'
+SELECT list_transform([j], lambda x: lower(x->'o'->>'p')) FROM trips
+SELECT trim(BOTH FROM s.z, 'q'), trim(LEADING FROM s.z, 'q1'), trim(TRAILING '1' FROM s.z) FROM trips
+SELECT '1b' IN s.z || 'b' AS a, count(*) FROM trips WHERE '2' NOT IN j->>'k' GROUP BY ALL
+SELECT y, '3b' IN max(s.z) || 'b' AS a, '7' IN count(*) || 'b' AS b, '.5' IN avg(g) || '' AS c FROM trips GROUP BY y
+SELECT l IS UNKNOWN, count(*) FROM trips WHERE id IS NOT UNKNOWN GROUP BY ALL
+SELECT y AS unknown, max(l[1]) > 3 IS UNKNOWN AS a FROM trips WHERE l[1] > 1 IS UNKNOWN GROUP BY unknown
+SELECT sum(l[1] > 1 IS TRUE::INT) AS a, max(s.z ^@ 'q' || '1') AS b FROM trips
 SELECT len(l), list_contains(l, 1), list_sum(l), map_keys(m), element_at(m, 'a'), map_entries(m) FROM trips
 SELECT list_filter(l, lambda x: x > 1), list_transform(items, lambda i: {'a': i.k, 'b': upper(i.v)}) FROM trips
 SELECT y, list_filter(l, lambda y: y > 1) AS f, count(*) FROM trips GROUP BY ALL ORDER BY ALL

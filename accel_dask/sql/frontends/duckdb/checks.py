@@ -18,6 +18,7 @@ from accel_dask.sql.frontends.duckdb.clauses import check_collation, check_pivot
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import position
 from accel_dask.sql.frontends.duckdb.names import KEYWORDS
+from accel_dask.sql.frontends.duckdb.operators import check_arrow
 from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
 from accel_dask.sql.frontends.duckdb.sized_calls import check_lambda, check_sized_call, is_generated
 from accel_dask.sql.tree import IS_PLUS, LEAVES
@@ -253,6 +254,7 @@ _ALLOWED_TYPES: Final = frozenset(exp.DType[name] for name in TYPE_NAMES.split()
 _CHECKS: Final[dict[type[exp.Expr], Callable[[Any], None]]] = {
     exp.Anonymous: check_sized_call,
     exp.Collate: check_collation,
+    exp.JSONExtract: check_arrow,
     exp.Lambda: check_lambda,
     exp.Pivot: check_pivot,
     exp.TableSample: check_sample,

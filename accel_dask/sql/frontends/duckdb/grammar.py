@@ -93,17 +93,15 @@ class Parser(SpanParser):
         node.meta[IS_PLUS] = True
         return node
 
-    def _parse_lambda_arg(self) -> exp.Expr | None:
-        """Parse a lambda's parameter, unless it is the JSON document in a call like `f(x->'a')`."""
-        match [token.token_type for token in self._tokens[self._index + 1 : self._index + 4]]:
-            case [
-                TokenType.ARROW,
-                TokenType.STRING | TokenType.NUMBER,
-                TokenType.ARROW | TokenType.DARROW | TokenType.COMMA | TokenType.R_PAREN,
-            ]:
-                return None
-            case _:
-                return super()._parse_lambda_arg()
+    def _parse_trim(self) -> exp.Trim:
+        """Parse the arguments of `trim([side] [[characters] FROM] string [, characters])`."""
+        side = self._prev.text.upper() if self._match_texts(self.TRIM_TYPES) else None
+        string, characters = self._parse_disjunction(), None
+        if self._match(TokenType.FROM):
+            string, characters = self._parse_disjunction(), string
+        if characters is None and self._match(TokenType.COMMA):
+            characters = self._parse_disjunction()
+        return self.expression(exp.Trim(this=string, position=side, expression=characters))
 
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
         node = super()._parse_interval_span(this, *args, **kwargs)

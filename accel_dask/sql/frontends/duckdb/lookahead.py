@@ -19,7 +19,7 @@ _ENDS_OF_EXPRESSION: Final = _ENDS_OF_ITEM | {
     _T.ALIAS, _T.ELSE, _T.END, _T.FROM, _T.GROUP_BY, _T.ORDER_BY, _T.SENTINEL, _T.THEN, _T.WHERE,
 }  # fmt: skip
 """Common tokens that cannot continue an expression."""
-_ENDS_OF_OPERAND: Final = _ENDS_OF_EXPRESSION | {
+ENDS_OF_OPERAND: Final = _ENDS_OF_EXPRESSION | {
     _T.AND, _T.EQ, _T.GTE, _T.IN, _T.LTE, _T.NEQ, _T.OR,
 }  # fmt: skip
 """Common tokens that mark the end of an operand in a comparison.
@@ -34,7 +34,7 @@ class LookaheadParser(DuckDBParser):
     """DuckDB's parser with shortcuts for simple operands."""
 
     _ahead: tuple[int, exp.Expr | None] | None = None
-    """The operand that `_sole_operand` saved for reuse, as (index of the next token, node)."""
+    """The operand that `_save_operand` saved for reuse, as (index of the next token, node)."""
 
     def _sole_operand(self, ends: frozenset[TokenType]) -> exp.Expr | None:
         """Parse an operand, and return it if the next token is in `ends`.
@@ -46,15 +46,16 @@ class LookaheadParser(DuckDBParser):
         node = self._parse_unary()
         if node is not None and self._curr.token_type in ends:
             return node
+        self._save_operand(first, node)
+        return None
+
+    def _save_operand(self, first: int, node: exp.Expr | None) -> None:
+        """Rewind to the token number `first`, where `_parse_unary` will return `node`."""
         self._ahead = self._index, node
         self._index = first  # No rule examines a token on the way down to `_parse_unary`.
-        return None
 
     def _parse_disjunction(self) -> exp.Expr | None:
         return self._sole_operand(_ENDS_OF_EXPRESSION) or super()._parse_disjunction()
-
-    def _parse_bitwise(self) -> exp.Expr | None:
-        return self._sole_operand(_ENDS_OF_OPERAND) or super()._parse_bitwise()
 
     def _parse_unary(self) -> exp.Expr | None:
         if self._ahead is not None:
@@ -73,7 +74,7 @@ class LookaheadParser(DuckDBParser):
             return atom
         else:
             return super()._parse_unary()
-        return node if self._curr.token_type in _ENDS_OF_OPERAND else self._parse_column_ops(node)
+        return node if self._curr.token_type in ENDS_OF_OPERAND else self._parse_column_ops(node)
 
     def _parse_select(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         if self._curr.token_type in _NEVER_QUERIES:

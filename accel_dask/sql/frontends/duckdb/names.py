@@ -232,7 +232,8 @@ class _Reader:
         if self._next().lower() in {"true", "false"}:
             operator = f"IS {'NOT ' * (not is_not)}DISTINCT FROM"
             return f"(CAST({name} AS BOOLEAN) {operator} {self._take().lower()})"
-        self._expect("null")
+        if not self._skip("unknown"):
+            self._expect("null")
         return f"({name} IS {'NOT ' * is_not}NULL)"
 
     def _list_or_query(self) -> str:

@@ -131,10 +131,9 @@ class Source(Tokens):
             InvalidQuery: If a name is a keyword in DuckDB.
             UnsupportedQuery: If a function or a spelling is not supported.
         """
-        declared, lambdas, expansions = set[int](), 0, 0
+        declared, expansions = set[int](), 0
         for node in self.nodes:
             kind = type(node)
-            lambdas += kind is exp.Lambda
             expansions += kind is exp.Columns
             if kind is exp.TableAlias and node.this is not None:
                 declared.add(self._name_at(node.this))
@@ -143,10 +142,6 @@ class Source(Tokens):
             elif kind is exp.Anonymous and called(node) in SIZED and (at := self._lexeme_of(node)):
                 # A call with dot syntax, as in `x.lpad(...)`, has other arguments.
                 declared.update([at] * (self.lexemes[at - 1].text != "."))
-        if lambdas and lambdas > sum(lexeme.word == "lambda" for lexeme in self.lexemes):
-            raise UnsupportedQuery(
-                "The lambda syntax x -> ... is not supported. Use lambda x: ... instead."
-            )
         identifiers = (name for name in self._names if isinstance(name, exp.Identifier))
         if words := list(filter(may_be_reserved, identifiers)):
             check_names(words, self.lexemes)

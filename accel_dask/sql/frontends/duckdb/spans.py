@@ -18,7 +18,7 @@ from sqlglot.helper import subclasses
 from sqlglot.parsers.duckdb import DuckDBParser
 from sqlglot.tokenizer_core import Token, TokenType
 
-from accel_dask.sql.frontends.duckdb.lookahead import LookaheadParser
+from accel_dask.sql.frontends.duckdb.operators import OperatorParser
 from accel_dask.sql.tree import CALLED, SPAN, span_of
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
@@ -28,13 +28,9 @@ _MODIFIERS: Final = frozenset([exp.IgnoreNulls, exp.Not, exp.RespectNulls])
 """Operators whose keyword can stand inside their operand, as in `first(x IGNORE NULLS)`."""
 _OPERATORS: Final = _MODIFIERS | {
     *subclasses(exp.__name__, exp.Binary, exclude={exp.Dot, exp.PropertyEQ}),
-    exp.AtTimeZone, exp.Between, exp.Filter, exp.Window, exp.WithinGroup,
+    exp.AtTimeZone, exp.Between, exp.Filter, exp.StartsWith, exp.Window, exp.WithinGroup,
 }  # fmt: skip
 """The nodes whose text starts with their operand `this`."""
-_BITWISE: Final = frozenset(
-    [exp.BitwiseAnd, exp.BitwiseOr, exp.BitwiseLeftShift, exp.BitwiseRightShift]
-)
-"""DuckDB reads `a || b & c` as `a || (b & c)`, so sqlglot's `a || b` must not have a span."""
 _KEYWORDS: Final = frozenset([exp.Boolean, exp.Null])
 _LATER_CLAUSES: Final = frozenset([TokenType.LIMIT, TokenType.OFFSET, TokenType.WINDOW])
 """The keywords of clauses that sqlglot also accepts as names."""
@@ -44,7 +40,7 @@ _CLAUSE_STARTS: Final = frozenset([
 ])  # fmt: skip
 
 
-class SpanParser(LookaheadParser):
+class SpanParser(OperatorParser):
     """A parser that records the span of every expression."""
 
     UNARY_PARSERS: ClassVar = {
@@ -93,8 +89,7 @@ class SpanParser(LookaheadParser):
             # sqlglot creates the node of FILTER before it consumes the closing parenthesis.
             end = self.spans[min(last + (kind is exp.Filter), len(self.spans) - 1)][1]
             instance.meta[SPAN] = (left[0], end)
-            is_regrouped = kind in _BITWISE and type(instance.this) is exp.DPipe
-            if is_regrouped or (left[1] == end and kind in _MODIFIERS):
+            if left[1] == end and kind in _MODIFIERS:
                 instance.this.meta.pop(SPAN, None)
         return instance if instance.is_primitive else self.validate_expression(instance)
 

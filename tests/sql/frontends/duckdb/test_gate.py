@@ -173,6 +173,11 @@ SELECT list_transform(l, lambda x: x + y) FROM t
 SELECT list_transform([[1]], lambda x: list_transform(x, lambda y: y))
 SELECT list_filter([1], lambda x: x IN (SELECT 1))
 SELECT list_transform([1], x -> x + 1)
+SELECT array_transform([1], (x -> 1))
+SELECT list_filter([1], (x, i) -> x > i)
+SELECT list_transform(['{}'], x -> x ->> 'a')
+SELECT [1].list_transform(x -> x + 1)
+SELECT COLUMNS(c -> c LIKE 'a%') FROM flights
 SELECT list_reduce([1], lambda x, y: x + y)
 SELECT list_sum(lambda x: x)
 SELECT filter([1], lambda x: true)
@@ -283,6 +288,8 @@ def test_plain_queries_pass(sql: str) -> None:
         ("SELECT \0", "NUL"),
         ("SELECT ?, $1", "mixes"),
         ("SELECT $2", "gap"),
+        ("SELECT j -> 'a' = 1", "parentheses"),
+        ("SELECT 1 = j -> 'a' AND true", "parentheses"),
     ],
 )
 def test_syntax_error_reports_position(sql: str, place: str) -> None:

@@ -45,10 +45,13 @@ CASE WHEN {0} THEN {1} ELSE {0} END | CASE {0} WHEN 1 THEN {1} END | INTERVAL {0
 
 
 class _SqlglotsRules(LookaheadParser):
-    _parse_unary = DuckDBParser._parse_unary
     _parse_select = DuckDBParser._parse_select
     _parse_window = DuckDBParser._parse_window
     _parse_alias = DuckDBParser._parse_alias
+
+    def _parse_unary(self) -> exp.Expr | None:
+        # The path of `->` reuses a saved operand even without shortcuts.
+        return super()._parse_unary() if self._ahead else DuckDBParser._parse_unary(self)
 
     def _sole_operand(self, ends: object) -> None:
         return None

@@ -35,6 +35,10 @@ INTERVAL ({0}) DAY | NOT {0} | - {0} | + {0} | ~ {0} | {0} + {1} | {0} - {1} | {
 {0} NOT BETWEEN 1 AND {1} | {0} AT TIME ZONE {1} | extract(day FROM {0}) | coalesce({0}, {1})
 {0} AND {1} | {0} // {1} | date_trunc('day', {0}) | EXISTS (SELECT {0}) | count(DISTINCT {0})
 """.strip().replace("\n", " | ").split(" | ")  # fmt: skip
+INFIX: Final = [
+    "OR", "AND", "IS DISTINCT FROM", "=", "<", "LIKE", "~", "IN", "NOT IN", "BETWEEN 1 AND", "->",
+    "->>", "||", "@>", "<@", "&&", "^@", "&", "|", "<<", ">>", "+", "*", "**", "AT TIME ZONE",
+]  # fmt: skip
 OPERATORS: Final = (exp.Binary, exp.Unary, exp.Cast, exp.Predicate, exp.AtTimeZone, exp.Bracket)
 LOCATION: Final = re.compile(r'"query_location\w*":\d+,?')
 
@@ -78,17 +82,33 @@ def _without_parentheses(node: exp.Expr) -> exp.Expr:
     return root
 
 
+def _engines_tree(engine: duckdb.DuckDBPyConnection, text: str) -> str:
+    row = engine.execute("SELECT json_serialize_sql(?)", [f"SELECT {text}"]).fetchone()
+    assert row is not None
+    return LOCATION.sub("", row[0])
+
+
+@pytest.mark.parametrize("first", [*INFIX, "-> x ->", "-> x ->>", "= x ->"])
+def test_operator_pairs_are_grouped_as_in_duckdb(first: str) -> None:
+    with duckdb.connect() as engine:
+        for rest in [*(f"{second} c" for second in INFIX), "IS UNKNOWN", "IS TRUE::INT"]:
+            text = f"a {first} b {rest}"
+            if (expected := _engines_tree(engine, text)).startswith('{"error":true'):
+                continue
+            for node in _parse(text).find_all(*OPERATORS, exp.StartsWith):
+                if span := span_of(node):
+                    start, end = (at - len("SELECT ") for at in span)
+                    wrapped = f"{text[:start]}({text[start:end]}){text[end:]}"
+                    # A parenthesis after IN would start a list.
+                    assert "IN (" in wrapped or _engines_tree(engine, wrapped) == expected, wrapped
+
+
 def test_span_of_each_expression_parses_to_the_same_expression() -> None:
     rng, checked, engine = random.Random(1), 0, duckdb.connect()
 
-    def engines_tree(text: str) -> str:
-        row = engine.execute("SELECT json_serialize_sql(?)", [f"SELECT {text}"]).fetchone()
-        assert row is not None
-        return LOCATION.sub("", row[0])
-
     for _ in range(500):
         text = _expression(rng, 2)
-        if (expected := engines_tree(text)).startswith('{"error":true'):
+        if (expected := _engines_tree(engine, text)).startswith('{"error":true'):
             continue
         try:
             spans = list(_spans(text))
@@ -107,7 +127,7 @@ def test_span_of_each_expression_parses_to_the_same_expression() -> None:
         wrapped = text  # DuckDB must agree about the precedence of the operators
         for at, parenthesis in sorted(edits, reverse=True):
             wrapped = wrapped[:at] + parenthesis + wrapped[at:]
-        assert engines_tree(wrapped) == expected, (text, wrapped)
+        assert _engines_tree(engine, wrapped) == expected, (text, wrapped)
     assert checked > 1500
 
 
