@@ -99,6 +99,19 @@ sum(x // 2 * 3) // 2.
 2 * -sum(x) ^ 2 ** -.5
 count(*) filter (where x is true or day is not false)
 count(*) filter (where x is distinct from 1 and day is not distinct from x + 1)
+time_bucket(interval 1 day, t + interval '2' HOURS - interval (x + 1) week)
+t + interval 1 year + interval 2 quarters + interval 3 month + 2 * interval 4 minute
+t + interval 1.5 second + interval 2 millisecond + interval 3 microseconds
+t::timestamp with time zone at time zone 'UTC' + interval '1 day'
+Date(t at time zone 'UTC' at time zone 'Europe/Paris'::text)
+timestamp with time zone '2026-01-01' - t::timestamp without time zone
+date '2026-01-01' + time '10:00'
+substring(x::text from 1 for 2) || substring(x::text from 2) || substring(x::text, 1, 2)
+trim(both 'a' from x::text) || trim(leading from x::text) || trim(trailing 'a' from x::text)
+trim(x::text) || trim(x::text, 'a') || trim('a' from x::text)
+position('a' || 'b' in x::text)
+(x::text)[1:2] || (x::text)[:x] || (x::text)[-2:]
+count(distinct (x, day))
 """
 
 
@@ -148,8 +161,7 @@ def test_derived_name_of_a_window_call_matches_duckdb(
         "x << 2",
         "x in ((select 1))",
         "mode() within group (order by x)",
-        "t + interval '1' day",
-        "x::timestamp with time zone",
+        "t + interval '1' day to hour",
         "x::struct(a int)",
         "x::float(3)",
         "foo(x)",
@@ -163,8 +175,7 @@ def test_derived_name_of_a_window_call_matches_duckdb(
         "(select x, from f)",
         "(select all x from f)",
         "(select x from f order by all)",
-        "position('a' in (x))",
-        "t + interval 1 day",
+        "t + interval 1",
     ],
 )
 def test_complex_expression_has_no_derived_name(text: str) -> None:

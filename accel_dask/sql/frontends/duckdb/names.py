@@ -68,12 +68,6 @@ _SHOWN: Final = {
     "percentile_cont": "quantile_cont", "percentile_disc": "quantile_disc",
 }  # fmt: skip
 """The functions that DuckDB prints under another name, such as `ifnull` as `COALESCE`."""
-_CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
-"""The functions for which `derived_name` cannot predict the name of the result column.
-
-DuckDB does not print them as plain calls: `date(x)` is a cast, `position(x IN y)` has special
-syntax, and `unnest` may expand a struct into several columns.
-"""
 _INTERVALS: Final = {
     "centuries": "CENTURY",
     "century": "CENTURY",
@@ -92,6 +86,17 @@ _INTERVALS: Final = {
 
 Date parts that are not listed keep the spelling that the query uses.
 """
+_INTERVAL_CALLS: Final = {
+    unit.upper(): f"to_{unit.removesuffix('s')}s({count})"
+    for units, count in {
+        "year quarter month week day": "CAST(trunc(CAST({} AS DOUBLE)) AS INTEGER)",
+        "hour minute microseconds": "CAST(trunc(CAST({} AS DOUBLE)) AS BIGINT)",
+        "second milliseconds": "CAST({} AS DOUBLE)",
+    }.items()
+    for unit in units.split()
+}
+"""How DuckDB prints `INTERVAL n unit`, by the spelling of the unit in `_INTERVALS`."""
+_TRIMS: Final = {"both": '"trim"', "leading": "ltrim", "trailing": "rtrim"}
 _COMPARISONS: Final = {
     "=": "=", "==": "=", "<>": "!=", "!=": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">=",
 }  # fmt: skip
@@ -127,7 +132,7 @@ _TOKEN: Final = re.compile(
     rf"""\s*(?:(?P<number>{_NUMBER.pattern})(?![\w.])|(?P<text>{STRING}|\$\d+)
     |(?P<name>(?:[^\W\d][\w$]*|{QUOTED_NAME})(?:\.(?:[^\W\d][\w$]*|{QUOTED_NAME}))*)
     |(?P<symbol>::|//|\*\*|\|\||\[\]|->>|<>|[<>!=]=|->(?=\s*(?:{STRING}|\d+)\s*(?:->|\)|$))
-    |[-+*/%^(),<>=\[\]]))""",
+    |[-+*/%^(),<>=:\[\]]))""",
     re.VERBOSE,
 )
 _PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -339,7 +344,14 @@ class _Reader:
         return self._chain({"+", "-"}, self._product)
 
     def _product(self) -> str:
-        return self._chain({"*", "/", "//", "%"}, lambda: self._chain({"^", "**"}, self._factor))
+        return self._chain({"*", "/", "//", "%"}, lambda: self._chain({"^", "**"}, self._in_zone))
+
+    def _in_zone(self) -> str:
+        name = self._factor()
+        while self._skip("at"):
+            self._expect("time", "zone")
+            name = f"timezone({self._factor()}, {name})"
+        return name
 
     def _chain(self, operators: set[str], read: Callable[[], str]) -> str:
         name = read()
@@ -350,7 +362,10 @@ class _Reader:
     def _factor(self) -> str:
         name = self._operand()
         while self._skip("["):
-            name = f"{name}[{self.expression()}]"
+            index = "" if self._next() == ":" else self.expression()
+            if self._skip(":"):
+                index += ":" if self._next() == "]" else f":{self.expression()}"
+            name = f"{name}[{index}]"
             self._expect("]")
         while self._skip("::"):
             name = f"CAST({name} AS {self._type()})"
@@ -367,23 +382,39 @@ class _Reader:
             if text not in {"(", "["}:
                 raise _Unnamed
             return self._parenthesized() if text == "(" else f"list_value({self._elements()})"
+        return self._after_word(text)
+
+    def _after_word(self, text: str) -> str:
+        """Parse the rest of an operand that starts with the name or keyword `text`."""
         if text.lower() == "case":
             return self._case()
         if text.lower() == "array" and self._skip("["):
             return f"(ARRAY[{self._elements()}])"
+        if text.lower() == "interval":
+            return self._interval()
         if self._next() == "(":
             return self._call(text)
-        if text.lower() in {
-            "date",
-            "interval",
-            "timestamp",
-            "timestamptz",
-        } and self._next().startswith("'"):
-            return f"CAST({self._take()} AS {_SHOWN_TYPES.get(text.lower(), text)})"
+        is_typed = self._next().startswith("'") or self._next().lower() in {"with", "without"}
+        if is_typed and text.lower() in {"date", "time", "timestamp", "timestamptz"}:
+            self._at -= 1
+            target = self._type()
+            return f"CAST({self._take()} AS {target})"
         return _SHOWN_CONSTANTS.get(text.lower()) or _column(text)
+
+    def _interval(self) -> str:
+        """Parse what follows the keyword INTERVAL."""
+        is_string, count = self._next().startswith("'"), self._operand()
+        if call := _INTERVAL_CALLS.get(_INTERVALS.get(self._next().lower(), "")):
+            self._at += 1
+            return call.format(count)
+        if not is_string:
+            raise _Unnamed
+        return f"CAST({count} AS INTERVAL)"
 
     def _parenthesized(self) -> str:
         name = f"({self._query()})" if self._next().lower() == "select" else self.expression()
+        if self._skip(","):
+            name = f'"row"({name}, {self._listed(self.expression)})'
         self._expect(")")
         return name
 
@@ -420,6 +451,9 @@ class _Reader:
         if name in {"DECIMAL", "VARCHAR"} and self._skip("("):
             name += f"({self._listed(self._take)})"
             self._expect(")")
+        if name in {"TIME", "TIMESTAMP"} and self._next().lower() in {"with", "without"}:
+            name += " WITH TIME ZONE" * (self._take().lower() == "with")
+            self._expect("time", "zone")
         while self._skip("[]"):
             name += "[]"
         return name
@@ -472,7 +506,7 @@ class _Reader:
         return f"{self._take().upper() if is_word else self._sum()} {self._take().upper()}"
 
     def _called(self, name: str) -> str:
-        if name not in FUNCTIONS or name in _CALLED_OTHERWISE:
+        if name not in FUNCTIONS or name == "unnest":  # It can expand a struct into columns.
             raise _Unnamed
         self._expect("(")
         if name == "count" and self._next() in {"*", ")"}:
@@ -488,6 +522,10 @@ class _Reader:
             return cast
         if name == "extract":
             return self._extracted()
+        if name in {"date", "position", "substring", "trim"}:
+            call = self._special_call(name)
+            self._expect(")")
+            return call
         head = ""
         if self._next().lower() == "distinct":
             self._at += 1
@@ -496,12 +534,33 @@ class _Reader:
         arguments += self._order()
         self._expect(")")
         if name.startswith("percentile_"):
-            for word in ("within", "group", "("):
-                self._expect(word)
+            self._expect("within", "group", "(")
             arguments += self._order()
             self._expect(")")
         shown = _SHOWN.get(name) or _quoted_if_needed(name)
         return f"{shown}({head}{arguments})"
+
+    def _special_call(self, name: str) -> str:
+        """Parse the arguments of a function that DuckDB prints differently from its syntax."""
+        if name == "date":
+            return f"CAST({self.expression()} AS DATE)"
+        if name == "position":
+            sought = self._concatenation()
+            self._expect("in")
+            return f'"position"({self.expression()}, {sought})'
+        if name == "trim":
+            side = self._take().lower() if self._next().lower() in _TRIMS else "both"
+            self._skip("from")
+            arguments = self._listed(self.expression)
+            if self._skip("from"):
+                arguments = f"{self.expression()}, {arguments}"
+            return f"{_TRIMS[side]}({arguments})"
+        arguments = self._listed(self.expression)
+        if self._skip("from"):
+            arguments += f", {self.expression()}"
+            if self._skip("for"):
+                arguments += f", {self.expression()}"
+        return f'"substring"({arguments})'
 
     def _extracted(self) -> str:
         """Parse `extract(part FROM value)`, which DuckDB prints as a call of `date_part`."""
@@ -528,10 +587,9 @@ class _Reader:
         self._at += 1
         return self._tokens[self._at - 1][1]
 
-    def _expect(self, symbol: str) -> None:
-        if self._next().lower() != symbol:
+    def _expect(self, *symbols: str) -> None:
+        if not all(map(self._skip, symbols)):
             raise _Unnamed
-        self._at += 1
 
 
 def _column(text: str) -> str:
