@@ -37,7 +37,7 @@ class Aggregate:
     nodes: Mapping[str, exp.Expr]
     """The node that each `{name}` in `parts` stands for."""
     final: str
-    """The merge expression, in which `{0}` and `{1}` stand for the partial results."""
+    """The merge expression, in which `{0}`, `{1}` and so on stand for the partial results."""
     state: str = ""
     """The arguments with which `to_aggregate_state` restores a value from an executor, or ''."""
     needs_whole_groups: bool = False
@@ -58,7 +58,7 @@ def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggrega
         return None
     nodes |= zip("xy", arguments, strict=False)
     parts = tuple(part + suffix for part in row.partial.parts)
-    return Aggregate(parts, nodes, row.partial.formula.format("{0}", "{1}", filter=""))
+    return Aggregate(parts, nodes, row.partial.formula.replace("{filter}", ""))
 
 
 def _signature(row: Function, kind: Type, arguments: list[exp.Expr]) -> str:

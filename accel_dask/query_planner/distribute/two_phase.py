@@ -145,6 +145,9 @@ class TwoPhaseAggregation:
     def _add_partials(self, call: exp.Expr, name: str, phases: Aggregate) -> None:
         """Add the partial results of an aggregate as columns that start with `name`."""
         pieces, columns = {key: self._sql(node) for key, node in phases.nodes.items()}, []
+        for key in pieces.keys() & {"x", "y"}:  # A template can apply an operator to an argument.
+            if not isinstance(phases.nodes[key], exp.Column):
+                pieces[key] = f"({pieces[key]})"
         for number, template in enumerate(phases.parts):
             sql = template.format(**pieces)
             column = self._name_of(name + f"_{number}" * (len(phases.parts) > 1), sql)
@@ -219,6 +222,7 @@ class TwoPhaseAggregation:
                 raise NotMergeable("a grouping set contains a constant")
             column, spelling = self._key_column(key), "".join(folded(self._sql(element)).split())
             # DuckDB treats two spellings as two keys, each of which is NULL in different rows.
+            # That includes spellings with equal trees, such as `x::INT` and `x::INT4`.
             if spellings.setdefault(column, spelling) != spelling:
                 raise NotMergeable("the grouping sets refer to one key in different ways")
             self._replace_node(element, column)

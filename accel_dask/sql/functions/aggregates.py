@@ -43,7 +43,7 @@ def _of_condition(name: str) -> Decomposition:
 
 def _at_extreme(name: str) -> Decomposition:
     """Return the decomposition of `arg_max` or `arg_min`, which ignore rows without a value."""
-    best = name + "(CASE WHEN ({x}) IS NOT NULL THEN {y} END)"
+    best = name + "(CASE WHEN {x} IS NOT NULL THEN {y} END)"
     return Decomposition(f"arg_{name}({{0}}, {{1}}){{filter}}", ("{call}", best))
 
 

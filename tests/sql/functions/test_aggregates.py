@@ -11,6 +11,7 @@ import pytest
 from planner_spread_world import SpreadWorld, plain_database, world_of
 
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.functions.records import Decomposition
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
 
 pytestmark = pytest.mark.property
@@ -88,6 +89,30 @@ def without_rollups(world: SpreadWorld) -> SpreadWorld:
 @pytest.mark.parametrize("rest", ["GROUP BY k ORDER BY k", "WHERE k + 1 < 0"])
 def test_partial_results_merge_to_the_whole(world: SpreadWorld, rest: str) -> None:
     plan = checked_plan(without_rollups(world), f"SELECT {items_of(SPLIT)} FROM t {rest}")
+    assert "partial results" in plan.fragments[0].inputs[0].because
+
+
+def test_one_row_can_have_any_number_of_parts_with_operators(
+    world: SpreadWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    formula = "(sum({2}){filter} / sum({1}){filter} - (sum({0}){filter} / sum({1}){filter}) ^ 2)"
+    textbook = Decomposition(formula, ("sum({x})", "count({x})", "sum({x} * {x})"))
+    row = replace(FUNCTIONS["var_pop"], state=None, partial=textbook)
+    monkeypatch.setattr("accel_dask.query_planner.distribute.aggregates.row_of", lambda _: row)
+    plan = checked_plan(without_rollups(world), f"SELECT {items_of(['var_pop'], 'n + 1')} FROM t")
+    assert "sum((n + 1) * (n + 1))" in plan.fragments[0].inputs[0].parts[0].sql
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT DATE '2026-01-01' + INTERVAL (k) DAY, count(*) FROM t GROUP BY 1",
+        "SELECT date(to_timestamp(k) AT TIME ZONE 'Asia/Tokyo'), count(*) FROM t GROUP BY 1",
+    ],
+)
+def test_aliases_are_not_needed_for_partial_results(world: SpreadWorld, sql: str) -> None:
+    plan = checked_plan(without_rollups(world), f"{sql} ORDER BY 1, 2")
+    assert world.relation(plan).columns == world.plain.sql(sql).columns
     assert "partial results" in plan.fragments[0].inputs[0].because
 
 
