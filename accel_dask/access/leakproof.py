@@ -609,8 +609,10 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
             parts = text.walk(prune=lambda part: isinstance(part, exp.Predicate))
             is_safe = collator.is_string and SORT_KEY not in map(called, parts)
             return (text, [VARCHAR]) if is_safe else None
-        case exp.Left() | exp.Right() | exp.Substring(), [text, *others] if text is node.this:
-            return (text, [VARCHAR]) if all(map(_is_small, others)) else None
+        case exp.Left() | exp.Right() | exp.Substring() | exp.Trim(), [text, *others]:
+            is_trim = isinstance(node, exp.Trim)
+            are_safe = all(one.is_string if is_trim else _is_small(one) for one in others)
+            return (text, [VARCHAR]) if are_safe and text is node.this else None
         case exp.Replace(), [text, old, new] if old.is_string and new.is_string:
             return (text, [VARCHAR]) if len(new.name.encode()) <= len(old.name.encode()) else None
         case _:

@@ -75,7 +75,7 @@ FAMILIES = {
             "substring({}, 9999, 9999)", "right({}, 0)", "replace({}, '%', '')", "length({})",
             "strip_accents({})", "icu_sort_key({}, 'und-u-ks-level1')",
             "octet_length(encode({}))", "TRY_CAST({} AS DOUBLE)", "strpos({}, '')",
-            "position('%' IN {})",
+            "position('%' IN {})", "trim({}, '')", "ltrim({})", "rtrim({}, '%İ')",
         ],
         [
             "'x'", "'\\'", "'2026-01-01'", "lower('X')", "icu_sort_key('x', 'und-u-ks-level1')",
