@@ -107,6 +107,13 @@ class OperatorParser(LookaheadParser):
             return super()._parse_in(this, alias)
         return self.expression(exp.In(this=this, field=self._parse_bitwise()))
 
+    def _parse_is(self, this: exp.Expr | None) -> exp.Expr | None:
+        """Parse a test, which can be the left operand of any operator, as in `x IS NULL || 'a'`."""
+        if (node := super()._parse_is(this)) is None:
+            return None
+        self._save_operand(self._index, node)
+        return self._parse_bitwise()
+
     def _parse_is_rhs(self, distinct: bool = False) -> exp.Expr | None:
         """Parse the keyword after IS. In DuckDB, IS UNKNOWN means IS NULL for every type."""
         if distinct:

@@ -91,7 +91,8 @@ def _engines_tree(engine: duckdb.DuckDBPyConnection, text: str) -> str:
 @pytest.mark.parametrize("first", [*INFIX, "-> x ->", "-> x ->>", "= x ->"])
 def test_operator_pairs_are_grouped_as_in_duckdb(first: str) -> None:
     with duckdb.connect() as engine:
-        for rest in [*(f"{second} c" for second in INFIX), "IS UNKNOWN", "IS TRUE::INT"]:
+        tests = ["IS UNKNOWN", "IS TRUE::INT", "IS TRUE || c", "IS NOT NULL::INT + c"]
+        for rest in [*(f"{second} c" for second in INFIX), *tests]:
             text = f"a {first} b {rest}"
             if (expected := _engines_tree(engine, text)).startswith('{"error":true'):
                 continue
