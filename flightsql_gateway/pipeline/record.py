@@ -86,7 +86,6 @@ class QueryRecord:
     """The CPU time that a cache hit saved. None if the query was not a hit."""
     queue_ms = run_ms = _total_ms = 0.0
     rows = bytes = shared_by = 0
-    error: AccelError | None = None
     _outcome = ""
     """`OK` or an error code, once the query has finished."""
     _reason = _public_reason = ""
@@ -115,28 +114,30 @@ class QueryRecord:
             rows=self.rows,
         )
 
-    def finish(self, error: BaseException | None) -> None:
-        """Record the outcome, unless it is already recorded.
+    def finish(self, error: BaseException | None) -> bool:
+        """Record the outcome and redact `error`, or return False if there already is an outcome.
 
-        The receipt is built later, so that the client does not wait for it.
+        The receipt is built later, so that the client does not wait for it. The record does not
+        keep `error`, whose frames would otherwise survive until a full garbage collection.
         """
         if self._outcome:
-            return
+            return False
         self._total_ms = (time.monotonic() - self._started) * 1000
         if isinstance(error, AccelError):
-            self.error, self._reason = error, str(error)
+            self._reason = str(error)
+            if self.query.principal.is_restricted:
+                redact(error, self.query, has_tried_fallback=self.has_tried_fallback)
         elif error is not None:
             self._reason = "Internal error."
-        if self.error is not None and self.query.principal.is_restricted:
-            redact(self.error, self.query, has_tried_fallback=self.has_tried_fallback)
-        self._public_reason = self._reason if self.error is None else str(self.error)
+        self._public_reason = str(error) if isinstance(error, AccelError) else self._reason
         self.query.release()
         self._outcome = "OK" if error is None else getattr(error, "code", "ACCEL_ERROR")
         if not self.query.describe_only:
-            if self.error is not None:
-                self.error.query_id = self.query_id
+            if isinstance(error, AccelError):
+                error.query_id = self.query_id
             text = self.query.text or self.query.sql
             self._observations.add(self.query.principal, self._observe, text)
+        return True
 
     @property
     def summary(self) -> Receipt | None:

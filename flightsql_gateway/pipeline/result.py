@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -42,6 +43,9 @@ class QueryResult:
         self._slot = slot
         self.record: Final = record
         self._is_closed = False
+        self._finishing = threading.Lock()
+        self._error: AccelError | None = None
+        """The error that the receipt reports, after its redaction."""
         # If the client stops reading, a timeout frees the slot and aborts the stream.
         scope.on_end(self._stop)
 
@@ -82,7 +86,7 @@ class QueryResult:
                 return None
         except BaseException as error:
             self._close(self._cause_of(error))
-            raise self.record.error or error from error
+            raise self._error or error from error
         self.record.rows += batch.num_rows
         # `nbytes` is 30 times slower. Only a fallback engine returns slices, which need it.
         size = batch.nbytes if self.record.fallback else batch.get_total_buffer_size()
@@ -134,7 +138,9 @@ class QueryResult:
         self._stream.close()
         if self._slot is not None:
             self._slot.release()
-        self.record.finish(error)
+        with self._finishing:  # A reader must get the redacted error even if another thread closes.
+            if self.record.finish(error) and isinstance(error, AccelError):
+                self._error = error
 
     def __enter__(self) -> QueryResult:
         return self

@@ -6,6 +6,7 @@ import datetime as dt
 import gc
 import io
 import itertools
+import weakref
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -19,7 +20,7 @@ from planning_gateway import ADMIN, PlanningGateway, planning_gateway, request_o
 from sqlglot import exp
 from waiting import wait_until
 
-from accel_dask.errors import QueryError
+from accel_dask.errors import AccelError, QueryError
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
@@ -28,6 +29,7 @@ from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.frontends.mysql import translator as mysql
 from accel_dask.sql.frontends.postgres import translator as postgres
 from accel_dask.sql.tree import ParsedQuery
+from flightsql_gateway.observability.observations import Observations
 
 ROLLUPS: Final = {"sales": ["daily: sold, region, store, product; count(*), sum(price)"]}
 GRANTS: Final = {
@@ -209,6 +211,24 @@ def test_evicted_statement_leaves_no_garbage_for_full_collection(
         assert before > after == sum(type(one) is exp.Select for one in gc.get_objects())
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("sql", ["SELECT FROM FROM", "SELECT 1 FROM nowhere"])
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+@pytest.mark.parametrize("role", ["none", "policy"])
+def test_pending_receipt_does_not_keep_an_error_and_its_frames(
+    gateway: PlanningGateway, sql: str, dialect: str, role: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They form cycles, so only a full collection would free them after the delivery."""
+    pending: list[object] = []
+    monkeypatch.setattr(Observations, "add", lambda *arguments: pending.append(arguments))
+    with pytest.raises(AccelError) as caught:
+        gateway.app.pipeline.run(request_of(sql, dialect, USERS[role]), lambda: False)
+    error = weakref.ref(caught.value)
+    del caught
+    gc.collect()
+    assert pending
+    assert error() is None
 
 
 @pytest.mark.parametrize(
