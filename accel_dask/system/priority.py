@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import ctypes
 import gc
 import math
 import os
@@ -18,6 +19,8 @@ from collections.abc import Callable, Collection
 from functools import cache
 from pathlib import Path
 from typing import Final
+
+from accel_dask.system.syscall import LIBC
 
 LOWEST: Final = 19
 BACKGROUND_NICE: Final = 10
@@ -45,6 +48,7 @@ The process is considered starved if a sleeping thread wakes up late by more tha
 A delay this long means that other processes are monopolizing the CPU.
 """
 _BOOST_SECONDS: Final = 5.0
+_PR_SET_TIMERSLACK: Final = 29
 
 
 def nice_of(weight: int, full_weight: int) -> int:
@@ -103,6 +107,15 @@ def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
     except OSError:
         return False
     return True
+
+
+def set_timer_slack(seconds: float) -> None:
+    """Let the timeouts of this thread expire up to `seconds` late. Zero restores the default.
+
+    This has an effect only on Linux; see PR_SET_TIMERSLACK in prctl(2).
+    """
+    with contextlib.suppress(AttributeError):
+        LIBC.prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(round(seconds * 1e9)))
 
 
 def skip_final_gc() -> None:

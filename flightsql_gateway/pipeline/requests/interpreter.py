@@ -11,9 +11,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from accel_dask.system.priority import set_timer_slack
+
 _SWITCH_SECONDS: Final = 1e-5
+_SLACK_SECONDS: Final = 0.002
 MAX_PAUSE_SECONDS: Final = 1.0
-"""The limit on the total time that one compilation spends paused."""
+"""A compilation regains its normal priority once it has paused or waited for this long."""
 HEAP_GROWTH: Final = 1.5
 """The factor by which the heap must have grown since the last full garbage collection."""
 _COLLECTIONS_PER_CHECK: Final = 10
@@ -65,7 +68,8 @@ class LongCompilations:
     """Gives other threads priority over those that compile large statements. Thread-safe.
 
     A query acquires the GIL dozens of times. Each time, it waits one switch interval if another
-    thread is compiling. The interval is therefore shortened during a long compilation.
+    thread is compiling. The interval is therefore shortened during a long compilation. Timer slack
+    prolongs it again for the compiling thread, which is thus slow to take the GIL back.
 
     The compiler has no interruption points. However, it allocates many objects, so it can pause
     whenever it starts a garbage collection. A trace function would offer more opportunities, but
@@ -75,7 +79,7 @@ class LongCompilations:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._pauses: dict[int, tuple[Callable[[], object], float]] = {}
-        """For each compiling thread, its `pause` and the seconds for which it can still pause."""
+        """For each compiling thread, its `pause` and the `_idle_time` at which its pauses end."""
         self._interval = sys.getswitchinterval()
 
     @contextmanager
@@ -93,10 +97,12 @@ class LongCompilations:
                 self._interval = sys.getswitchinterval()
                 sys.setswitchinterval(_SWITCH_SECONDS)
                 gc.callbacks.append(self._on_collection)
-            self._pauses[thread] = pause, MAX_PAUSE_SECONDS
+            self._pauses[thread] = pause, _idle_time() + MAX_PAUSE_SECONDS
         try:
+            set_timer_slack(_SLACK_SECONDS)
             yield
         finally:
+            set_timer_slack(0)
             with self._lock:
                 del self._pauses[thread]
                 if not self._pauses:
@@ -105,11 +111,16 @@ class LongCompilations:
 
     def _on_collection(self, phase: str, _: object) -> None:
         if phase == "start" and (thread := threading.get_ident()) in self._pauses:
-            pause, allowance = self._pauses[thread]
-            if allowance > 0:
-                started = time.monotonic()
+            pause, limit = self._pauses[thread]
+            if _idle_time() < limit:
                 pause()
-                self._pauses[thread] = pause, allowance - (time.monotonic() - started)
+            else:
+                set_timer_slack(0)  # A busy thread would otherwise starve the compilation.
+
+
+def _idle_time() -> float:
+    """Return the seconds on a clock that advances only while this thread is not running."""
+    return time.monotonic() - time.thread_time()
 
 
 LONG_COMPILATIONS: Final = LongCompilations()

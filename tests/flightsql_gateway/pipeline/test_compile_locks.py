@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from types import SimpleNamespace
+from pathlib import Path
 from typing import Any
 
 import mysql_cases
@@ -260,31 +260,38 @@ def test_bulk_work_pauses_only_for_recent_queries_of_other_tenants() -> None:
     assert gateway.pause(ACME) == 0, "the other tenant's query is a long one"
 
 
+def timer_slack() -> int:
+    return int(Path(f"/proc/{threading.get_native_id()}/timerslack_ns").read_text())
+
+
 def allocate() -> None:
     assert [[] for _ in range(100_000)]
 
 
 def test_compilation_is_paused_for_a_limited_total_time(monkeypatch: pytest.MonkeyPatch) -> None:
     gateway, pauses = CompileLocks(), list[float]()
-    monkeypatch.setattr(interpreter, "time", SimpleNamespace(monotonic=lambda: sum(pauses)))
-    quarter = interpreter.MAX_PAUSE_SECONDS / 4
+    monkeypatch.setattr(interpreter, "_idle_time", lambda: sum(pauses))
+    quarter, usual = interpreter.MAX_PAUSE_SECONDS / 4, timer_slack()
     monkeypatch.setattr(gateway, "pause", lambda _: pauses.append(quarter))
     # No other tenant is active yet, but one could arrive during the compilation.
     with gateway.of(ACME, lambda: False, compile_locks.LARGE_STATEMENT):
         allocate()
+        assert timer_slack() == usual
     assert len(pauses) == 4
 
 
-def test_only_the_compiling_thread_pauses() -> None:
+def test_only_the_compiling_thread_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interpreter, "_idle_time", lambda: 0)
     compilations, paused = interpreter.LONG_COMPILATIONS, set[int]()
-    callbacks, tracer = [*gc.callbacks], sys.gettrace()
+    callbacks, tracer, usual = [*gc.callbacks], sys.gettrace(), timer_slack()
     with compilations.at_low_priority(lambda: paused.add(threading.get_ident())):
         with compilations.at_low_priority(lambda: None), ThreadPoolExecutor(1) as other:
             other.submit(allocate).result()
         allocate()
+        assert timer_slack() > usual
         assert sys.gettrace() is tracer, "tracing triples the CPU time of a compilation"
     assert paused == {threading.get_ident()}
-    assert gc.callbacks == callbacks
+    assert (gc.callbacks, timer_slack()) == (callbacks, usual)
 
 
 def test_stages_of_a_statement_share_its_free_time() -> None:
