@@ -18,9 +18,9 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, concatenated, identifier
-from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.lexer.keywords import KEYWORDS
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 

@@ -32,6 +32,12 @@ WRITTEN: Final = "written"
 
 sqlglot turns `INTERVAL '3 days'` into `INTERVAL '3' DAYS`.
 """
+SPELLING: Final = "spelling"
+"""The `meta` key that stores the tokens that sqlglot drops, but that are part of a column's name.
+
+Examples are the name of a type, `NULLS LAST` and the `**` of a power. For a call, there is one item
+for each argument. It is empty unless sqlglot has converted the argument, such as a time unit.
+"""
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks both the statement and the table in `SUMMARIZE t`.
 

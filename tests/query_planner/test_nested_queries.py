@@ -60,6 +60,12 @@ SELECT list_transform([j], lambda x: lower(x->'o'->>'p')) FROM trips
 SELECT trim(BOTH FROM s.z, 'q'), trim(LEADING FROM s.z, 'q1'), trim(TRAILING '1' FROM s.z) FROM trips
 SELECT '1b' IN s.z || 'b' AS a, count(*) FROM trips WHERE '2' NOT IN j->>'k' GROUP BY ALL
 SELECT y, '3b' IN max(s.z) || 'b' AS a, '7' IN count(*) || 'b' AS b, '.5' IN avg(g) || '' AS c FROM trips GROUP BY y
+SELECT count(*) FROM trips WHERE id NOT IN [1, NULL]
+SELECT count(*) FROM trips WHERE NOT id IN [1] || l
+SELECT y + g * ~max(id) AS a FROM trips GROUP BY y + g
+SELECT (y > 1) = g = ANY([1, min(id)]) AS a FROM trips GROUP BY y, g, (y > 1) = g
+SELECT ifnull(l[1], 9) AS a, count(*) FROM trips GROUP BY GROUPING SETS ((ifnull(l[1], 9)), (coalesce(l[1], 9), y))
+SELECT g::INT AS a, count(*) FROM trips GROUP BY GROUPING SETS ((g::INT), (g::INT4, y))
 SELECT l IS UNKNOWN, count(*) FROM trips WHERE id IS NOT UNKNOWN GROUP BY ALL
 SELECT y AS unknown, max(l[1]) > 3 IS UNKNOWN AS a FROM trips WHERE l[1] > 1 IS UNKNOWN GROUP BY unknown
 SELECT sum(l[1] > 1 IS TRUE::INT) AS a, max(s.z ^@ 'q' || '1') AS b FROM trips

@@ -9,7 +9,7 @@ from sqlglot import exp
 from accel_dask.sql.compose import Composed, plain
 from accel_dask.sql.frontends.duckdb.assemble import Assembled, assemble
 from accel_dask.sql.frontends.duckdb.source import Source
-from accel_dask.sql.tree import CALLED, IS_PLUS, KEYWORD, SPAN, WRITTEN, parameter_of
+from accel_dask.sql.tree import CALLED, IS_PLUS, KEYWORD, SPAN, SPELLING, WRITTEN, parameter_of
 
 
 def _described(value: Any) -> Any:
@@ -23,7 +23,7 @@ def _observable(node: exp.Expr) -> tuple[object, ...]:
     arguments = {key: _described(value) for key, value in node.args.items() if value}
     if parameter_of(node) is not None:
         arguments.pop("is_string", None)  # A marker is written as a string, even for a number.
-    meta = [node.meta_get(key) for key in (SPAN, KEYWORD, CALLED, IS_PLUS, WRITTEN)]
+    meta = [node.meta_get(key) for key in (SPAN, KEYWORD, CALLED, IS_PLUS, SPELLING, WRITTEN)]
     if parameter_of(node) is not None:
         del meta[-1]  # A marker has no value as written.
     if isinstance(node, exp.SetOperation):

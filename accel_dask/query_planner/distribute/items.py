@@ -19,8 +19,8 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     is_unnamed_field,
     last_name,
 )
-from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit
 
 _COLUMN: Final = "accel_c"
@@ -76,7 +76,7 @@ def item_name(item: exp.Expr, scope: SelectScope, text: SplicedText) -> str:
     span = span_of(item, text)
     if given := _given_name(span[1], text):
         return given
-    name = derived_name(text.cut(*span))
+    name = derived_name(item, text.parsed)
     if name is None:
         raise NotMergeable(_UNKNOWN_NAME)
     return quoted(name)

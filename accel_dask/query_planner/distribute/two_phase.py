@@ -38,6 +38,7 @@ from accel_dask.sql.calls import (
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, called
 
 KEY: Final = "accel_k"
@@ -214,17 +215,19 @@ class TwoPhaseAggregation:
 
     def _replace_sets(self, group: exp.Expr) -> None:
         """Replace the elements of the grouping sets in `group` with the key columns."""
-        spellings: dict[str, str] = {}
+        names: dict[str, str | int] = {}
         for element in group_elements(group):
             key = group_key(element, self._scope)
             # Another occurrence of a constant can be a parameter, and would not be recognized.
             if not key.find(exp.Column):
                 raise NotMergeable("a grouping set contains a constant")
-            column, spelling = self._key_column(key), "".join(folded(self._sql(element)).split())
-            # DuckDB treats two spellings as two keys, each of which is NULL in different rows.
-            # That includes spellings with equal trees, such as `x::INT` and `x::INT4`.
-            if spellings.setdefault(column, spelling) != spelling:
+            name = folded(derived_name(element, self._text.parsed) or "") or id(element)
+            # DuckDB identifies a key by its notation. `x::INT` and `x::INT4` are two keys, each of
+            # which is NULL in different rows, whereas `ifnull(x, 0)` and `coalesce(x, 0)` are one.
+            column = self._key_column(key)
+            if any((column == other) != (name == known) for other, known in names.items()):
                 raise NotMergeable("the grouping sets refer to one key in different ways")
+            names[column] = name
             self._replace_node(element, column)
 
     def _replace_keys(self, root: exp.Expr, clause: str) -> None:

@@ -92,7 +92,9 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
         case exp.Bracket(expressions=[index]) if span_of(index):
             return Expression(syntax.SUBSCRIPT, each(node.this, index))
         case exp.JSONExtract() | exp.JSONExtractScalar() if not called(node):
-            return syntax.call_of(_arrow_function(node), each(node.this, node.expression))
+            return syntax.call_of(
+                syntax.ARROWS[_ARROWS[type(node)]], each(node.this, node.expression)
+            )
         case exp.Case():
             arms = each(*(arm.args[key] for arm in node.args["ifs"] for key in ("this", "true")))
             subject = None if node.this is None else _converted(node.this, resolve, leaves)
@@ -108,16 +110,6 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
                 test = syntax.cast_to(found.operands[0], BOOLEAN), *each(node.expression)
                 found = Expression("coalesce", (Expression("=", test), _literal(exp.false())))
             return Expression("NOT", (found,)) if node.args.get("negate") else found
-
-
-def _arrow_function(node: exp.Expr) -> str:
-    """Return the function that a JSON operator calls."""
-    around = node.parent
-    is_operand = isinstance(around, exp.Binary | exp.Predicate | exp.Not) and not called(around)
-    # DuckDB reads `x -> 'a' = y` as `x -> ('a' = y)`.
-    if type(node) is exp.JSONExtract and is_operand and type(around) not in _ARROWS:
-        raise UnsupportedExpression("-> needs parentheses there")
-    return syntax.ARROWS[_ARROWS[type(node)]]
 
 
 def _arguments(call: exp.Expr) -> list[exp.Expr]:

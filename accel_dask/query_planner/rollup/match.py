@@ -53,11 +53,11 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     is_window_part_of_name,
     last_name,
 )
-from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import FLOATS
 
@@ -549,7 +549,7 @@ class RollupMatch:
             if any(e.start == e.end == end for e in self._text.parsed.edits):
                 continue  # another edit already adds an alias
             last = last_name(item)
-            name = last.name if last else derived_name(self._text.text[start:end])
+            name = last.name if last else derived_name(item, self._text.parsed)
             if last and any(
                 not c.table and folded(c.name) == folded(last.name) for c in self._grouped_columns
             ):

@@ -20,7 +20,7 @@ from accel_dask.sql.bind.sources import (
     type_of,
 )
 from accel_dask.sql.frontends.duckdb.checks import position_of
-from accel_dask.sql.frontends.duckdb.names import has_columns_call
+from accel_dask.sql.frontends.duckdb.implicit_names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.tree import IS_PLUS, called
 from accel_dask.sql.types import UNKNOWN, Type

@@ -25,8 +25,8 @@ from accel_dask.sql.fallback.tree import (
     Scan,
     UnionBlock,
 )
-from accel_dask.sql.frontends.duckdb.names import derived_name
-from accel_dask.sql.printers.duckdb import SplicedText, placeholders
+from accel_dask.sql.printers.duckdb import placeholders
+from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import TIMESTAMPTZ
 
@@ -83,8 +83,7 @@ def compile_portable(
 
 def _name_of(parsed: ParsedQuery, item: exp.Expr) -> str:
     """Return the name that DuckDB gives to a select-list item without an alias."""
-    span = SplicedText(parsed, ()).span(item)
-    name = derived_name(parsed.text[slice(*span)]) if span is not None else None
+    name = derived_name(item, parsed)
     return name or refuse(describe(item), "the column has no name; add an alias with AS")
 
 

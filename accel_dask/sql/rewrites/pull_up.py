@@ -31,10 +31,10 @@ from accel_dask.sql.constants import is_constant
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
-from accel_dask.sql.frontends.duckdb.names import derived_name
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.rewrites.inlining import (
     CLAUSES,
     Projection,
@@ -360,8 +360,12 @@ def name_edits(
         start, end = required_span(item)
         if item.alias or end in named or not any(start <= edit.start < end for edit in edits):
             continue
-        column, written = unparenthesized(item), text.cut(start, end)
-        name = scope.spelling_of(column) if type(column) is exp.Column else derived_name(written)
+        column = unparenthesized(item)
+        name = (
+            scope.spelling_of(column)
+            if type(column) is exp.Column
+            else derived_name(item, text.parsed)
+        )
         if name is None or folded(name) in scope.aliases:
             raise Unsafe
         yield Edit(start=end, end=end, replacement=Sql(" AS {}", identifier(name)))

@@ -97,7 +97,7 @@ def with_distinct(sql: str, *rollups: str, **distinct: int) -> str:
 
 @pytest.mark.parametrize("rollups", [(), ("other: d; count(*)", "fitting: kind; count(*)")])
 def test_a_reason_about_the_statement_outranks_missing_dimensions(rollups: tuple[str, ...]) -> None:
-    sql = "select count(*) filter (where kind ISNULL) from events"
+    sql = "select count(kind)::float(3) from events"
     sentence = advice(sql, *rollups)
     assert "alias" in sentence
     assert "accel-dask" not in sentence

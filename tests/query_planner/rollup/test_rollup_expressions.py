@@ -62,6 +62,8 @@ urls | select string_split(url, '/')[2], substr(url, 3, 1) || 'x', count(*) from
 buckets | select case when price < 10 then 'low' when price < 100 then 'mid' else 'high' end, count(*) from events where id % 2 = 1 group by 1
 buckets | select signbit(round(latency / 20)) s, count(*) from events group by 1
 names | select lower(name) as name, count(*) from events where name is not null and price > latency group by lower(name) order by lower(name)
+both | select upper(hex(name)) u, min(id) from events group by 1
+both | select lower(hex(name)), count(*) from events group by 1
 both | select upper(name), min(id) from events group by name
 paths | select max(payload->'a'->>'b'), min(coalesce(payload->'a'->>'b', '')) from events
 paths | select payload->>'$.a.b', payload->>'a.b', count(*) from events group by 1, 2

@@ -142,12 +142,12 @@ stddev(x) is not a measure | select stddev(x) from flights group by carrier
 sum() of an expression of x is not a measure | select sum(x + 1) from flights
 sum(big) is not a measure | select sum(big) from flights
 at is used at a finer grain than day | select min("at") from flights
-IGNORENULLS | select any_value(carrier) from flights
+any_value(carrier) is not a measure | select any_value(carrier) from flights
 string_agg has additional arguments | select string_agg(name, ',' order by name) from flights
 max has additional arguments | select max(name, 2) from flights
 x is not a dimension | select count(distinct x) from flights
 delay is not a dimension | select sum(price) filter (where delay > 2) as s from flights
-name of a result column | select count(*) filter (where flag ISNULL) from flights
+name of a result column | select count(*)::float(3) from flights
 not a measure | select sum(coalesce(price, 1)) from airlines left join flights using (carrier)
 finer grain | select sum(case when "at" = '2013-01-01 10:00' then price end) from flights
 join | select count(*) from flights natural join airlines

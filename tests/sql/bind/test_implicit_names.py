@@ -145,7 +145,7 @@ def test_struct_of_group_keys_is_still_aggregated_on_each_executor(
     assert "GROUP BY" in plan.fragments[0].inputs[0].parts[0].sql
 
 
-UNKNOWN = "(select max(id) >> 1 from t)"
+UNKNOWN = "(select max(id) from t order by all)"
 
 
 @pytest.mark.parametrize(

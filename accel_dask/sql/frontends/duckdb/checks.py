@@ -17,10 +17,10 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.clauses import check_collation, check_pivot, check_sample
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import position
-from accel_dask.sql.frontends.duckdb.names import KEYWORDS
 from accel_dask.sql.frontends.duckdb.operators import check_arrow
 from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind
 from accel_dask.sql.frontends.duckdb.sized_calls import check_lambda, check_sized_call, is_generated
+from accel_dask.sql.lexer.keywords import KEYWORDS
 from accel_dask.sql.tree import IS_PLUS, LEAVES
 
 MAX_IN_LIST: Final = 10_000

@@ -16,10 +16,11 @@ from sqlglot.parsers.duckdb import DuckDBParser
 from sqlglot.tokenizer_core import TokenType
 
 from accel_dask.errors import UnsupportedQuery
+from accel_dask.model.names import quoted_text
 from accel_dask.sql.frontends.duckdb.clauses import check_pivot_width
 from accel_dask.sql.frontends.duckdb.spans import SpanParser
 from accel_dask.sql.functions.table import SIZED
-from accel_dask.sql.tree import HAS_COMMA, IS_PLUS, KEYWORD, LACKS_FROM, WRITTEN
+from accel_dask.sql.tree import HAS_COMMA, IS_PLUS, KEYWORD, LACKS_FROM, SPELLING, WRITTEN
 
 _UNIT_POSITIONS: Final = {
     "DATE_DIFF": 0, "DATE_TRUNC": 0, "DATEDIFF": 0, "DATETRUNC": 0, "TIME_BUCKET": 2,
@@ -28,6 +29,10 @@ _UNIT_POSITIONS: Final = {
 
 For `time_bucket`, this argument is really the origin of the buckets.
 """
+_AS_WRITTEN: Final = {
+    kind.sql_name(): kind.from_arg_list for kind in (exp.AnyValue, exp.Lower, exp.Upper)
+}
+"""Builders for the calls that sqlglot would change. It makes one node of `upper(hex(x))`."""
 
 
 def _call(
@@ -52,6 +57,12 @@ def _call(
         # A constant such as the scale of `epoch_ms` is one node that all of sqlglot's trees share.
         if type(child) is exp.Literal and not any(child is one for one in arguments):
             node.set(key, child.copy())
+    given = set(map(id, arguments))
+    if converted := given.difference(map(id, node.walk(prune=lambda one: id(one) in given))):
+        node.meta[SPELLING] = tuple(
+            quoted_text(one.this) if id(one) in converted and one.is_string else ""
+            for one in arguments
+        )
     return node
 
 
@@ -74,7 +85,7 @@ class Parser(SpanParser):
         name: partial(_call, name, build)
         if name in _UNIT_POSITIONS or not is_default_builder(build)
         else build
-        for name, build in DuckDBParser.FUNCTIONS.items()
+        for name, build in (DuckDBParser.FUNCTIONS | _AS_WRITTEN).items()
         if name.lower() not in {*SIZED, "decode"}
     }
 
@@ -103,8 +114,14 @@ class Parser(SpanParser):
             characters = self._parse_disjunction()
         return self.expression(exp.Trim(this=string, position=side, expression=characters))
 
+    def _parse_extract(self) -> exp.Expr:
+        part, node = self._curr, super()._parse_extract()
+        is_string = part.token_type is TokenType.STRING
+        node.meta[SPELLING] = (quoted_text(part.text) if is_string else part.text,)
+        return node
+
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
-        node = super()._parse_interval_span(this, *args, **kwargs)
+        node = self._with_spelling(self._index, super()._parse_interval_span(this, *args, **kwargs))
         if isinstance(this, exp.Literal):  # sqlglot replaces the literal and drops its position
             node.this.meta.update(this.meta, **{WRITTEN: this.this})
         return node
@@ -164,7 +181,10 @@ class Parser(SpanParser):
         return self._with_span(first, node) if isinstance(node, exp.Order) else node
 
     def _parse_ordered(self, *args: Any, **kwargs: Any) -> exp.Ordered | None:
-        return self._with_span(self._index, super()._parse_ordered(*args, **kwargs))
+        node = self._with_span(self._index, super()._parse_ordered(*args, **kwargs))
+        last_words = self._tokens[self._index - 2].text.upper(), self._prev.text.upper()
+        has_nulls = last_words in {("NULLS", "FIRST"), ("NULLS", "LAST")}
+        return self._with_spelling(self._index - 2, node) if has_nulls else node
 
     def _parse_limit(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index

@@ -19,8 +19,8 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
-from accel_dask.sql.frontends.duckdb.names import derived_name, has_columns_call
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import IS_PLUS, Edit, ParsedQuery
 
 UNNAMED_FIELD: Final = "struct_pack has an unnamed argument (use struct_pack(name := ...))"
@@ -42,6 +42,12 @@ def is_unnamed_field(node: exp.Expr) -> bool:
         return False
     is_method = isinstance(call, exp.Anonymous) and folded(call.name) == "struct_pack"
     return (is_method or isinstance(call, exp.Struct)) and not isinstance(node, exp.Identifier)
+
+
+def has_columns_call(item: exp.Expr) -> bool:
+    """Return whether COLUMNS() expands a select-list item into several named columns."""
+    own = item.walk(prune=lambda node: isinstance(node, exp.Query))
+    return any(isinstance(node, exp.Columns) for node in own)
 
 
 def is_part_of_name(node: exp.Expr) -> bool:
@@ -70,13 +76,12 @@ def subquery_name_edits(text: SplicedText) -> list[Edit]:
 
     A column whose name cannot be predicted gets none. The gate names those that read a dataset.
     """
-    written, edits = SplicedText(text.parsed, numbered_marks(text.parsed)), []
-    given = {edit.start for edit in text.edits if edit.alias}
+    given, edits = {edit.start for edit in text.edits if edit.alias}, []
     for select in text.parsed.find_all(exp.Select) if text.parsed.find_all(exp.CTE) else ():
         for item in filter(_is_named_by_text, select.expressions):
             span = text.span(item)
             is_open = span and span[1] not in given and any(map(cte_of, item.find_all(exp.Table)))
-            if span and is_open and (name := derived_name(written.cut(*span))):
+            if span and is_open and (name := derived_name(item, text.parsed)):
                 edits.append(_alias_edit(span[1], name))
     return edits
 
@@ -122,7 +127,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
             last_span = text.span(last) if last is not None else None
             if last_span is not None and all(edit.end <= last_span[0] for edit in inside):
                 continue  # only its qualifier changes
-            name = last.name if last is not None else derived_name(written)
+            name = last.name if last is not None else derived_name(item, parsed)
             if name is None and _may_use_names(owner):
                 raise UnsupportedQuery(
                     f"The column {written[:80]} needs an alias, because the query's result might "

@@ -17,16 +17,16 @@ from sqlglot.tokenizer_core import Token, TokenType
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.names import folded
-from accel_dask.sql.frontends.duckdb.keywords import (
+from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind, plain_tokens
+from accel_dask.sql.frontends.duckdb.words import mark_names
+from accel_dask.sql.functions.table import FUNCTIONS, SIZED
+from accel_dask.sql.lexer.keywords import (
     KEYWORDS_BEFORE_PARENTHESIS,
     KEYWORDS_BEFORE_TEXT,
     SYSTEM_NAMES,
     SYSTEM_PREFIXES,
     TYPES_WITH_ARGUMENTS,
 )
-from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme, LexemeKind, plain_tokens
-from accel_dask.sql.frontends.duckdb.words import mark_names
-from accel_dask.sql.functions.table import FUNCTIONS, SIZED
 from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 from accel_dask.sql.lexer.tokens import unterminated_span
 

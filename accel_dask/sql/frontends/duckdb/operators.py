@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import ClassVar, Final
 
@@ -11,10 +11,31 @@ from sqlglot.tokenizer_core import TokenType
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.lookahead import ENDS_OF_OPERAND, LookaheadParser
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import SPELLING, called
 
 _T = TokenType
-_GENERAL: Final[dict[TokenType, Callable[..., exp.Expr]]] = {
+_Operators = Mapping[TokenType, Callable[..., exp.Expr]]
+_LEVELS: Final[Sequence[_Operators]] = (
+    {
+        _T.AMP: exp.BitwiseAnd,
+        _T.GT: exp.BitwiseRightShift,
+        _T.LT: exp.BitwiseLeftShift,
+        _T.PIPE: exp.BitwiseOr,
+    },
+    {_T.DASH: exp.Sub, _T.PLUS: exp.Add},
+    {
+        _T.DIV: exp.IntDiv,
+        _T.MOD: partial(exp.Mod, safe=False),
+        _T.SLASH: partial(exp.Div, typed=False, safe=False),
+        _T.STAR: exp.Mul,
+    },
+    {_T.CARET: exp.Pow, _T.DSTAR: exp.Pow},
+    {_T.COLLATE: exp.Collate},
+)
+"""The arithmetic operators by increasing precedence. `<<` and `>>` consist of two tokens."""
+_BITWISE, _ADDITIVE = 0, 1
+_PRECEDENCE: Final = {token: level for level, tokens in enumerate(_LEVELS) for token in tokens}
+_GENERAL: Final[_Operators] = {
     _T.ARROW: exp.JSONExtract,
     _T.AT_GT: exp.ArrayContainsAll,
     _T.CARET_AT: exp.StartsWith,
@@ -22,15 +43,16 @@ _GENERAL: Final[dict[TokenType, Callable[..., exp.Expr]]] = {
     _T.DARROW: exp.JSONExtractScalar,
     _T.DPIPE: partial(exp.DPipe, safe=True),
     _T.LT_AT: exp.ArrayContainedBy,
+    **{token: build for level in _LEVELS for token, build in level.items()},
 }
-"""The operators that bind less tightly than `&` and more tightly than IN and LIKE."""
-_BITWISE: Final[dict[TokenType, Callable[..., exp.Expr]]] = {
-    _T.AMP: exp.BitwiseAnd,
-    _T.GT: exp.BitwiseRightShift,
-    _T.LT: exp.BitwiseLeftShift,
-    _T.PIPE: exp.BitwiseOr,
-}
-"""The bitwise operators by their last token. `<<` and `>>` consist of two tokens."""
+"""The operators that bind less tightly than `&` and more tightly than IN and LIKE.
+
+An arithmetic operator has this precedence after IS NULL and before `~`. For example, DuckDB reads
+`a + b * ~c` as `(a + b) * ~c`.
+"""
+_COMPARISONS: Final[_Operators] = {**LookaheadParser.EQUALITY, **LookaheadParser.COMPARISON}
+_QUANTIFIERS: Final = frozenset([_T.ALL, _T.ANY, _T.SOME])
+_SHIFTS: Final = frozenset([_T.GT, _T.LT])
 _WITH_LAMBDA: Final = frozenset(
     ["array_filter", "array_transform", "columns", "list_filter", "list_transform"]
 )
@@ -61,32 +83,93 @@ def check_arrow(node: exp.JSONExtract) -> None:
         )
 
 
+def _is_literal(node: exp.Expr) -> bool:
+    return type(node.this if type(node) in {exp.Cast, exp.Neg} else node) is exp.Literal
+
+
 class OperatorParser(LookaheadParser):
     """A parser that groups operators as DuckDB does."""
 
     # `->` is always the JSON operator. sqlglot also lists the `=>` of named arguments here.
     LAMBDAS: ClassVar = {_T.FARROW: LookaheadParser.LAMBDAS[_T.FARROW]}
 
+    NO_PAREN_FUNCTION_PARSERS: ClassVar = {
+        **LookaheadParser.NO_PAREN_FUNCTION_PARSERS,
+        "ANY": lambda self: self.expression(exp.Any(this=self._parse_quantified())),
+    }
+    RANGE_PARSERS: ClassVar = {
+        token: rule
+        for token, rule in LookaheadParser.RANGE_PARSERS.items()
+        if token not in _GENERAL
+    }
+
     def _parse_bitwise(self) -> exp.Expr | None:
-        """Parse an operand of a comparison, which can contain the operators in `_GENERAL`."""
-        if node := self._sole_operand(ENDS_OF_OPERAND):
+        """Parse an operand of a comparison."""
+        return self._parse_general(self._parse_arithmetic())
+
+    def _parse_general(self, node: exp.Expr | None) -> exp.Expr | None:
+        """Parse the operators in `_GENERAL`, and those such as `= ANY`, that follow `node`."""
+        has_list = False
+        while True:
+            operator = self._curr.token_type
+            is_quantified = operator in _COMPARISONS and self._next.token_type in _QUANTIFIERS
+            if not is_quantified and (operator not in _GENERAL or self._is_comparison()):
+                return node
+            if has_list:
+                raise UnsupportedQuery(
+                    f"The operator {self._curr.text} cannot follow ANY or ALL with a list, because "
+                    "DuckDB would ignore it. Put the comparison in parentheses."
+                )
+            if is_quantified:
+                node = self._parse_infix(node, _COMPARISONS, self._parse_unary)
+                has_list = not isinstance(node.expression.this, exp.Query)
+            else:
+                rule = self._parse_path if operator is _T.ARROW else self._parse_arithmetic
+                node = self._parse_infix(node, _GENERAL, rule)
+
+    def _parse_quantified(self) -> exp.Expr | None:
+        """Parse the operand of ANY, which is a subquery or an expression for a list."""
+        first, node = self._index, self._parse_unary()
+        if type(node) is exp.Subquery:
             return node
-        node = self._parse_bitwise_only()
-        while self._match_set(_GENERAL):
-            operator = self._prev.token_type
-            right = self._parse_path() if operator is _T.ARROW else self._parse_bitwise_only()
-            node = self.expression(_GENERAL[operator](this=node, expression=right))
+        self._save_operand(first, node)
+        return self._parse_arithmetic()
+
+    def _parse_term(self, parse_mod: bool = True) -> exp.Expr | None:
+        # In LIMIT, sqlglot takes `%` for a percentage.
+        return self._parse_arithmetic(_ADDITIVE) if parse_mod else super()._parse_term(parse_mod)
+
+    def _parse_exponent(self) -> exp.Expr | None:
+        return self._parse_arithmetic(_PRECEDENCE[_T.CARET])
+
+    def _parse_arithmetic(self, lowest: int = _BITWISE) -> exp.Expr | None:
+        """Parse an expression with the operators in `_LEVELS[lowest:]`."""
+        node = self._parse_unary()
+        if self._curr.token_type in ENDS_OF_OPERAND:
+            return node
+        node = self._parse_at_time_zone(node)
+        while (level := _PRECEDENCE.get(self._curr.token_type, -1)) >= lowest:
+            if self._is_comparison() or (level > _BITWISE and self._next.token_type is _T.TILDE):
+                break
+            node = self._parse_infix(node, _GENERAL, partial(self._parse_arithmetic, level + 1))
         return node
 
-    def _parse_bitwise_only(self) -> exp.Expr | None:
-        node = self._parse_term()
-        while (
-            self._match_set((_T.AMP, _T.PIPE))
-            or self._match_pair(_T.LT, _T.LT)
-            or self._match_pair(_T.GT, _T.GT)
-        ):
-            build = _BITWISE[self._prev.token_type]
-            node = self.expression(build(this=node, expression=self._parse_term()))
+    def _is_comparison(self) -> bool:
+        """Return whether the next token is a `<` or `>` that does not start a shift."""
+        operator = self._curr.token_type
+        return operator in _SHIFTS and self._next.token_type is not operator
+
+    def _parse_infix(
+        self, left: exp.Expr | None, operators: _Operators, rule: Callable[[], exp.Expr | None]
+    ) -> exp.Expr:
+        """Parse one of `operators`, and its right operand with `rule`."""
+        token = self._curr
+        self._advance(2 if token.token_type in _SHIFTS and not self._is_comparison() else 1)
+        node = self.expression(operators[token.token_type](this=left, expression=rule()))
+        if type(node) is exp.Collate:
+            self._normalize_collate(node)
+        elif type(node) is exp.Pow:
+            node.meta[SPELLING] = (token.text,)
         return node
 
     def _parse_path(self) -> exp.Expr | None:
@@ -96,23 +179,29 @@ class OperatorParser(LookaheadParser):
         For example, `j -> 'a' || 'b'` is `j -> ('a' || 'b')`.
         """
         first = self._index
-        node = self._parse_bitwise_only()
+        node = self._parse_arithmetic()
         if self._curr.token_type in {_T.ARROW, _T.DARROW}:
             return node
         self._save_operand(first, node)
         return self._parse_disjunction()
 
     def _parse_in(self, this: exp.Expr | None, alias: bool = False) -> exp.In:
-        if self._curr.token_type in {_T.L_BRACKET, _T.L_PAREN, _T.UNNEST}:
+        first = self._curr.token_type
+        if first in {_T.L_PAREN, _T.UNNEST}:
             return super()._parse_in(this, alias)
-        return self.expression(exp.In(this=this, field=self._parse_bitwise()))
+        container = self._parse_bitwise()
+        items = container.expressions if type(container) is exp.Array else []
+        # Only without NULL is `x IN [a, b]` the same as `x IN (a, b)`.
+        if first is _T.L_BRACKET and items and all(map(_is_literal, items)):
+            node = self.expression(exp.In(this=this, expressions=items))
+            node.meta[SPELLING] = ("[",)
+            return node
+        return self.expression(exp.In(this=this, field=container))
 
-    def _parse_is(self, this: exp.Expr | None) -> exp.Expr | None:
-        """Parse a test, which can be the left operand of any operator, as in `x IS NULL || 'a'`."""
-        if (node := super()._parse_is(this)) is None:
-            return None
-        self._save_operand(self._index, node)
-        return self._parse_bitwise()
+    def _parse_range(self, this: exp.Expr | None = None, parse_is: bool = False) -> exp.Expr | None:
+        """Parse predicates. A test can be the left operand of any operator: `x IS NULL || 'a'`."""
+        node = super()._parse_range(this, parse_is)
+        return self._parse_general(node) if parse_is else node
 
     def _parse_is_rhs(self, distinct: bool = False) -> exp.Expr | None:
         """Parse the keyword after IS. In DuckDB, IS UNKNOWN means IS NULL for every type."""

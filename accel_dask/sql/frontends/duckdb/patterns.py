@@ -218,6 +218,8 @@ def _is_replaceable(sample: exp.Expr, role: Role, source: Source) -> bool:  # no
     parent = sample.parent
     if parent is None or any(isinstance(node, INTERPRETED) for node in _ancestors(sample)):
         return False
+    if isinstance(parent, exp.Array) and parent.arg_key == "field":  # see `_parse_in`
+        return False
     if isinstance(parent, exp.Paren) and SPAN not in parent.meta:  # added by the parser
         return False
     if role is Role.QUERY:

@@ -9,8 +9,8 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql.frontends.duckdb.names import RESERVED
 from accel_dask.sql.frontends.duckdb.plain_tokens import Lexeme
+from accel_dask.sql.lexer.keywords import RESERVED
 
 _ALSO_NO_NAMES: Final = """
     anti asof at authorization binary by collation concurrently cross freeze full glob ilike inner

@@ -18,10 +18,10 @@ from accel_dask.model.names import folded
 from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.checks import nodes_of, parse_statement
 from accel_dask.sql.frontends.duckdb.lexemes import check_calls, render, tokenize
-from accel_dask.sql.frontends.duckdb.names import RESERVED
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
 from accel_dask.sql.functions.table import CLOCK_WORDS, SIZED
+from accel_dask.sql.lexer.keywords import RESERVED
 from accel_dask.sql.tree import CATALOG, LEAVES, SPAN, Edit, Omitted, ParameterMark, called
 
 SESSION_CALLS: Final = frozenset(

@@ -19,7 +19,7 @@ from sqlglot.parsers.duckdb import DuckDBParser
 from sqlglot.tokenizer_core import Token, TokenType
 
 from accel_dask.sql.frontends.duckdb.operators import OperatorParser
-from accel_dask.sql.tree import CALLED, SPAN, span_of
+from accel_dask.sql.tree import CALLED, SPAN, SPELLING, span_of
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 _Expression = TypeVar("_Expression", bound=exp.Expr)
@@ -66,6 +66,12 @@ class SpanParser(OperatorParser):
         """Record that `node` extends from the token number `first` to the last consumed token."""
         if node is not None and first < self._index:
             node.meta[SPAN] = (self.spans[first][0], self.spans[self._index - 1][1])
+        return node
+
+    def _with_spelling(self, first: int, node: _Node) -> _Node:
+        """Record the tokens from the number `first` to the last consumed one for `node`."""
+        if node is not None:
+            node.meta[SPELLING] = tuple([one.text for one in self._tokens[first : self._index]])
         return node
 
     def _starting_at(self, start: int | None, node: _Node) -> _Node:
@@ -115,14 +121,6 @@ class SpanParser(OperatorParser):
             and self._next.token_type in _CLAUSE_STARTS
         )
 
-    def _parse_exponent(self) -> exp.Expr | None:
-        """Parse `a ** b`. In DuckDB, AT TIME ZONE binds more tightly than `**` and `*`."""
-        node = self._parse_at_time_zone(self._parse_unary())
-        while self._match_set(self.EXPONENT):
-            power = self._parse_at_time_zone(self._parse_unary())
-            node = self.expression(exp.Pow(this=node, expression=power))
-        return node
-
     def _parse_paren(self) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_paren())
 
@@ -148,9 +146,7 @@ class SpanParser(OperatorParser):
         if call is None or isinstance(call, exp.Case):
             return call
         if has_arguments.token_type is TokenType.L_PAREN or self._index == first + 1:
-            # The node of `any_value(x)` is `IgnoreNulls(AnyValue(x))`.
-            named = self._with_span(first, call.this) if isinstance(call, exp.IgnoreNulls) else call
-            call.meta[CALLED] = named.meta[CALLED] = name.text.lower()
+            call.meta[CALLED] = name.text.lower()
         return super()._parse_window(call)
 
     def _parse_window(self, this: exp.Expr | None, alias: bool = False) -> exp.Expr | None:
@@ -158,7 +154,7 @@ class SpanParser(OperatorParser):
         return super()._parse_window(this, alias) if alias else this
 
     def _parse_types(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
-        node = super()._parse_types(*args, **kwargs)
+        node = self._with_spelling(self._index, super()._parse_types(*args, **kwargs))
         if node is not None and self._curr.token_type is TokenType.STRING:
             self._after_type = self._index
         return node
@@ -166,6 +162,9 @@ class SpanParser(OperatorParser):
     def _parse_type(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index
         node = super()._parse_type(*args, **kwargs)
+        if type(node) is exp.DataType and node.is_type("array") and not (args or kwargs):
+            self._retreat(first)  # In an expression, `text[1]` is a column with a subscript.
+            return self._parse_column()
         if first < self._after_type == self._index - 1:
             return self._parse_column_ops(self._with_span(first, node))
         return node
@@ -183,7 +182,10 @@ class SpanParser(OperatorParser):
     def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
         if this is not None:  # sqlglot looks for a subscript after each link of a chain
             self._starting_at(self._chain, this)
-            return self._starting_at(self._chain, super()._parse_bracket(this))
+            node = self._starting_at(self._chain, super()._parse_bracket(this))
+            if type(node) is exp.Array and node is not this:
+                node.meta[SPELLING] = ("ARRAY",)
+            return node
         outer, self._chain = self._chain, self.spans[min(self._index, len(self.spans) - 1)][0]
         try:
             return super()._parse_bracket()

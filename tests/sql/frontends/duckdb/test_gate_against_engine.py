@@ -27,13 +27,13 @@ from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql.frontends.duckdb.keywords import (
-    KEYWORDS_BEFORE_PARENTHESIS,
-    TYPES_WITH_ARGUMENTS,
-)
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import SERIES
 from accel_dask.sql.functions.table import FUNCTIONS, SIZED
+from accel_dask.sql.lexer.keywords import (
+    KEYWORDS_BEFORE_PARENTHESIS,
+    TYPES_WITH_ARGUMENTS,
+)
 
 ACME, EPOCH = TenantId("acme"), EpochNumber(1)
 SHARDS = {"flights": ["a" * 32, "b" * 32], "airlines": ["c" * 32]}

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
+import random
 from collections.abc import Iterator
 from contextlib import suppress
 
 import duckdb
 import pytest
 
-from accel_dask.sql.frontends.duckdb.names import KEYWORDS, RESERVED, derived_name
+from accel_dask.errors import QueryError, UnsupportedQuery
+from accel_dask.model.ids import TenantId
+from accel_dask.model.tenant import Quota
+from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.functions.table import AGGREGATES, FUNCTIONS
+from accel_dask.sql.lexer.keywords import KEYWORDS, RESERVED
+from accel_dask.sql.printers.names import derived_name
 
 # One query per line.
 EXPRESSIONS = """
@@ -112,7 +119,49 @@ trim(x::text) || trim(x::text, 'a') || trim('a' from x::text)
 position('a' || 'b' in x::text)
 (x::text)[1:2] || (x::text)[:x] || (x::text)[-2:]
 count(distinct (x, day))
+x << 2 | ~day & 1
+x::text collate nocase.noaccent not like 'a!%' escape '!'
+x::text ~ 'a' or x::text not similar to 'b'
+{'a': x, b: struct_pack(c := 1_000)}
+list_transform([{'v': x}], lambda y: abs(y.v) + 1)
+x = any([1, 2]) or x < any(select 1) or x in ((select 1))
+x in [1, 2] or x not in [1, null]
+strftime(Current_Date, '%Y-%m') || date_diff('Day', t, t)
+(select text[1] from (select 'a' as text))
+(select all x, from f)
+(select upper(hex(_1)) from (select 1 as _1))
 """
+
+OPERATORS = """
++ #;- #;* #;// #;% #;^ #;|| #;-> #;->> #;& #;<< #;= #;< #;AND #;OR #;LIKE #;NOT LIKE # ESCAPE #
+!~ #;IN #;NOT IN (#);IN [#];IN [1];BETWEEN # AND #;IS NULL;NOTNULL;IS NOT TRUE;IS DISTINCT FROM #
+COLLATE nocase;AT TIME ZONE #;::INT;[1];= ANY(#);< ANY(SELECT #);@> #;^@ #;+ ~ #;* ~ #;* - #
+""".replace("\n", ";").strip(";")
+"""The operators that can follow an operand. Each `#` stands for another operand."""
+
+
+def name_of(text: str) -> str | None:
+    parsed = parse(f"SELECT {text} FROM f", TenantId("acme"), Quota())
+    return derived_name(parsed.tree.expressions[0], parsed)
+
+
+@pytest.mark.parametrize("prefix", ["", "-", "~", "NOT"])
+def test_operators_are_grouped_as_in_duckdb(prefix: str) -> None:
+    """A name shows how its operators are grouped, so this test compares the two parsers."""
+    operators, rng, compared = OPERATORS.split(";"), random.Random(prefix), 0
+    longer = [rng.choices(operators, k=3) for _ in range(1500)]
+    for chain in (*itertools.product(operators, repeat=2), *longer):
+        text = " ".join([prefix, "#", *chain]).replace("#", "{}").format(*"abcdefg")
+        with suppress(duckdb.Error, QueryError):
+            assert duckdb.SQLExpression(text).get_name() == name_of(text), text
+            compared += 1
+    assert compared > 2000
+
+
+@pytest.mark.parametrize("text", ["x = ANY(l) || 'a'", "x > ALL([1]) = ANY([false])"])
+def test_operator_that_duckdb_would_ignore_is_rejected(text: str) -> None:
+    with pytest.raises(UnsupportedQuery, match="Put the comparison in parentheses"):
+        name_of(text)
 
 
 @pytest.fixture(scope="module")
@@ -128,9 +177,9 @@ def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: st
     # A plain column takes its name from the table; see `merge`.
     expected = {"x": "X"}.get(names[0], names[0]) if text == "X" else names[0]
     if text.startswith("f.") or text == '"Y y"':
-        assert derived_name(text) is not None
+        assert name_of(text) is not None
         return
-    assert derived_name(text) == expected
+    assert name_of(text) == expected
 
 
 @pytest.mark.parametrize(
@@ -141,6 +190,7 @@ def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: st
         "rank() over (order by x, day asc)",
         "Last(x) over (partition by day)",
         "mode(x) over ()",
+        "sum(any_value(x)) over ()",
         "sum(x) over (order by x rows 1 preceding)",
         "avg(sum(x)) over (order by t rows between 6 preceding and current row)",
         "sum(x) over (rows between unbounded preceding and unbounded following)",
@@ -150,7 +200,7 @@ def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: st
 def test_derived_name_of_a_window_call_matches_duckdb(
     engine: duckdb.DuckDBPyConnection, text: str
 ) -> None:
-    assert [derived_name(text)] == engine.sql(f"SELECT {text} FROM f GROUP BY x, day, t").columns
+    assert [name_of(text)] == engine.sql(f"SELECT {text} FROM f GROUP BY x, day, t").columns
 
 
 @pytest.mark.parametrize(
@@ -158,28 +208,22 @@ def test_derived_name_of_a_window_call_matches_duckdb(
     [
         "sum(x) over (order by x range 1 preceding)",
         "sum(x) over (order by x rows 1 preceding exclude ties)",
-        "x << 2",
-        "x in ((select 1))",
         "mode() within group (order by x)",
         "t + interval '1' day to hour",
         "x::struct(a int)",
         "x::float(3)",
-        "foo(x)",
-        "",
         "- -1",
-        "x > 3 > 1",
-        "(select x from f) f",
         "(with a as (select 1) select * from a)",
         "(select x from f union select 1)",
         "(select x from f natural join g)",
-        "(select x, from f)",
-        "(select all x from f)",
         "(select x from f order by all)",
-        "t + interval 1",
+        "array(select 1)",
+        "l[1:-:2]",
+        "s ~ any(l)",
     ],
 )
 def test_complex_expression_has_no_derived_name(text: str) -> None:
-    assert derived_name(text) is None
+    assert name_of(text) is None
 
 
 ARGUMENTS = """
@@ -203,16 +247,17 @@ def test_every_function_is_named_as_duckdb_names_it() -> None:
                     (name,) = database.sql(f"SELECT {text} FROM f").columns
                 except (duckdb.Error, ValueError):
                     continue
-                assert derived_name(text) in {name, None}, text
-                found.add(function)
+                with suppress(QueryError):
+                    assert name_of(text) == name or function == "unnest", text
+                    found.add(function)
     assert len(found) > 0.9 * len(FUNCTIONS)
 
 
 def test_every_type_is_named_as_duckdb_names_it() -> None:
     types = duckdb.sql("SELECT DISTINCT type_name FROM duckdb_types()").fetchall()
     for text in (f"x::{spell(name)}" for (name,) in types for spell in (str.lower, str.upper)):
-        with suppress(duckdb.ParserException):
-            assert derived_name(text) in {duckdb.SQLExpression(text).get_name(), None}
+        with suppress(duckdb.ParserException, QueryError):
+            assert name_of(text) in {duckdb.SQLExpression(text).get_name(), None}
 
 
 def test_reserved_words_match_duckdb() -> None:
