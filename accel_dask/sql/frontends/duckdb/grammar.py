@@ -50,19 +50,18 @@ def _call(
         for at, one in enumerate(arguments)
     ]
     node = build(arguments, **options)
-    is_detached = bool(arguments) and arguments[-1].parent is None
-    if is_detached and len(arguments) > len([*node.iter_expressions()]):
+    given = set(map(id, arguments))
+    converted = given.difference(map(id, node.walk(prune=lambda one: id(one) in given)))
+    has_surplus = bool(converted) and len(arguments) > len([*node.iter_expressions()])
+    if has_surplus or any(id(one) in converted and not one.is_string for one in arguments):
         return exp.Anonymous(this=name.lower(), expressions=arguments)
     for key, child in node.args.items():
         # A constant such as the scale of `epoch_ms` is one node that all of sqlglot's trees share.
         if type(child) is exp.Literal and not any(child is one for one in arguments):
             node.set(key, child.copy())
-    given = set(map(id, arguments))
-    if converted := given.difference(map(id, node.walk(prune=lambda one: id(one) in given))):
-        node.meta[SPELLING] = tuple(
-            quoted_text(one.this) if id(one) in converted and one.is_string else ""
-            for one in arguments
-        )
+    if converted:
+        spellings = [quoted_text(one.this) if id(one) in converted else "" for one in arguments]
+        node.meta[SPELLING] = tuple(spellings)
     return node
 
 
@@ -116,8 +115,8 @@ class Parser(SpanParser):
 
     def _parse_extract(self) -> exp.Expr:
         part, node = self._curr, super()._parse_extract()
-        is_string = part.token_type is TokenType.STRING
-        node.meta[SPELLING] = (quoted_text(part.text) if is_string else part.text,)
+        is_quoted = self.sql[part.start] in "'\""
+        node.meta[SPELLING] = (quoted_text(part.text) if is_quoted else part.text,)
         return node
 
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:

@@ -13,6 +13,8 @@ from sqlglot import exp
 from sqlglot.parsers.duckdb import DuckDBParser
 from sqlglot.tokenizer_core import TokenType
 
+from accel_dask.errors import TextLimit
+
 _T = TokenType
 _ENDS_OF_ITEM: Final = frozenset([_T.COMMA, _T.R_PAREN])
 _ENDS_OF_EXPRESSION: Final = _ENDS_OF_ITEM | {
@@ -28,6 +30,12 @@ ENDS_OF_OPERAND: Final = _ENDS_OF_EXPRESSION | {
 """
 _NEVER_QUERIES: Final = frozenset([_T.IDENTIFIER, _T.NUMBER, _T.STRING, _T.VAR])
 _OPENING, _NAME = _T.L_PAREN, _T.VAR
+_MAX_PASSES: Final = 4
+_FREE_OPERANDS: Final = 2000
+"""The parser reads at most this many operands, and `_MAX_PASSES` more for each token.
+
+This bounds sqlglot's backtracking.
+"""
 
 
 class LookaheadParser(DuckDBParser):
@@ -35,6 +43,8 @@ class LookaheadParser(DuckDBParser):
 
     _ahead: tuple[int, exp.Expr | None] | None = None
     """The operand that `_save_operand` saved for reuse, as (index of the next token, node)."""
+
+    _operands = 0
 
     def _sole_operand(self, ends: frozenset[TokenType]) -> exp.Expr | None:
         """Parse an operand, and return it if the next token is in `ends`.
@@ -61,6 +71,9 @@ class LookaheadParser(DuckDBParser):
         if self._ahead is not None:
             (self._index, node), self._ahead = self._ahead, None
             return node
+        self._operands += 1
+        if self._operands > _FREE_OPERANDS + _MAX_PASSES * len(self._tokens):
+            raise TextLimit("The SQL text is nested too deeply. Use fewer levels of expressions.")
         token = self._curr
         if token.token_type is _OPENING:
             node = self._parse_paren()

@@ -10,6 +10,7 @@ A node has no span only if no text corresponds to it. For example, sqlglot repre
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -18,8 +19,9 @@ from sqlglot.helper import subclasses
 from sqlglot.parsers.duckdb import DuckDBParser
 from sqlglot.tokenizer_core import Token, TokenType
 
+from accel_dask.model.names import quoted
 from accel_dask.sql.frontends.duckdb.operators import OperatorParser
-from accel_dask.sql.tree import CALLED, SPAN, SPELLING, span_of
+from accel_dask.sql.tree import CALLED, SPAN, SPELLING, called, span_of
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 _Expression = TypeVar("_Expression", bound=exp.Expr)
@@ -31,6 +33,8 @@ _OPERATORS: Final = _MODIFIERS | {
     exp.AtTimeZone, exp.Between, exp.Filter, exp.StartsWith, exp.Window, exp.WithinGroup,
 }  # fmt: skip
 """The nodes whose text starts with their operand `this`."""
+_OWN_RULES: Final = {*DuckDBParser.FUNCTION_PARSERS, "MAP"} - {"CAST", "TRY_CAST"}
+"""The functions whose list of arguments sqlglot parses with a special rule."""
 _KEYWORDS: Final = frozenset([exp.Boolean, exp.Null])
 _LATER_CLAUSES: Final = frozenset([TokenType.LIMIT, TokenType.OFFSET, TokenType.WINDOW])
 """The keywords of clauses that sqlglot also accepts as names."""
@@ -71,7 +75,9 @@ class SpanParser(OperatorParser):
     def _with_spelling(self, first: int, node: _Node) -> _Node:
         """Record the tokens from the number `first` to the last consumed one for `node`."""
         if node is not None:
-            node.meta[SPELLING] = tuple([one.text for one in self._tokens[first : self._index]])
+            tokens, sql = self._tokens[first : self._index], self.sql
+            words = [quoted(one.text) if sql[one.start] == '"' else one.text for one in tokens]
+            node.meta[SPELLING] = tuple(words)
         return node
 
     def _starting_at(self, start: int | None, node: _Node) -> _Node:
@@ -147,7 +153,17 @@ class SpanParser(OperatorParser):
             return call
         if has_arguments.token_type is TokenType.L_PAREN or self._index == first + 1:
             call.meta[CALLED] = name.text.lower()
+        if name.text.upper() in _OWN_RULES:
+            self._check_arguments(call)
         return super()._parse_window(call)
+
+    def _check_arguments(self, call: exp.Expr) -> None:
+        """Reject the surplus arguments that sqlglot has dropped from a call in `_OWN_RULES`."""
+        parts = call.walk(prune=lambda one: one is not call and one.meta_get(SPAN) is not None)
+        ends = [span[1] for one in parts if one is not call and (span := one.meta_get(SPAN))]
+        following = bisect_left(self.spans, (max(ends),)) if ends else self._index
+        if following < self._index - 2 and self._tokens[following].token_type is TokenType.COMMA:
+            self.raise_error(f"{called(call)} has too many arguments", self._tokens[following])
 
     def _parse_window(self, this: exp.Expr | None, alias: bool = False) -> exp.Expr | None:
         # `_parse_function` parses FILTER and OVER after it has recorded the span of the call.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import duckdb
 import pytest
 
@@ -16,6 +18,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.plan import PlanContext
+from accel_dask.sql.frontends.duckdb import lookahead
 from accel_dask.sql.frontends.duckdb.checks import (
     MAX_IN_LIST,
 )
@@ -364,3 +367,22 @@ def test_allowed_functions_exist_in_duckdb() -> None:
     try try_cast current_timestamp rank_dense
     """
     assert FUNCTIONS.keys() - known - set(grammar.split()) == set()
+
+
+def test_parser_limits_its_work_for_each_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lookahead, "_FREE_OPERANDS", 0)
+    gate(sql := "SELECT date(x + 1), ARRAY[x, -x] FROM t")
+    monkeypatch.setattr(lookahead, "_MAX_PASSES", 0)
+    with pytest.raises(TextLimit, match="nested too deeply"):
+        gate(sql)
+
+
+@pytest.mark.parametrize("count", range(1, 6))
+def test_tree_has_every_argument_of_a_call(count: int) -> None:
+    accepted = 0
+    for name in FUNCTIONS:
+        with suppress(QueryError):
+            parsed = gate(f"SELECT {name}({', '.join(['(FROM t)'] * count)}) AS a")
+            assert len(parsed.tables) == count, name
+            accepted += 1
+    assert accepted > 100
