@@ -66,6 +66,11 @@ SELECT y + g * ~max(id) AS a FROM trips GROUP BY y + g
 SELECT (y > 1) = g = ANY([1, min(id)]) AS a FROM trips GROUP BY y, g, (y > 1) = g
 SELECT ifnull(l[1], 9) AS a, count(*) FROM trips GROUP BY GROUPING SETS ((ifnull(l[1], 9)), (coalesce(l[1], 9), y))
 SELECT g::INT AS a, count(*) FROM trips GROUP BY GROUPING SETS ((g::INT), (g::INT4, y))
+SELECT ifnull(g, 0) AS a, count(*) FROM trips GROUP BY ROLLUP (coalesce(g, 0), g)
+SELECT date(valid.day) AS a, count(*) FROM trips GROUP BY ROLLUP (valid.day::date, valid.day)
+SELECT g IN [1] AS a, count(*) FROM trips GROUP BY ROLLUP (g, g IN (1))
+SELECT list_sort(l, 'desc') AS a FROM trips GROUP BY GROUPING SETS (list_sort(l, 'desc'), list_sort(l, 'DESC'))
+SELECT g = ANY([1]) AS a FROM trips GROUP BY GROUPING SETS (g = ANY([1]), g = SOME([1]))
 SELECT l IS UNKNOWN, count(*) FROM trips WHERE id IS NOT UNKNOWN GROUP BY ALL
 SELECT y AS unknown, max(l[1]) > 3 IS UNKNOWN AS a FROM trips WHERE l[1] > 1 IS UNKNOWN GROUP BY unknown
 SELECT sum(l[1] > 1 IS TRUE::INT) AS a, max(s.z ^@ 'q' || '1') AS b FROM trips

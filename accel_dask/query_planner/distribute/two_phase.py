@@ -23,7 +23,7 @@ from accel_dask.query_planner.distribute.clauses import (
     value_parts,
 )
 from accel_dask.query_planner.percentiles import Percentile, percentile_of
-from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -38,11 +38,11 @@ from accel_dask.sql.calls import (
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, called
 
 KEY: Final = "accel_k"
 PARTIAL: Final = "accel_p"
+_AMBIGUOUS_KEY: Final = "a key of the grouping sets might be written in two ways"
 
 
 class TwoPhaseAggregation:
@@ -73,6 +73,9 @@ class TwoPhaseAggregation:
         self._scope, self._grouping, self._text, self._names = scope, grouping, text, names
         self._name_of, select = name_of, scope.select
         self._has_sets = has_sets(select.args.get("group"))
+        self._notations = [
+            (key, notation(key, scope, text.parsed)) for key in grouping if self._has_sets
+        ]
         self.keys: Final[dict[str, str]] = {}
         """The SQL of each key by its name: `grouping`, then the aggregates' arguments."""
         self.key_nodes: Final[list[exp.Expr]] = []
@@ -210,24 +213,34 @@ class TwoPhaseAggregation:
 
     def _key_column(self, node: exp.Expr) -> str:
         """Return the column of the partial results that has the grouping key `node`, or ''."""
+        if self._has_sets:
+            self._check_notation(node)
         keys = zip(self.keys, self._grouping, strict=False)
         return next((name for name, key in keys if same_expression(node, key, self._scope)), "")
 
+    def _check_notation(self, node: exp.Expr) -> None:
+        """Check that DuckDB takes `node` for exactly those keys that have its identity."""
+        own = notation(node, self._scope, self._text.parsed)
+        for key, other in self._notations:
+            if same_expression(node, key, self._scope):
+                is_ambiguous = own != other
+            elif own and other:
+                is_ambiguous = own == other
+            else:
+                is_ambiguous = type(node) is type(unparenthesized(key))
+            if is_ambiguous:
+                raise NotMergeable(_AMBIGUOUS_KEY)
+
     def _replace_sets(self, group: exp.Expr) -> None:
         """Replace the elements of the grouping sets in `group` with the key columns."""
-        names: dict[str, str | int] = {}
+        elements: dict[str, exp.Expr] = {}
         for element in group_elements(group):
             key = group_key(element, self._scope)
             # Another occurrence of a constant can be a parameter, and would not be recognized.
             if not key.find(exp.Column):
                 raise NotMergeable("a grouping set contains a constant")
-            name = folded(derived_name(element, self._text.parsed) or "") or id(element)
-            # DuckDB identifies a key by its notation. `x::INT` and `x::INT4` are two keys, each of
-            # which is NULL in different rows, whereas `ifnull(x, 0)` and `coalesce(x, 0)` are one.
-            column = self._key_column(key)
-            if any((column == other) != (name == known) for other, known in names.items()):
-                raise NotMergeable("the grouping sets refer to one key in different ways")
-            names[column] = name
+            if elements.setdefault(column := self._key_column(key), element) != element:
+                raise NotMergeable(_AMBIGUOUS_KEY)
             self._replace_node(element, column)
 
     def _replace_keys(self, root: exp.Expr, clause: str) -> None:

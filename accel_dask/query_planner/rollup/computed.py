@@ -29,7 +29,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
-from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.nodes import bare
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -50,7 +50,7 @@ class ComputedDimensions:
     """Replaces the expressions of one SELECT with the dimensions of one rollup at a time."""
 
     def __init__(self, scope: SelectScope, scan: Scan, names: Names, resolve: Resolve) -> None:
-        self._scope, self._resolve = scope, resolve
+        self._scope, self._resolve, self._parsed = scope, resolve, names.parsed
         self._table = folded(scan.reference.node.alias_or_name)
         self._is_optional = not names.bindings.keeps_rows(scan.reference.node, scope.select)
         self._item_names = names.bindings.item_names
@@ -75,7 +75,7 @@ class ComputedDimensions:
             # DuckDB compares grouping keys by their spelling, so two spellings must not become one.
             is_key = _clause_of(node) not in {"where", "joins", ""}
             first = self._keys.setdefault(stored.name, node) if is_key else node
-            if not same_expression(first, node, self._scope):
+            if first is not node and not self._is_same_key(first, node):
                 return False
             sql = qualified(self._table, stored.name)
             if stored.type != found.type.name:
@@ -84,6 +84,13 @@ class ComputedDimensions:
             self.columns.add(stored.name)
             return True
         return False
+
+    def _is_same_key(self, one: exp.Expr, other: exp.Expr) -> bool:
+        scope, parsed = self._scope, self._parsed
+        return same_expression(one, other, scope) and (
+            not parsed.find_all(exp.Cube, exp.GroupingSets, exp.Rollup)
+            or notation(one, scope, parsed) == notation(other, scope, parsed)
+        )
 
     def edits(self, outside: Sequence[Edit] = ()) -> list[Edit]:
         """Return the replacements so far, except those inside another one or inside `outside`."""

@@ -10,7 +10,8 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.nodes import unparenthesized
 from accel_dask.sql.bind.scopes import SelectScope
-from accel_dask.sql.tree import called
+from accel_dask.sql.printers.names import derived_name
+from accel_dask.sql.tree import ParsedQuery, called
 
 Identity = tuple[Hashable, ...]
 
@@ -30,6 +31,15 @@ def identity(node: exp.Expr, scope: SelectScope) -> Identity:
 def same_expression(one: exp.Expr, other: exp.Expr, scope: SelectScope) -> bool:
     """Return whether two expressions have the same `identity`, stopping at the first difference."""
     return all(a == b for a, b in zip_longest(_symbols(one, scope), _symbols(other, scope)))
+
+
+def notation(node: exp.Expr, scope: SelectScope, parsed: ParsedQuery) -> str | None:
+    """Return the notation by which DuckDB recognizes the key of a grouping set, if it is known.
+
+    `x::INT` and `x::INT4` have one `identity`, but are two keys, each of which is NULL in different
+    rows. Conversely, `ifnull(x, 0)` and `coalesce(x, 0)` are one key.
+    """
+    return derived_name(node, parsed, lambda column: repr(identity(column, scope)))
 
 
 def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:

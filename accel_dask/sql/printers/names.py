@@ -6,7 +6,7 @@ The name is the expression in DuckDB's canonical notation. A rewrite of the expr
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from sqlglot import exp
@@ -140,19 +140,27 @@ _WITHOUT_SPAN: Final = (
 )
 """The parts of a call that can lack a span although they are in the statement."""
 _PLAIN: Final = re.compile(r"(?!_?[0-9])[A-Za-z0-9_]+")
+_MAX_REPEATED: Final = 10_000
+"""The most characters that one `CASE x WHEN ...` can repeat. Nesting multiplies the length."""
+
+_ColumnName = Callable[[exp.Column], str]
 
 
 class _Unnamed(Exception):
     """Raised for a node whose notation is unknown."""
 
 
-def derived_name(item: exp.Expr, parsed: ParsedQuery) -> str | None:
+def derived_name(
+    item: exp.Expr, parsed: ParsedQuery, column_name: _ColumnName | None = None
+) -> str | None:
     """Return the column name that DuckDB gives to the expression `item` of `parsed`.
 
     Return None if the name cannot be predicted, or if it depends on the value of a parameter.
+    To compare two expressions, pass `column_name`, which then prints their column references. The
+    names of types and fields are then in uppercase.
     """
     try:
-        return _Printer(parsed).name(item)
+        return _Printer(parsed, column_name).name(item)
     except (_Unnamed, RecursionError):
         return None
 
@@ -160,15 +168,17 @@ def derived_name(item: exp.Expr, parsed: ParsedQuery) -> str | None:
 class _Printer:
     """Prints the nodes of one statement."""
 
-    def __init__(self, parsed: ParsedQuery) -> None:
-        self._parsed = parsed
+    def __init__(self, parsed: ParsedQuery, column_name: _ColumnName | None) -> None:
+        self._parsed, self._column_name = parsed, column_name
 
     def name(self, node: exp.Expr) -> str:  # noqa: C901, PLR0911, PLR0912 - one case for each node
         if called(node) and called(node) not in _NOT_CALLS:
             return self._call(node)
         match node:
             case exp.Identifier():
-                return _quoted_if_needed(node.name)
+                return _quoted_if_needed(node.name.upper() if self._column_name else node.name)
+            case exp.Column() if self._column_name:
+                return self._column_name(node)
             case exp.Column():
                 return ".".join(map(self.name, node.parts))
             case exp.Dot() if all(isinstance(one, _PATH) for one in node.walk()):
@@ -178,7 +188,8 @@ class _Printer:
             case exp.Boolean():
                 return str(node.this).lower()
             case exp.DataType():
-                return _type_name(node.meta_get(SPELLING, ()))
+                name = _type_name(node.meta_get(SPELLING, ()))
+                return name.upper() if self._column_name else name
             case exp.Interval():
                 return self._interval(node)
             case _ if called(node) == "extract":
@@ -253,6 +264,7 @@ class _Printer:
 
     def _case(self, node: exp.Case) -> str:
         name, operand = "CASE ", self._listed(node.this)
+        _require(len(operand) * len(node.args["ifs"]) <= _MAX_REPEATED)
         for branch in node.args["ifs"]:
             condition, result = self.name(branch.this), self.name(branch.args["true"])
             condition = f"({operand} = {condition})" if operand else condition
@@ -324,6 +336,8 @@ def _template(node: exp.Expr) -> str:  # noqa: PLR0911 - one case for each node
     match node:
         case exp.Paren() if node.meta_get(IS_PLUS):
             return "(+({this}))"
+        case exp.Tuple() if type(node.parent) is exp.Group and not node.expressions:
+            return "()"
         case exp.Pow():
             return f"({{this}} {spelling} {{expression}})"
         case exp.Like() | exp.ILike() if node.args.get("negate"):

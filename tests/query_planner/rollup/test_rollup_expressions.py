@@ -70,6 +70,7 @@ paths | select payload->>'$.a.b', payload->>'a.b', count(*) from events group by
 names | select (price > latency) is not true, (name is not null) = false, count(*) from events group by 1, 2
  | select payload->>'$.b.a', count(*) from events group by 1
  | select payload->'$.a.b', count(*) from events group by 1
+ | select id::bigint % 2 k, count(*) from events group by grouping sets (id::bigint % 2, id::int8 % 2)
  | select payload->>'KIND', count(*) from events group by 1
  | select labels['OS'], tags[0], count(*) from events group by 1, 2
  | select left(trim(leading from url), 2) k, count(*) from events group by 1

@@ -129,6 +129,7 @@ x in [1, 2] or x not in [1, null]
 strftime(Current_Date, '%Y-%m') || date_diff('Day', t, t)
 (select text[1] from (select 'a' as text))
 (select all x, from f)
+(select max(extract("month" from t)) from f group by ())
 (select upper(hex(_1)) from (select 1 as _1))
 """
 
@@ -219,6 +220,8 @@ def test_derived_name_of_a_window_call_matches_duckdb(
         "(select x from f order by all)",
         "array(select 1)",
         "l[1:-:2]",
+        'x::"int"',
+        pytest.param("case " * 4 + "x" + (" when 1 then 1" * 10 + " end") * 4, id="long name"),
         "s ~ any(l)",
     ],
 )
