@@ -21,9 +21,9 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.frontends.duckdb.policies import with_claims_as_parameters
+from accel_dask.sql.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import EnumCasts, enum_casts
 from accel_dask.sql.tree import Edit, ParsedQuery, TableReference

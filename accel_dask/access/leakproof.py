@@ -21,7 +21,6 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import flat, has_only
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import OutputColumn, Place
 from accel_dask.sql.calls import is_aggregate
@@ -37,6 +36,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.nodes import flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
 from accel_dask.sql.time_zones import zone_names
 from accel_dask.sql.tree import LEAVES, Values, called

@@ -17,10 +17,10 @@ from sqlglot import exp
 from accel_dask.access import holes
 from accel_dask.access.relations import Relation, Selection, column_value
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.functions.table import CLOCK_WORDS
+from accel_dask.sql.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.rewrites.inlining import CLAUSES, can_replace, outer_sort_keys, where_offset
 from accel_dask.sql.tree import Edit, TableReference, names_function, span_of

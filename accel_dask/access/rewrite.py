@@ -30,7 +30,6 @@ from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge
 from accel_dask.access.relations import Relation, column_value, names_of
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
 from accel_dask.sql.bind.unknown_columns import check_columns
@@ -47,6 +46,7 @@ from accel_dask.sql.compose import (
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.nodes import clauses_of, conjuncts_of
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts
 from accel_dask.sql.rewrites.inlining import where_edits

@@ -18,11 +18,11 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.calls import calls_and_columns, calls_in
 from accel_dask.sql.compose import Sql, concatenated, identifier, joined, listed, number, string
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.snapshot_checks import split_check
+from accel_dask.sql.nodes import has_only
 from accel_dask.sql.tree import ParsedQuery, span_of
 
 RunQuery = Callable[[DatasetRoute, str], Sequence[Any]]

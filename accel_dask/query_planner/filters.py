@@ -16,11 +16,11 @@ from sqlglot import exp
 
 from accel_dask.model.names import quoted
 from accel_dask.query_planner.prune.shards import Pruning
-from accel_dask.sql.bind.nodes import conjuncts_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_simple_in_filter
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
+from accel_dask.sql.nodes import conjuncts_of
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.optional_filters import has_optional_filters
 from accel_dask.sql.rewrites.pull_up import required_span

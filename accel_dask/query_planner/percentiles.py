@@ -15,11 +15,11 @@ from sqlglot import exp
 
 from accel_dask.sql import compose
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.calls import without_filter
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import called, parameter_of, span_of
 from accel_dask.sql.types import DATE, DOUBLE, FLOAT, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 

@@ -13,12 +13,12 @@ from typing import Any, Final
 from sqlglot import exp
 
 from accel_dask.query_planner.plan import Series, Verdict
-from accel_dask.sql.bind.nodes import count_of, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.nodes import count_of, own_nodes
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""

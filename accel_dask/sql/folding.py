@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import Kind
 

@@ -12,7 +12,7 @@ from accel_dask.access.leakproof import Conditions
 from accel_dask.access.relations import dataset_relation, names_of, parse_definition
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.sql.bind.nodes import conjuncts_of
+from accel_dask.sql.nodes import conjuncts_of
 
 ACME = TenantId("acme")
 INFINITIES = ["infinity", "-infinity"]

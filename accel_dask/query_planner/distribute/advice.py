@@ -27,9 +27,9 @@ from accel_dask.query_planner.distribute.exchanges import Layout, planned_transf
 from accel_dask.query_planner.distribute.merge import Merge
 from accel_dask.query_planner.distribute.partitioning import Placed
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.sql.bind.nodes import clauses_of, unparenthesized
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Place
+from accel_dask.sql.nodes import clauses_of, unparenthesized
 from accel_dask.sql.types import Type
 
 _MAX_TRIALS: Final = 64

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from sqlglot import exp
 
 from accel_dask.model.names import quoted_text
-from accel_dask.sql.bind.nodes import own_nodes, unparenthesized
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
     calls_in,
@@ -24,6 +23,7 @@ from accel_dask.sql.calls import (
 )
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
+from accel_dask.sql.nodes import own_nodes, unparenthesized
 from accel_dask.sql.tree import called, parameter_of
 from accel_dask.sql.types import TIMESTAMP, UNKNOWN, Kind, Type
 

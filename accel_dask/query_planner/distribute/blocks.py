@@ -42,7 +42,12 @@ from accel_dask.query_planner.distribute.partitioning import (
     check_repeatable,
 )
 from accel_dask.sql.bind.identity import identity
-from accel_dask.sql.bind.nodes import (
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import calls_in
+from accel_dask.sql.frontends.duckdb.ctes import cte_of
+from accel_dask.sql.functions.table import UNREPEATABLE
+from accel_dask.sql.nodes import (
     bare,
     clauses_of,
     count_of,
@@ -53,11 +58,6 @@ from accel_dask.sql.bind.nodes import (
     own_select,
     unparenthesized,
 )
-from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import calls_in
-from accel_dask.sql.frontends.duckdb.ctes import cte_of
-from accel_dask.sql.functions.table import UNREPEATABLE
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.clock import reads_clock
 from accel_dask.sql.tree import called

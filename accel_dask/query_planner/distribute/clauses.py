@@ -9,16 +9,16 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.identity import identity
-from accel_dask.sql.bind.nodes import (
+from accel_dask.sql.bind.scopes import SelectScope
+from accel_dask.sql.calls import calls_in
+from accel_dask.sql.frontends.duckdb.checks import position_of
+from accel_dask.sql.nodes import (
     bare,
     clauses_of,
     has_only,
     own_nodes,
     unparenthesized,
 )
-from accel_dask.sql.bind.scopes import SelectScope
-from accel_dask.sql.calls import calls_in
-from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import called
 

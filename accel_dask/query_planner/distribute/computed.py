@@ -16,11 +16,11 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.clauses import NotMergeable, span_of
 from accel_dask.query_planner.distribute.partitioning import Partitioning
-from accel_dask.sql.bind.nodes import clauses_of, has_only, limit_of, opaque_part
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_in, returns_rows
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_fixed_names
+from accel_dask.sql.nodes import clauses_of, has_only, limit_of, opaque_part
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 

@@ -17,10 +17,10 @@ from accel_dask.query_planner.distribute.clauses import from_clauses
 from accel_dask.query_planner.distribute.gathering import may_be_distinct
 from accel_dask.query_planner.distribute.partitioning import Partitioning
 from accel_dask.sql.bind.binder import join_type_of
-from accel_dask.sql.bind.nodes import clauses_of, conjuncts_of, unparenthesized
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source, type_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
+from accel_dask.sql.nodes import clauses_of, conjuncts_of, unparenthesized
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import Type
 

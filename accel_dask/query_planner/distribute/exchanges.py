@@ -54,7 +54,6 @@ from accel_dask.query_planner.distribute.top_groups import Selection
 from accel_dask.query_planner.plan import Series
 from accel_dask.query_planner.series import guard_edits
 from accel_dask.sql.bind.columns import UsedColumns, least_width
-from accel_dask.sql.bind.nodes import conjuncts_of, opaque_part, own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
@@ -63,6 +62,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     name_preserving_edits,
     subquery_name_edits,
 )
+from accel_dask.sql.nodes import conjuncts_of, opaque_part, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits, table_edit
 from accel_dask.sql.tree import Edit
 

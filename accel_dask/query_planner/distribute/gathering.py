@@ -27,7 +27,10 @@ from accel_dask.query_planner.distribute.row_filters import row_filters
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.sql.bind.binder import join_type_of
 from accel_dask.sql.bind.columns import UsedColumns
-from accel_dask.sql.bind.nodes import (
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import calls_in
+from accel_dask.sql.nodes import (
     bare,
     clauses_of,
     conjuncts_of,
@@ -36,9 +39,6 @@ from accel_dask.sql.bind.nodes import (
     own_select,
     unparenthesized,
 )
-from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.calls import calls_in
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.types import Type
 

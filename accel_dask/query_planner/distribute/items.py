@@ -12,13 +12,13 @@ from accel_dask.query_planner.distribute.blocks import Block
 from accel_dask.query_planner.distribute.clauses import NotMergeable, span_of
 from accel_dask.sql.bind.columns import least_width
 from accel_dask.sql.bind.identity import same_expression
-from accel_dask.sql.bind.nodes import clauses_of, has_only, own_nodes, unparenthesized
 from accel_dask.sql.bind.scopes import Key, Names, SelectScope
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
     last_name,
 )
+from accel_dask.sql.nodes import clauses_of, has_only, own_nodes, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit

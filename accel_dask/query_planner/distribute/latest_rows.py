@@ -24,8 +24,8 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.ranges import column_range
 from accel_dask.query_planner.distribute.templates import Placeholders, Run
 from accel_dask.query_planner.physical import relation_of
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.nodes import conjuncts_of, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 
 TYPES: Final = frozenset(["TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])

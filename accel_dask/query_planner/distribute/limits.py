@@ -9,9 +9,9 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import clauses_of, has_only, limit_of, own_select
 from accel_dask.sql.calls import row_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
+from accel_dask.sql.nodes import clauses_of, has_only, limit_of, own_select
 from accel_dask.sql.tree import ParsedQuery
 
 _TAIL: Final = ("with_", "limit", "offset")

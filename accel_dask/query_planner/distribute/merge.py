@@ -48,10 +48,10 @@ from accel_dask.query_planner.distribute.two_phase import (
 )
 from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.identity import same_expression
-from accel_dask.sql.bind.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_and_columns
+from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit
 

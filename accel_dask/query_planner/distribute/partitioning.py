@@ -29,7 +29,13 @@ from accel_dask.query_planner.distribute.clauses import (
     window_keys,
 )
 from accel_dask.sql.bind.binder import join_type_of
-from accel_dask.sql.bind.nodes import (
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.sources import Key, Source, type_of
+from accel_dask.sql.calls import calls_in, row_of
+from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
+from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.nodes import (
     clauses_of,
     conjuncts_of,
     count_of,
@@ -37,12 +43,6 @@ from accel_dask.sql.bind.nodes import (
     own_select,
     unparenthesized,
 )
-from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.bind.scopes import Names, SelectScope
-from accel_dask.sql.bind.sources import Key, Source, type_of
-from accel_dask.sql.calls import calls_in, row_of
-from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
-from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 
 _NOT_COLOCATED: Final = "the query joins several tables that are spread over executors"
 _NEEDS_ALL_ROWS: Final = "a join needs all rows of a table that is spread over executors"

@@ -19,11 +19,11 @@ from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import DAY_MICROSECONDS, conversion_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.session_zone import (
     CALENDAR_UNITS,

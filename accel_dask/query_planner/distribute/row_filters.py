@@ -12,9 +12,9 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.nodes import unparenthesized
 from accel_dask.sql.types import VARCHAR, Kind
 
 _COMPARISONS: Final = (

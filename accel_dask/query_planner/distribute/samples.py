@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import is_by_chance, own_select
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.nodes import is_by_chance, own_select
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 

@@ -13,9 +13,9 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.identity import Identity, identity
-from accel_dask.sql.bind.nodes import bare
 from accel_dask.sql.bind.result_columns import ordered_by
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.nodes import bare
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 

@@ -29,10 +29,10 @@ from accel_dask.query_planner.plan import (
     SpreadRoute,
 )
 from accel_dask.query_planner.series import guard_key
-from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.cache import LockProvider, Memo
+from accel_dask.sql.nodes import own_select
 from accel_dask.sql.printers.duckdb import number_parameters
 
 _MAX_LAYOUTS: Final = 8

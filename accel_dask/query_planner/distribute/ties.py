@@ -19,13 +19,13 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery
 from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.sql.bind.nodes import limit_of, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Output
 from accel_dask.sql.calls import calls_in, returns_rows
 from accel_dask.sql.functions.table import UNREPEATABLE
+from accel_dask.sql.nodes import limit_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import Type

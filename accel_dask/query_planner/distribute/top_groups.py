@@ -26,7 +26,6 @@ from accel_dask.query_planner.distribute.templates import Template
 from accel_dask.query_planner.distribute.ties import direction_of, tie_breakers
 from accel_dask.query_planner.distribute.two_phase import KEY
 from accel_dask.sql.bind.identity import same_expression
-from accel_dask.sql.bind.nodes import bare, clauses_of, conjuncts_of, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import (
@@ -36,6 +35,7 @@ from accel_dask.sql.calls import (
     row_of,
     without_filter,
 )
+from accel_dask.sql.nodes import bare, clauses_of, conjuncts_of, own_nodes, unparenthesized
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import DOUBLE, Kind
 

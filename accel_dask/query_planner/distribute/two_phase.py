@@ -24,7 +24,6 @@ from accel_dask.query_planner.distribute.clauses import (
 )
 from accel_dask.query_planner.percentiles import Percentile, percentile_of
 from accel_dask.sql.bind.identity import notation, same_expression
-from accel_dask.sql.bind.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
@@ -37,6 +36,7 @@ from accel_dask.sql.calls import (
     without_filter,
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
+from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 

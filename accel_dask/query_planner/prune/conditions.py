@@ -31,7 +31,6 @@ from accel_dask.query_planner.prune.predicates import (
     Predicate,
     Prefix,
 )
-from accel_dask.sql.bind.nodes import flat, has_only, names_in, unparenthesized
 from accel_dask.sql.bind.sources import Operand
 from accel_dask.sql.constants import NULL as NULL_CONSTANT
 from accel_dask.sql.constants import (
@@ -42,6 +41,7 @@ from accel_dask.sql.constants import (
     ranges_for,
 )
 from accel_dask.sql.folding import branches_of
+from accel_dask.sql.nodes import flat, has_only, names_in, unparenthesized
 from accel_dask.sql.tree import Values, called
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {

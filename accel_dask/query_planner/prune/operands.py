@@ -10,7 +10,6 @@ from sqlglot import exp
 
 from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DATE_TYPES,
@@ -22,6 +21,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
 )
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import MAX_DIGITS, Kind, Type

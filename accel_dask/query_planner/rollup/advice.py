@@ -38,7 +38,7 @@ from accel_dask.query_planner.rollup.trials import (
     table_of,
 )
 from accel_dask.query_planner.rollup.variants import is_current
-from accel_dask.sql.bind.nodes import own_select
+from accel_dask.sql.nodes import own_select
 from accel_dask.sql.types import Type
 
 

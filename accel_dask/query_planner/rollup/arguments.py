@@ -12,8 +12,8 @@ from accel_dask.model.datasets.measures.expressions import typed
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression
 from accel_dask.model.names import quoted_text
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.calls import distinct_argument, plain_arguments, without_filter
+from accel_dask.sql.nodes import has_only
 from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
 from accel_dask.sql.types import BOOLEAN
 

@@ -30,11 +30,11 @@ from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
 from accel_dask.sql.bind.identity import notation, same_expression
-from accel_dask.sql.bind.nodes import bare
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql
+from accel_dask.sql.nodes import bare
 from accel_dask.sql.tree import Edit, span_of
 from accel_dask.sql.types import Kind
 

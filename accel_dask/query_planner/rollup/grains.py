@@ -26,7 +26,6 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
 from accel_dask.query_planner.rollup.zones import is_zone_aligned
-from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE_TYPES,
@@ -39,6 +38,7 @@ from accel_dask.sql.constants import (
     conversion_of,
     is_plain_type,
 )
+from accel_dask.sql.nodes import has_only
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import BIGINT, DOUBLE, TIMESTAMP, TIMESTAMPTZ
 

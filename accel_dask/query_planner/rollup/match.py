@@ -34,7 +34,6 @@ from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.periods import TimeUses
-from accel_dask.sql.bind.nodes import clauses_of, may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
@@ -56,6 +55,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.nodes import clauses_of, may_be_opaque, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, called

@@ -21,7 +21,6 @@ from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS,
 from accel_dask.model.names import folded
 from accel_dask.query_planner.prune.bounds import bounds_of, value_range
 from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
-from accel_dask.sql.bind.nodes import conjuncts_of, has_only, names_in
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
@@ -38,6 +37,7 @@ from accel_dask.sql.constants import (
     ranges_for,
     truncated,
 )
+from accel_dask.sql.nodes import conjuncts_of, has_only, names_in
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values

@@ -26,12 +26,12 @@ from accel_dask.query_planner.plan import Miss, PlanContext
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.periods import Limit, Period, era
 from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
-from accel_dask.sql.bind.nodes import own_select
 from accel_dask.sql.bind.scans import Edges, Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.lexer.redaction import without_literals
 from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.nodes import own_select
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.tree import Edit, Values
 

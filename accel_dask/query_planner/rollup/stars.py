@@ -33,14 +33,6 @@ from accel_dask.model.names import folded
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
-from accel_dask.sql.bind.nodes import (
-    clauses_of,
-    conjuncts_of,
-    has_only,
-    own_nodes,
-    own_select,
-    unparenthesized,
-)
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key
@@ -48,6 +40,14 @@ from accel_dask.sql.compose import Sql, concatenated
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.nodes import (
+    clauses_of,
+    conjuncts_of,
+    has_only,
+    own_nodes,
+    own_select,
+    unparenthesized,
+)
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.rewrites.inlining import (
     can_replace,

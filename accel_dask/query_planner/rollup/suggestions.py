@@ -39,11 +39,11 @@ from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
 from accel_dask.query_planner.rollup.stored import is_period
-from accel_dask.sql.bind.nodes import bare, clauses_of, own_select
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.nodes import bare, clauses_of, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.types import Kind, Type
 

@@ -39,13 +39,13 @@ from accel_dask.query_planner.plan import Assignment, PlanContext
 from accel_dask.query_planner.rollup.grains import BucketProof
 from accel_dask.query_planner.rollup.periods import era
 from accel_dask.sql.bind.columns import UsedColumns
-from accel_dask.sql.bind.nodes import bare, clauses_of, count_of, opaque_part, unparenthesized
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.calls import calls_in, row_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.nodes import bare, clauses_of, count_of, opaque_part, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_edit
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values

@@ -27,14 +27,6 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.sql.bind.nodes import (
-    bare,
-    column_at,
-    conjuncts_of,
-    has_only,
-    is_by_chance,
-    names_in,
-)
 from accel_dask.sql.bind.result_columns import (
     all_columns,
     combined,
@@ -65,6 +57,14 @@ from accel_dask.sql.bind.sources import (
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.nodes import (
+    bare,
+    column_at,
+    conjuncts_of,
+    has_only,
+    is_by_chance,
+    names_in,
+)
 from accel_dask.sql.types import BIGINT, UNKNOWN, Type
 
 logger = logging.getLogger(__name__)

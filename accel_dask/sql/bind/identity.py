@@ -8,8 +8,8 @@ from itertools import zip_longest
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import unparenthesized
 from accel_dask.sql.bind.scopes import SelectScope
+from accel_dask.sql.nodes import unparenthesized
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import ParsedQuery, called
 

@@ -8,8 +8,8 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.sql.bind.nodes import has_only
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.nodes import has_only
 
 
 @dataclass(frozen=True, slots=True)

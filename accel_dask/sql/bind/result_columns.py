@@ -9,7 +9,6 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.sources import (
     UNKNOWN_OUTPUT,
     Joined,
@@ -22,6 +21,7 @@ from accel_dask.sql.bind.sources import (
 from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import IS_PLUS, called
 from accel_dask.sql.types import UNKNOWN, Type
 

@@ -16,10 +16,10 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.binder import bind
 from accel_dask.sql.bind.inference import Inference
-from accel_dask.sql.bind.nodes import column_at, is_joined_list, unparenthesized
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.nodes import column_at, is_joined_list, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
 from accel_dask.sql.types import UNKNOWN, Type

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import names_in, unparenthesized
+from accel_dask.sql.nodes import names_in, unparenthesized
 from accel_dask.sql.tree import CATALOG
 from accel_dask.sql.types import INTEGERS, UNKNOWN, Kind, Type
 

@@ -14,6 +14,7 @@ from sqlglot import exp
 from accel_dask.model.names import quoted, quoted_text
 from accel_dask.sql.functions.table import CLOCK_WORDS, FUNCTIONS
 from accel_dask.sql.lexer.keywords import KEYWORDS
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import (
     IS_PLUS,
     SPAN,
@@ -229,7 +230,7 @@ class _Printer:
 
     def _filled(self, node: exp.Expr, template: str) -> str:
         """Print `node` with `template`, which must have a field for each of its arguments."""
-        _require_only(node, *_FIELD.findall(template), *_FLAGS)
+        _require(has_only(node, *_FIELD.findall(template), *_FLAGS))
         return _FIELD.sub(lambda field: self._listed(node.args.get(field[1])), template)
 
     def _listed(self, nodes: exp.Expr | Iterable[exp.Expr] | None) -> str:
@@ -243,7 +244,7 @@ class _Printer:
         return next(marks, self._parsed.text[slice(*span)])
 
     def _negative(self, operand: exp.Expr) -> str:
-        name, inner = self.name(operand), _unparenthesized(operand)
+        name, inner = self.name(operand), unparenthesized(operand)
         if not inner.is_number:
             return f"(-({name}))"
         _require(type(inner) is exp.Literal)  # DuckDB folds a double negation.
@@ -297,7 +298,7 @@ class _Printer:
 
     def _window(self, node: exp.Window) -> str:
         """Print a call with a window that has no name, and no frame other than ROWS."""
-        _require_only(node, "this", "partition_by", "order", "spec", "over")
+        _require(has_only(node, "this", "partition_by", "order", "spec", "over"))
         function = called(node.this.this if type(node.this) is exp.Filter else node.this)
         _require(function)
         function += "_value" * (function in {"first", "last"})
@@ -315,10 +316,10 @@ class _Printer:
         return f"{name} {frame.text(f'{key}_side').upper()}".rstrip()
 
     def _select(self, node: exp.Select) -> str:
-        _require_only(node, "distinct", "expressions", "from_", "joins", *_CLAUSES)
+        _require(has_only(node, "distinct", "expressions", "from_", "joins", *_CLAUSES))
         sources = [self.name(first.this)] if (first := node.args.get("from_")) else []
         for join in node.args.get("joins", ()):
-            _require_only(join, "this", "side", "kind", "on", "using")
+            _require(has_only(join, "this", "side", "kind", "on", "using"))
             on, using = self._listed(join.args.get("on")), self._listed(join.args.get("using"))
             source = self.name(join.this) + (on and f" ON ({on})") + (using and f" USING ({using})")
             if join.kind or on or using:
@@ -378,16 +379,10 @@ def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
     """Yield the operands of an AND or OR. DuckDB flattens `(a OR b) OR c`."""
     pending = [node]
     while pending:
-        if type(operand := _unparenthesized(pending.pop())) is type(node):
+        if type(operand := unparenthesized(pending.pop())) is type(node):
             pending += operand.expression, operand.this
         else:
             yield operand
-
-
-def _unparenthesized(node: exp.Expr) -> exp.Expr:
-    while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
-        node = node.this
-    return node
 
 
 def _type_name(tokens: Sequence[str]) -> str:
@@ -414,10 +409,6 @@ def _type_name(tokens: Sequence[str]) -> str:
 def _require(condition: object) -> None:
     if not condition:
         raise _Unnamed
-
-
-def _require_only(node: exp.Expr, *keys: str) -> None:
-    _require(all(key in keys for key, value in node.args.items() if value))
 
 
 def _quoted_if_needed(name: str) -> str:

@@ -21,7 +21,6 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.result_columns import ordered_by
 from accel_dask.sql.bind.scopes import Names
@@ -45,6 +44,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, unshared
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function

@@ -14,11 +14,11 @@ from collections.abc import Iterator
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import bare, clauses_of, has_only
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.constants import TIMES, constant_of, is_constant
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.nodes import bare, clauses_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import body_of, can_replace
 from accel_dask.sql.tree import Edit, span_of

@@ -22,7 +22,6 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.inference import Inference
-from accel_dask.sql.bind.nodes import bare
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
@@ -32,6 +31,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, na
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.nodes import bare
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks, placeholders
 from accel_dask.sql.tree import Edit, ParsedQuery
 from accel_dask.sql.types import UNKNOWN, Kind, Type

@@ -11,14 +11,6 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import (
-    bare,
-    clauses_of,
-    has_only,
-    opaque_part,
-    own_nodes,
-    unparenthesized,
-)
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
 from accel_dask.sql.calls import is_aggregate
@@ -26,6 +18,14 @@ from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.nodes import (
+    bare,
+    clauses_of,
+    has_only,
+    opaque_part,
+    own_nodes,
+    unparenthesized,
+)
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.tree import HAS_COMMA, Edit, span_of
 

@@ -18,7 +18,6 @@ from sqlglot import exp
 
 from accel_dask.sql import types
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE,
@@ -37,6 +36,7 @@ from accel_dask.sql.constants import (
     units_later,
 )
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
 from accel_dask.sql.zone_rules import ZoneRules, Zones

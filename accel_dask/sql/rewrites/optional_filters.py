@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.sql.bind.nodes import conjuncts_of, flat, has_only
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.constants import evaluator, is_constant, list_evaluator
+from accel_dask.sql.nodes import conjuncts_of, flat, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, span_of

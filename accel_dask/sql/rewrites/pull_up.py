@@ -21,7 +21,6 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.bind.nodes import bare, clauses_of, has_only, opaque_part, unparenthesized
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
@@ -33,6 +32,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_w
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.nodes import bare, clauses_of, has_only, opaque_part, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.rewrites.inlining import (

@@ -12,11 +12,11 @@ from sqlglot import exp
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import column_at
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.source import session_value
 from accel_dask.sql.functions.table import SESSION_WORDS
+from accel_dask.sql.nodes import column_at
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 

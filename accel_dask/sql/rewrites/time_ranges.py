@@ -18,7 +18,6 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.bind.nodes import has_only, unparenthesized
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE,
@@ -34,6 +33,7 @@ from accel_dask.sql.constants import (
     units_later,
 )
 from accel_dask.sql.folding import is_conditional
+from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.monotonic import (
     EPSILON,
     FROM,

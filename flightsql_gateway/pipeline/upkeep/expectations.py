@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.nodes import bare, count_of, has_only
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import plain_arguments, row_of
 from accel_dask.sql.compose import Sql, listed
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
+from accel_dask.sql.nodes import bare, count_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery, called
 

@@ -19,9 +19,10 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
+from accel_dask.sql.nodes import unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.printers.names import derived_name
-from accel_dask.sql.tree import IS_PLUS, Edit, ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery
 
 UNNAMED_FIELD: Final = "struct_pack has an unnamed argument (use struct_pack(name := ...))"
 """The reason to report when an unnamed `struct_pack` argument prevents a rewrite."""
@@ -164,9 +165,7 @@ def last_name(item: exp.Expr) -> exp.Expr | None:
     DuckDB uses this identifier to name the result column. Return None if `item` is not a column
     reference.
     """
-    while isinstance(item, exp.Paren) and IS_PLUS not in item.meta:
-        item = item.this
-    first = item
+    first = item = unparenthesized(item)
     # A Column node has at most four parts. The parser wraps it in a Dot node for each further part.
     while isinstance(first, exp.Dot) and isinstance(first.expression, exp.Identifier):
         first = first.this

@@ -46,15 +46,15 @@ class LookaheadParser(DuckDBParser):
 
     _operands = 0
 
-    def _sole_operand(self, ends: frozenset[TokenType]) -> exp.Expr | None:
-        """Parse an operand, and return it if the next token is in `ends`.
+    def _sole_operand(self) -> exp.Expr | None:
+        """Parse an operand, and return it if it is the whole expression.
 
         Otherwise save the operand, rewind the parser and return None. The caller must then use the
         normal grammar rules, and `_parse_unary` will reuse the saved operand.
         """
         first = self._index
         node = self._parse_unary()
-        if node is not None and self._curr.token_type in ends:
+        if node is not None and self._curr.token_type in _ENDS_OF_EXPRESSION:
             return node
         self._save_operand(first, node)
         return None
@@ -65,7 +65,7 @@ class LookaheadParser(DuckDBParser):
         self._index = first  # No rule examines a token on the way down to `_parse_unary`.
 
     def _parse_disjunction(self) -> exp.Expr | None:
-        return self._sole_operand(_ENDS_OF_EXPRESSION) or super()._parse_disjunction()
+        return self._sole_operand() or super()._parse_disjunction()
 
     def _parse_unary(self) -> exp.Expr | None:
         if self._ahead is not None:

@@ -53,7 +53,7 @@ class _SqlglotsRules(LookaheadParser):
         # The path of `->` reuses a saved operand even without shortcuts.
         return super()._parse_unary() if self._ahead else DuckDBParser._parse_unary(self)
 
-    def _sole_operand(self, ends: object) -> None:
+    def _sole_operand(self) -> None:
         return None
 
 
