@@ -319,7 +319,7 @@ class _Printer:
         _require(has_only(node, "distinct", "expressions", "from_", "joins", *_CLAUSES))
         sources = [self.name(first.this)] if (first := node.args.get("from_")) else []
         for join in node.args.get("joins", ()):
-            _require(has_only(join, "this", "side", "kind", "on", "using"))
+            _require(sources and has_only(join, "this", "side", "kind", "on", "using"))
             on, using = self._listed(join.args.get("on")), self._listed(join.args.get("using"))
             source = self.name(join.this) + (on and f" ON ({on})") + (using and f" USING ({using})")
             if join.kind or on or using:

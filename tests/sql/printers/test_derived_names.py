@@ -219,6 +219,7 @@ def test_derived_name_of_a_window_call_matches_duckdb(
         "(select x from f natural join g)",
         "(select x from f order by all)",
         "array(select 1)",
+        "(select 1 join f on x)",
         "l[1:-:2]",
         'x::"int"',
         pytest.param("case " * 4 + "x" + (" when 1 then 1" * 10 + " end") * 4, id="long name"),
