@@ -112,8 +112,7 @@ def _copied_columns(names: Names) -> Iterator[tuple[int, Column]]:
         return
     for at, column in enumerate(names.columns_of(names.parsed.tree.unnest()).columns):
         for place in column.copy_of[:1] if column.type else ():
-            scan = names.scans[id(names.bindings.nodes[place.table])]
-            yield at, scan.route.columns[place.column]
+            yield at, names.at(place)[1]
 
 
 def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:

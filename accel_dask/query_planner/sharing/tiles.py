@@ -338,15 +338,15 @@ def _order(
 def _key_columns(
     keys: Sequence[exp.Expr], scope: SelectScope, names: Names, run: Run
 ) -> Iterator[KeyColumn]:
-    scans = [*names.scans.values()]
+    numbers = {id(scan): number for number, scan in enumerate(names.scans.values())}
     for node in (node for key in keys for node in key.find_all(exp.Column)):
         found = names.bindings.find(node)
         origins = found[0].columns[found[1]].origins if found else ()
         if not origins:
             yield KeyColumn(-1, node.name)
             continue
-        table, index = origins[0].place
-        column, dataset = scans[table].route.columns[index], run.datasets[table]
+        scan, column = names.at(origins[0].place)
+        dataset = run.datasets[table := numbers[id(scan)]]
         known = [one.name for one in dataset.route.columns]
         grains = grains_of(column.type) if column.name in known else ()
 

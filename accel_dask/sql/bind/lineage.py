@@ -30,9 +30,8 @@ class Lineage:
 def lineage_of(names: Names) -> Lineage:
     """Trace each result column of a statement to the dataset columns that it is copied from."""
     query = names.parsed.tree.unnest()
-    routes = [names.scans[id(node)].route for node in names.bindings.nodes]
     columns = tuple(
-        tuple(routes[place.table].columns[place.column] for place in column.copy_of)
+        tuple(names.at(place)[1] for place in column.copy_of)
         for column in names.columns_of(query).columns
     )
     source = query.args.get("from_")

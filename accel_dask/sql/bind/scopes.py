@@ -17,7 +17,7 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.binder import bind
 from accel_dask.sql.bind.inference import Inference
 from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Source
+from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import column_at, is_joined_list, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -81,6 +81,11 @@ class Names:
             return None
         (origin,) = key[0].columns[key[1]].origins
         return scan, scan.route.columns[origin.place.column]
+
+    def at(self, place: Place) -> tuple[Scan, Column]:
+        """Return the scan and dataset column of `place`."""
+        scan = self.scans[id(self.bindings.nodes[place.table])]
+        return scan, scan.route.columns[place.column]
 
     def own_prefixes(self, text: SplicedText, tenant: TenantId) -> Iterator[Edit]:
         """Yield edits that remove `tenant.` or `accel.tenant.` from qualified column names.
