@@ -14,8 +14,9 @@ from accel_dask.model.names import quoted_text
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.calls import distinct_argument, plain_arguments, without_filter
 from accel_dask.sql.nodes import has_only
+from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
-from accel_dask.sql.types import BOOLEAN
+from accel_dask.sql.types import BOOLEAN, INTERVAL
 
 _ARITHMETIC: Final[dict[type, str]] = {
     exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.IntDiv: "//", exp.Mod: "%",
@@ -72,7 +73,7 @@ def row_expression(node: exp.Expr, resolve: Resolve) -> Expression:
     return typed(syntax.within_limits(_converted(node, resolve)), lambda column: column)
 
 
-def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) -> Expression:  # noqa: C901, PLR0911 - one per node
+def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) -> Expression:  # noqa: C901, PLR0911, PLR0912 - one per node
     def each(*nodes: exp.Expr) -> tuple[Expression, ...]:
         return tuple(_converted(one, resolve, leaves) for one in nodes)
 
@@ -102,6 +103,13 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
         case exp.DateDiff(args={"unit": exp.Var(name=unit)}):  # sqlglot reorders the arguments
             part = Expression("STRING", value=quoted_text(unit.lower()))
             return syntax.call_of(called(node), (part, *each(node.expression, node.this)))
+        case (
+            exp.Extract(expression=time) | exp.DateTrunc(this=time) | exp.TimestampTrunc(this=time)
+        ):
+            part = Expression("STRING", value=quoted_text(unit_of(node)))
+            return syntax.call_of(called(node), (part, *each(time)))
+        case exp.Interval(this=exp.Literal() as count) if parameter_of(count) is None:
+            return _interval(count.name, node.text("unit"))
         case exp.Func() if called(node):
             return syntax.call_of(called(node), each(*_arguments(node)))
         case _:
@@ -122,6 +130,14 @@ def _arguments(call: exp.Expr) -> list[exp.Expr]:
     ):
         raise UnsupportedExpression(f"{called(call)} is not supported with that syntax")
     return arguments
+
+
+def _interval(count: str, unit: str) -> Expression:
+    # DuckDB drops the fraction in `INTERVAL '1.5' DAY`, but not in `INTERVAL '1.5 days'`.
+    if not (count.removeprefix("-").isdecimal() and unit):
+        raise UnsupportedExpression("an interval must be a whole number of one unit")
+    text = Expression("STRING", value=quoted_text(f"{count} {unit.lower()}"))
+    return syntax.cast_to(text, INTERVAL)
 
 
 def _literal(node: exp.Expr) -> Expression:

@@ -29,6 +29,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
+from accel_dask.query_planner.rollup.stored import is_epoch, is_period
 from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -39,7 +40,7 @@ from accel_dask.sql.tree import Edit, span_of
 from accel_dask.sql.types import Kind
 
 _KEEPS_VALUES: Final = frozenset([
-    "||", "coalesce", "concat", "lower", "nullif", "replace", "strip_accents", "trim", "upper",
+    "||", "concat", "lower", "nullif", "replace", "strip_accents", "trim", "upper",
     SORT_KEY,
 ])  # fmt: skip
 """The functions whose result has about as many distinct values as their argument."""
@@ -124,7 +125,9 @@ class ComputedDimensions:
         found = [
             one
             for _, _, one in self._around(column)
-            if can_group(one.type) and self._is_storable(one)
+            if can_group(one.type)
+            and self._is_storable(one)
+            and not any(map(is_period, one.walk()))
         ]
         return next(filter(_reduces, reversed(found)), None)
 
@@ -193,6 +196,12 @@ def _reduces(node: Expression) -> bool:
         source = node.operands[0].type
         is_rounded = source.kind is Kind.FLOAT or source.scale > node.type.scale
         return source.is_time or (is_rounded and node.type.is_exact)
+    is_scaled = node.operator == "/" and not node.operands[1].columns
+    is_time = node.operator in {"+", "-", "coalesce"} and node.type.is_time
+    if is_time or is_scaled or is_epoch(node):  # The number of values stays about the same.
+        return False
+    if node.operator == "coalesce":  # One dimension is smaller than one for each operand.
+        return len({one.key for one in node.columns}) > 1 and bool(node.operands[-1].columns)
     if node.operator == "NOT":  # `x IS NOT NULL` has no inner expression that could be replaced.
         return node.operands[0].operator in {"BETWEEN", "IN", "IS NULL", "GLOB", "ILIKE", "LIKE"}
     return node.operator not in _CONNECTIVES and node.operator not in _KEEPS_VALUES

@@ -77,9 +77,22 @@ def rollups_of(route: DatasetRoute) -> Rollups:
 
 
 def is_period(node: Expression) -> bool:
-    """Return whether `node` compares a time with a constant."""
-    has_time = any(operand.type.is_time for operand in node.operands)
-    return node.type == BOOLEAN and has_time and not all(one.columns for one in node.operands)
+    """Return whether `node` relates a time to a constant, as `d > c` and `c - d` do.
+
+    Such a constant is often the current time, so it changes from query to query.
+    """
+    constants = [one for one in node.operands if not one.columns and one.key != "NULL"]
+    if not constants or not node.columns:
+        return False
+    if node.type != BOOLEAN:
+        return any(one.type.is_time for one in constants)
+    is_unix_time = len({one.key for one in node.columns}) == 1 and any(map(is_epoch, node.walk()))
+    return is_unix_time or any(one.type.is_time for one in node.operands)
+
+
+def is_epoch(node: Expression) -> bool:
+    """Return whether `node` converts a time to a Unix time."""
+    return node.operator in {"epoch", "epoch_us"} and node.operands[0].type.is_time
 
 
 def stores_periods(routes: Sequence[DatasetRoute]) -> bool:

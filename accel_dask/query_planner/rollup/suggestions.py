@@ -275,7 +275,7 @@ class _Requirements(RollupMatch):
 
     def _check_use(self, column: exp.Column, fact: Fact) -> None:
         node = self.computed.best_around(column)
-        if node is None or any(map(is_period, node.walk())) or self._is_cheap(node, column):
+        if node is None or self._is_cheap(node, column):
             super()._check_use(column, fact)
         else:
             self._expressions[node.key] = node

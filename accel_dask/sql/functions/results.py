@@ -172,7 +172,7 @@ def epoch_ms(arguments: Sequence[Type]) -> Type:
 
 def truncated(arguments: Sequence[Type]) -> Type:
     """Return the type of `date_trunc`. sqlglot moves the unit, so the position is not used."""
-    value = next((one for one in arguments if one.is_time), types.UNKNOWN)
+    value = next((one for one in arguments if one.is_time or one == types.INTERVAL), types.UNKNOWN)
     return types.TIMESTAMP if value.kind in {Kind.DATE, Kind.TIMESTAMP} else value
 
 

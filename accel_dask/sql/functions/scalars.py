@@ -47,6 +47,9 @@ _OF_DOUBLE: Final = ((DOUBLE,),)
 _OF_STRING: Final = ((VARCHAR,),)
 _OF_STRINGS: Final = ((VARCHAR, VARCHAR),)
 _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
+_OF_TIME: Final = tuple((kind,) for kind in _TIMES)
+_OF_INTERVAL: Final = ((INTERVAL,),)
+"""A rollup stores the parts of intervals only. Its time buckets provide the parts of times."""
 _ALL_TIMES: Final = (*_TIMES, *(Type.of(f"TIMESTAMP_{unit}") for unit in ("S", "MS", "NS")))
 
 
@@ -69,26 +72,28 @@ def _part(field: str, *, spark: str = "", **others: str) -> Portable:
 
 # fmt: off
 SCALAR_ROWS: Final = (
-    *_numbers("""acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees even exp gamma
-        lgamma log log10 log2 pi pow/power radians sin sinh tan tanh""", DOUBLE),
-    *_numbers("ln sqrt", DOUBLE, in_measures=_OF_DOUBLE),
+    *_numbers("""acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees even gamma
+        lgamma log log2 pi radians sin sinh tan tanh""", DOUBLE),
+    *_numbers("exp ln log10 sqrt", DOUBLE, in_measures=_OF_DOUBLE),
+    *_numbers("pow/power", DOUBLE, in_measures=((DOUBLE, DOUBLE),)),
     *_numbers("abs", results.magnitude),
     *_numbers("ceil/ceiling floor", results.whole, in_measures=_OF_DOUBLE),
     *_numbers("round", results.rounded, in_measures=((DOUBLE,), (DOUBLE, INTEGER))),
     *_numbers("round_even/roundbankers", lambda kinds: DOUBLE if kinds[0] == DOUBLE else NUMBER,
         in_measures=((DOUBLE, INTEGER),)),
-    *_numbers("trunc", results.rounded, leakproof=(BIGINT, DOUBLE)),
+    *_numbers("trunc", results.rounded, leakproof=(BIGINT, DOUBLE), in_measures=_OF_DOUBLE),
     *_numbers("add", results.operator("+")),
     *_numbers("subtract", results.operator("-")),
     *_numbers("multiply", results.operator("*")),
     *_numbers("divide", results.operator("//")),
     *_numbers("mod", results.operator("%")),
-    *_numbers("sign", Type.of("TINYINT")),
+    *_numbers("sign", Type.of("TINYINT"), in_measures=_OF_DOUBLE),
     *_numbers("""bit_count factorial fdiv fmod gcd/greatest_common_divisor lcm/least_common_multiple
         nextafter""", NUMBER),
     *_numbers("xor"),
     *_numbers("greatest least", common_type),
-    *_numbers("isfinite isinf", BOOLEAN, leakproof=(FLOAT, DOUBLE, *_TIMES)),
+    *_numbers("isfinite isinf", BOOLEAN, leakproof=(FLOAT, DOUBLE, *_TIMES),
+        in_measures=(*_OF_DOUBLE, *_OF_TIME)),
     *_numbers("signbit", BOOLEAN),
     *_numbers("isnan", BOOLEAN, in_measures=((FLOAT,), (DOUBLE,))),
     *_numbers("random", DOUBLE, volatility=Volatility.VOLATILE),
@@ -129,15 +134,18 @@ SCALAR_ROWS: Final = (
     *_strings("string_split/split/str_split/string_to_array", list_of(VARCHAR),
         in_measures=_OF_STRINGS),
     *_strings("string_split_regex/regexp_split_to_array/str_split_regex", list_of(VARCHAR)),
-    *_strings("format lpad printf rpad", VARCHAR, is_sized=True),
+    *_strings("format lpad rpad", VARCHAR, is_sized=True),
+    *_strings("printf", VARCHAR, is_sized=True, in_measures=((VARCHAR, DOUBLE),)),
 
     *_times("date_diff/datediff", BIGINT, in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),
-    *_times("year", BIGINT, leakproof=_ALL_TIMES, fallback=_part("YEAR")),
+    *_times("year", BIGINT, leakproof=_ALL_TIMES, in_measures=_OF_INTERVAL,
+        fallback=_part("YEAR")),
     *_times("quarter", BIGINT, leakproof=_ALL_TIMES, fallback=_part("QUARTER")),
-    *_times("month", BIGINT, leakproof=_ALL_TIMES, fallback=_part("MONTH")),
+    *_times("month", BIGINT, leakproof=_ALL_TIMES, in_measures=_OF_INTERVAL,
+        fallback=_part("MONTH")),
     *_times("week/weekofyear", BIGINT, fallback=_part("WEEK", spark="weekofyear({0})",
         mariadb="WEEK({0}, 3)", starrocks="weekofyear({0})")),
-    *_times("day/dayofmonth", BIGINT, leakproof=_ALL_TIMES,
+    *_times("day/dayofmonth", BIGINT, leakproof=_ALL_TIMES, in_measures=_OF_INTERVAL,
         fallback=_part("DAY", mariadb="DAYOFMONTH({0})")),
     *_times("dayofweek/weekday", BIGINT, leakproof=_TIMES,
         fallback=_part("DOW", spark="(dayofweek({0}) - 1)", mariadb="(DAYOFWEEK({0}) - 1)",
@@ -148,8 +156,10 @@ SCALAR_ROWS: Final = (
         trino="dow({0})")),
     *_times("dayofyear", BIGINT, leakproof=_TIMES,
         fallback=_part("DOY", spark="dayofyear({0})", mariadb="DAYOFYEAR({0})")),
-    *_times("hour", BIGINT, leakproof=_TIMES, fallback=_part("HOUR")),
-    *_times("minute", BIGINT, leakproof=_TIMES, fallback=_part("MINUTE")),
+    *_times("hour", BIGINT, leakproof=_TIMES, in_measures=_OF_INTERVAL,
+        fallback=_part("HOUR")),
+    *_times("minute", BIGINT, leakproof=_TIMES, in_measures=_OF_INTERVAL,
+        fallback=_part("MINUTE")),
     *_times("second", BIGINT, fallback=_part("SECOND")),
     *_times("""century date_sub/datesub days_in_month decade epoch_ns era isoyear
         microsecond millennium millisecond nanosecond timezone_hour timezone_minute yearweek""",
@@ -161,10 +171,11 @@ SCALAR_ROWS: Final = (
     *_times("last_day make_date", DATE),
     *_times("date_add", results.operator("+")),
     *_times("date_part/datepart extract", results.date_part),
-    *_times("date_trunc/datetrunc", results.truncated),
+    *_times("date_trunc/datetrunc", results.truncated, in_measures=((VARCHAR, INTERVAL),)),
     *_times("dayname monthname strftime", VARCHAR),
-    *_times("epoch_us", BIGINT, leakproof=(TIMESTAMP, TIMESTAMPTZ)),
-    *_times("epoch", DOUBLE, leakproof=_TIMES, in_measures=tuple((kind,) for kind in _TIMES)),
+    *_times("epoch_us", BIGINT, leakproof=(TIMESTAMP, TIMESTAMPTZ),
+        in_measures=(*_OF_TIME, *_OF_INTERVAL)),
+    *_times("epoch", DOUBLE, leakproof=_TIMES, in_measures=(*_OF_TIME, *_OF_INTERVAL)),
     *_times("julian", DOUBLE),
     *_times("epoch_ms", results.epoch_ms),
     *_times("make_time", TIME),

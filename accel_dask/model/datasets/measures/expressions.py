@@ -24,7 +24,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from decimal import Decimal
-from itertools import permutations
+from itertools import permutations, product
 from typing import Final
 
 from accel_dask.model.datasets.measures.syntax import (
@@ -41,7 +41,18 @@ from accel_dask.sql import types
 from accel_dask.sql.functions import results
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
 from accel_dask.sql.lexer.rules import unquoted
-from accel_dask.sql.types import BOOLEAN, DOUBLE, MAX_DIGITS, NULL, UNKNOWN, VARCHAR, Kind, Type
+from accel_dask.sql.types import (
+    BOOLEAN,
+    DATE,
+    DOUBLE,
+    INTERVAL,
+    MAX_DIGITS,
+    NULL,
+    UNKNOWN,
+    VARCHAR,
+    Kind,
+    Type,
+)
 
 _DOUBLE_DIGITS: Final = 15
 """The maximum number of digits in a DECIMAL literal that this module converts to DOUBLE itself.
@@ -55,9 +66,10 @@ _TRUTHS: Final = {"true": True, "1": True, "false": False, "0": False}
 _COMMUTATIVE: Final = frozenset(["+", "*", "=", "<>", "AND", "OR"])
 _NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 """The opposite of each comparison. It also holds for NaN, which DuckDB orders after all numbers."""
-_NEVER_NULL: Final = frozenset(
-    ["+", "-", "*", "NEGATE", "IS NULL", "abs", "replace", "round", SORT_KEY, *_NEGATED]
-)
+_NEVER_NULL: Final = frozenset([
+    "+", "-", "*", "NEGATE", "IS NULL", "abs", "floor", "isfinite", "isinf", "replace", "round",
+    SORT_KEY, *_NEGATED,
+])  # fmt: skip
 """The operators that return NULL only if an operand is NULL."""
 _SIGNATURES: Final = {
     **dict.fromkeys(["AND", "OR"], (BOOLEAN, BOOLEAN)),
@@ -65,6 +77,21 @@ _SIGNATURES: Final = {
     "NOT": (BOOLEAN,),
 }
 """The operand types of the logical operators. For functions, see `Function.in_measures`."""
+_TIME_ARITHMETIC: Final = frozenset([
+    *((left, "-", right) for left, right in product(types.NATIVE_TIMES, repeat=2)),
+    *product([*types.NATIVE_TIMES, INTERVAL], "+-", [INTERVAL]),
+    *product([DATE], "+-", [types.INTEGER]),
+])  # fmt: skip
+"""The supported operations on times, each as the left type, the operator and the right type."""
+_FIXED_ARGUMENTS: Final = {
+    SORT_KEY: (1, f"'{COLLATOR}'"),
+    "date_trunc": (0, "'day'"),
+    "printf": (0, "'%.15g'"),
+}
+"""The functions that are supported with one literal only, and the position of that literal.
+
+For example, another format could make `printf` allocate any amount of memory.
+"""
 
 
 def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expression:
@@ -210,7 +237,8 @@ def _keys(operands: Sequence[Expression], kind: Type) -> list[str]:
 def _common_type(name: str, operands: Sequence[Expression]) -> Type:
     """Return the type to which DuckDB converts `operands`, which must be alike or be numbers."""
     kinds = {operand.type for operand in operands} - {NULL}
-    if len(kinds) == 1 or (kinds and all(kind.is_number for kind in kinds)):
+    are_alike = len(kinds) == 1 or kinds == {DATE, types.TIMESTAMP}
+    if are_alike or (kinds and all(kind.is_number for kind in kinds)):
         common = types.common_type(operand.type for operand in operands)
         if common.name:
             return common
@@ -219,11 +247,14 @@ def _common_type(name: str, operands: Sequence[Expression]) -> Type:
 
 def _arithmetic(node: Expression) -> tuple[Type, list[str]]:
     name, (left, right) = node.operator, node.operands
+    has_null = "NULL" in {left.key, right.key}
+    if (left.type, name, right.type) in _TIME_ARITHMETIC and not has_null:
+        return results.operator(name)([left.type, right.type]), [left.key, right.key]
     kind = types.arithmetic_type(name, left.type, right.type)
     is_whole = left.type.kind is right.type.kind is Kind.INTEGER
     if name in {"+", "-"}:
         _common_type(name, node.operands)  # DuckDB would round a decimal that does not fit.
-    if "NULL" in {left.key, right.key} or (name in {"//", "%"} and not is_whole):
+    if has_null or (name in {"//", "%"} and not is_whole):
         kind = UNKNOWN
     if not kind.name or kind.scale >= MAX_DIGITS:
         raise _unsupported(name, node.operands)
@@ -242,7 +273,7 @@ def _comparison(node: Expression) -> tuple[Type, list[str]]:
     compared = [one for one in node.operands if one.operator != "STRING" and one.type != NULL]
     is_adapted = len({one.type for one in compared}) == 1 and not compared[0].type.is_exact
     kind = _common_type(node.operator, compared if is_adapted else node.operands)
-    if not is_scalar(kind):
+    if not is_scalar(kind) and kind != INTERVAL:
         raise _unsupported(node.operator, node.operands)
     first, *others = _keys(node.operands, kind)
     return BOOLEAN, [first, *(sorted(set(others)) if node.operator == "IN" else others)]
@@ -271,10 +302,12 @@ def _nullif(node: Expression) -> tuple[Type, list[str]]:
     return value.type, [*_comparison(node)[1], "" if value.type.is_exact else value.type.name]
 
 
-def _sort_key(node: Expression) -> tuple[Type, list[str]]:
-    if [operand.value for operand in node.operands[1:] if not operand.columns] != [f"'{COLLATOR}'"]:
-        raise UnsupportedExpression(f"the second argument of {SORT_KEY} must be '{COLLATOR}'")
-    return _by_signature(node)
+def _with_fixed_argument(node: Expression) -> tuple[Type, list[str]]:
+    result, (at, literal) = _by_signature(node), _FIXED_ARGUMENTS[node.operator]
+    if (node.operands[at].operator, node.operands[at].value) != ("STRING", literal):
+        position = ("first", "second")[at]
+        raise UnsupportedExpression(f"the {position} argument of {node.operator} must be {literal}")
+    return result
 
 
 def _date_diff(node: Expression) -> tuple[Type, list[str]]:
@@ -283,7 +316,7 @@ def _date_diff(node: Expression) -> tuple[Type, list[str]]:
 
 
 def _concatenation(node: Expression) -> tuple[Type, list[str]]:
-    if not all(one.type == VARCHAR and one.key != "NULL" for one in node.operands):
+    if not all(one.type in {VARCHAR, DATE} and one.key != "NULL" for one in node.operands):
         raise _unsupported(node.operator, node.operands)
     return VARCHAR, [one.key for one in node.operands]
 
@@ -342,7 +375,7 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[Type, list[str]]]]] = {
     "IS NULL": lambda node: (BOOLEAN, [node.operands[0].key]),
     "date_diff": _date_diff,
     "nullif": _nullif,
-    SORT_KEY: _sort_key,
+    **dict.fromkeys(_FIXED_ARGUMENTS, _with_fixed_argument),
 }
 """For each operator, the function that returns its result type and the keys of its operands."""
 OPERATORS: Final = names_where(lambda row: row.in_measures).union(

@@ -37,7 +37,7 @@ _COMPARISONS: Final = {"==": "=", "!=": "<>"} | {op: op for op in ("=", "<>", "<
 _TYPES: Final = {
     **{
         name.lower(): name
-        for name in ("BIGINT", "DATE", "HUGEINT", "SMALLINT", "TIMESTAMP", "TINYINT")
+        for name in ("BIGINT", "DATE", "HUGEINT", "INTERVAL", "SMALLINT", "TIMESTAMP", "TINYINT")
     },
     **dict.fromkeys(["boolean", "bool"], "BOOLEAN"),
     **dict.fromkeys(["integer", "int", "int4"], "INTEGER"),
@@ -50,6 +50,10 @@ _TYPES: Final = {
     "timestamptz": "TIMESTAMP WITH TIME ZONE",
 }
 _JSON_KEY: Final = re.compile(r"""'(?:([A-Za-z_]\w*)|\$\."([A-Za-z_]\w*)")'""", re.ASCII)
+_PARTS: Final = {"epoch": "epoch"} | {
+    name: part for part in ("year", "month", "day", "hour", "minute") for name in (part, f"{part}s")
+}
+"""Maps the first argument of `date_part` to the equivalent function."""
 ARROWS: Final = {"->": "json_extract", "->>": "json_extract_string"}
 """The function that each JSON operator stands for."""
 SUBSCRIPT: Final = "[]"
@@ -189,6 +193,9 @@ def call_of(name: str, arguments: tuple[Expression, ...]) -> Expression:
     if name == "if" and len(arguments) == 3:
         return Expression("CASE", arguments)
     name = FUNCTIONS[name].name if name in FUNCTIONS else name
+    if name in {"date_part", "extract"} and arguments and arguments[0].operator == "STRING":
+        part = _PARTS.get(arguments[0].value[1:-1].lower())
+        return Expression(part, arguments[1:]) if part else Expression(name, arguments)
     path = arguments[-1] if name in ARROWS.values() and arguments else NULL
     if path.operator == "STRING" and (key := _JSON_KEY.fullmatch(path.value)):
         # 'kind', '$."kind"' and '$.kind' are the same path.
