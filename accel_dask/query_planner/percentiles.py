@@ -205,6 +205,11 @@ def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percen
     fractions = [_fraction(x, is_continuous) for x in (wanted.expressions if is_list else [wanted])]
     if not (0 < len(fractions) <= _MAX_FRACTIONS and all(fractions) and value.find(exp.Column)):
         return None
+    if is_list and (element := _subscript(call)):
+        whole, index = element
+        is_fixed = index.is_int and isinstance(index, exp.Literal) and parameter_of(index) is None
+        if is_fixed and 1 <= (number := int(index.name)) <= len(fractions):
+            call, fractions, is_list = whole, [fractions[number - 1]], False
     return Percentile(call, value, is_descending, is_continuous, tuple(fractions), is_list)
 
 
@@ -222,20 +227,25 @@ def _fraction(node: exp.Expr, is_continuous: bool) -> str:
     return digits if is_number and float(digits) <= 1 else ""
 
 
-def _element(
-    call: exp.Expr, arguments: list[exp.Expr], type_of: Callable[[exp.Expr], Type]
-) -> Percentile | None:
-    """Return the percentile for one element of a sorted list, as in `list(x ORDER BY x)[n]`."""
+def _subscript(call: exp.Expr) -> tuple[exp.Expr, exp.Expr] | None:
+    """Return the expression that takes one element of the list `call`, and the element's index."""
     around = call.parent
     while isinstance(around, exp.Paren):
         around = around.parent
     if around is None or not (isinstance(around, exp.Bracket) or called(around) in _SUBSCRIPTS):
         return None
-    match list(around.iter_expressions()), arguments:
-        case [first, row], [exp.Order(this=value, expressions=[key])] if (
-            unparenthesized(first) is call
-            and span_of(row)
-            and type_of(row).name in {"TINYINT", "SMALLINT", "INTEGER", "BIGINT"}
+    first, *indexes = around.iter_expressions()
+    is_element = unparenthesized(first) is call and len(indexes) == 1 and span_of(indexes[0])
+    return (around, indexes[0]) if is_element else None
+
+
+def _element(
+    call: exp.Expr, arguments: list[exp.Expr], type_of: Callable[[exp.Expr], Type]
+) -> Percentile | None:
+    """Return the percentile for one element of a sorted list, as in `list(x ORDER BY x)[n]`."""
+    match _subscript(call), arguments:
+        case (around, row), [exp.Order(this=value, expressions=[key])] if (
+            type_of(row).name in {"TINYINT", "SMALLINT", "INTEGER", "BIGINT"}
             and key.this == value
             and not key.args.get("nulls_first")
             and value.find(exp.Column)

@@ -65,6 +65,8 @@ REWRITES = {
     "route: cold shards": r"of them cold",
     "distribute/ranges: a bitmap": r"bitstring_agg",
     "distribute/ranges: a hint for a time zone": r"' = '' THEN NULL ELSE timezone",
+    "distribute/sorts: the end of a sorted list": r"accel:suffix",
+    "distribute/sorts: a window without NULLS FIRST": r"ORDER BY id DESC\) AS newest",
     "distribute/ties: a filter for the first rows": r"ORDER BY 1 DESC LIMIT \d+\) OR",
     "distribute/latest_rows: a probe for the latest rows": r"to_microseconds\(\d+::BIGINT",
     "distribute/merge: partial results": r"partial results of",

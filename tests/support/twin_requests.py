@@ -42,6 +42,8 @@ _GRAMMAR: Final = {
         dpm SELECT name FROM wards w WHERE EXISTS (SELECT 1 FROM {table} t WHERE t.ward = w.ward AND {filter})
         dpm WITH g AS (SELECT {key} AS k, {measure} AS a FROM {table} t GROUP BY 1) SELECT count(*) AS n, max(a) AS m FROM g
         dpm SELECT max(r) AS m FROM (SELECT rank() OVER (PARTITION BY {key} ORDER BY id) AS r FROM {table} t WHERE {filter}) s
+        d!  SELECT max(id) AS m FROM (SELECT id, row_number() OVER (PARTITION BY ward ORDER BY id DESC NULLS FIRST) AS newest FROM {table} t WHERE fee > {count}) s WHERE newest = 1
+        d!  SELECT list(fee ORDER BY fee)[CAST(0.9 * count(fee) AS BIGINT)] AS p FROM {table} t WHERE {filter}
         dpm SELECT count(*) AS n FROM {table} t JOIN {table} u USING (id) WHERE t.fee > {count} AND u.day < {date}
         dpm SELECT count(*) AS n FROM (SELECT {value} AS v FROM {table} t WHERE {filter} LIMIT {count}) s
         dpm SELECT ward FROM {table} t WHERE {filter} EXCEPT SELECT ward FROM wards w WHERE {ward}

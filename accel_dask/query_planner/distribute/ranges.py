@@ -141,7 +141,7 @@ def _conversions(text: SplicedText, names: Names) -> list[_Conversion]:
             continue
         plain = [column for column in columns if len(column.parts) <= 2]
         sources = [source for column in plain if (source := _table_column(column, names))]
-        span, inner = _editable_span(call, text), text.span(operand)
+        span, inner = editable_span(call, text), text.span(operand)
         if not (len(sources) == len(columns) and span and inner and ZONE.fullmatch(zone)):
             return []
         times = [source for source in sources if source[1].type in _TIME_NAMES]
@@ -192,7 +192,7 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
         # DuckDB turns a condition on `date_trunc(unit, ts)` into a range, which skips row groups.
         if called(call) in _TRUNCATIONS and _clause(call, source[0]) == "where":
             continue
-        span, fast = _editable_span(call, text), _in_utc(call, text)
+        span, fast = editable_span(call, text), _in_utc(call, text)
         if span and fast and not SqlTemplate.parse(fast).slots:
             found.append((span, source[0], partial(_if_finite, fast, text.cut(*span), source[1])))
         elif _clause(call, source[0]) != "where":
@@ -292,7 +292,7 @@ def _distinct_edits(
         column, *others = map(unparenthesized, argument.expressions)
         if others or not isinstance(column, exp.Column) or len(column.parts) > 2:
             continue
-        source, span = names.table_column(column), _editable_span(call, text)
+        source, span = names.table_column(column), editable_span(call, text)
         if source and span and source[1].type in _BITMAP_TYPES:
             write = partial(_distinct_count, _sql(column), source[1])
             yield Edit(
@@ -329,7 +329,7 @@ def _known_rows(scan: Scan) -> int:
     return sum(scan.route.shards[index].rows or 0 for index in scan.shards)
 
 
-def _editable_span(call: exp.Expr, text: SplicedText) -> tuple[int, int] | None:
+def editable_span(call: exp.Expr, text: SplicedText) -> tuple[int, int] | None:
     """Return the start and end of `call`, or None if the call cannot safely be replaced.
 
     For example, a replacement could rename a result column or overlap another edit.

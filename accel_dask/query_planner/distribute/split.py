@@ -15,6 +15,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.distribute.aliases import alias_edits
 from accel_dask.query_planner.distribute.ranges import range_edits
+from accel_dask.query_planner.distribute.sorts import sort_edits
 from accel_dask.query_planner.distribute.spread import SpreadQuery
 from accel_dask.query_planner.distribute.summaries import summary_edits
 from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
@@ -169,6 +170,7 @@ def _local_template(
     ties = [*tie_edits(text, names)]
     text.edits.extend([*guards, *name_preserving_edits(parsed, [*prefixes, *guards, *ties])])
     text.edits.extend([*range_edits(text, names, placeholders)])
+    text.edits.extend([*sort_edits(text, names, placeholders)])
     if ties:
         text.edits.extend([*ties, *first_rows_edits(text, names, placeholders)])
     return placeholders.template(text.all())

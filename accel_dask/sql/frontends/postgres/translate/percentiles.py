@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from fractions import Fraction
+from typing import Final
 
 from msgspec import Struct
 
@@ -28,6 +29,9 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     only_if,
     raising,
 )
+
+_MIDDLE_ROWS: Final = "[0.5, 0.5000000000001]"
+"""The fractions that select the two middle rows of up to 5 trillion rows, in one aggregate."""
 
 
 class _Rows(Struct, frozen=True):
@@ -49,11 +53,13 @@ class _Rows(Struct, frozen=True):
         values = Sql("array_agg({}{}){}", key, order, self.tail)
         return Value(Sql("list_extract({}, CAST({} AS BIGINT))", values, row), self.key.type)
 
-    def selected(self, fraction: str, *, is_reversed: bool = False) -> Value:
-        """Return the value in the row `ceil(fraction * count)`, computed without rounding."""
-        order = self.key.sql + (" DESC" if self.is_descending != is_reversed else "")
-        template = "percentile_disc({}) WITHIN GROUP (ORDER BY {}){}"
-        return Value(Sql(template, number(fraction), order, self.tail), self.key.type)
+    def selected(self, fraction: str) -> str:
+        """Return the value in the row `ceil(fraction * count)`, computed without rounding.
+
+        For a list of fractions, the result is a list.
+        """
+        order = self.key.sql + (" DESC" if self.is_descending else "")
+        return Sql("percentile_disc({}) WITHIN GROUP (ORDER BY {}){}", fraction, order, self.tail)
 
 
 def percentile(
@@ -81,7 +87,7 @@ def percentile(
 
 def _discrete(rows: _Rows, fraction: Value) -> Value:
     if fraction.text and _multiplies_exactly(fraction.text):
-        return rows.selected(fraction.text)
+        return Value(rows.selected(number(fraction.text)), rows.key.type)
     # Unlike greatest(), this expression is NULL if the fraction is NULL.
     row = Sql("ceil({} * {}) + CAST({} = 0 AS INT)", _checked(fraction), rows.count, fraction.sql)
     return rows.at(row)
@@ -101,7 +107,8 @@ def _multiplies_exactly(fraction: str) -> bool:
 def _continuous(rows: _Rows, fraction: Value) -> Value:
     position = Sql("({} * ({} - 1))", _checked(fraction), rows.count)
     if fraction.text == "0.5":
-        first, second = rows.selected("0.5"), rows.selected("0.5", is_reversed=True)
+        both = rows.selected(_MIDDLE_ROWS)
+        first, second = (Value(Sql("list_extract({}, {})", both, n), rows.key.type) for n in "12")
     else:
         first, second = (rows.at(Sql(row, position)) for row in ("floor({}) + 1", "ceil({}) + 1"))
     template = "CASE WHEN {2} = 0 THEN {0} ELSE {0} + ({1} - {0}) * {2} END"

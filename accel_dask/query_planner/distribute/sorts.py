@@ -1,0 +1,213 @@
+"""Avoids sorting all rows when a statement needs only a few of them.
+
+The rewrites apply to statements that a single executor runs. They do not change any result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.query_planner.distribute.aggregates import is_fixed_number
+from accel_dask.query_planner.distribute.ranges import editable_span
+from accel_dask.query_planner.distribute.templates import Placeholders
+from accel_dask.query_planner.percentiles import percentile_of
+from accel_dask.query_planner.prune.bounds import bounds_of
+from accel_dask.sql.bind.inference import declared_type
+from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.calls import (
+    calls_and_columns,
+    calls_in,
+    function_of,
+    returns_rows,
+    without_filter,
+)
+from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit, called, span_of
+from accel_dask.sql.types import BIGINT, DOUBLE
+
+_STRIDE: Final = 61
+"""The distance between the sampled values. A prime rarely divides a period in the data."""
+_PIVOT: Final = (
+    "list_sort(list_slice({values}, 1, -1, {stride}), '{order}', 'NULLS LAST')"
+    "[greatest(0, CAST({first} / {stride} - 1.5 * sqrt(len({values}) / {stride}) - 1 AS BIGINT))]"
+)
+"""A sampled value at least three standard deviations before the position `first`, or NULL."""
+_SUFFIX: Final = (
+    'list_sort(invoke(lambda "accel:rest": CASE WHEN {count} - len("accel:rest") < {first} '
+    'THEN "accel:rest" ELSE {values} END, invoke(lambda "accel:pivot": list_filter({values}, '
+    'lambda "accel:value": "accel:value" {follows} "accel:pivot"), {pivot})), '
+    "'{order}', 'NULLS LAST')"
+)
+"""The sorted values from the pivot on, or the whole list if those lack the position `first`."""
+_NAME: Final = '"accel:suffix"'
+_FILTER_COST: Final = 0.2
+"""The cost of sampling and filtering a list, relative to that of sorting it."""
+_MAX_DIGITS: Final = 19
+"""A longer decimal could overflow when it is multiplied by a count."""
+_OUTER: Final = (exp.SetOperation, exp.Subquery)
+_ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
+_NOT_IN_LAMBDA: Final = (exp.Query, exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns)
+
+
+def sort_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
+    """Yield edits that speed up percentiles, and the first rows of each partition."""
+    calls = text.parsed.calls
+    # The ORDER BY of a set operation can refer to a result column by repeating its expression.
+    orders = (one for one in text.parsed.find_all(exp.Order) if isinstance(one.parent, _OUTER))
+    if not names.bindings.is_complete or any(one.find(exp.Func) for one in orders):
+        return
+    for call in calls.get("row_number", ()):
+        yield from _null_order_edits(call, text, names, placeholders)
+    if ("array_agg" in calls or "list" in calls) and RANDOM_FUNCTIONS.isdisjoint(calls):
+        for select in text.parsed.find_all(exp.Select):
+            yield from _selection_edits(select, text, names)
+
+
+def _null_order_edits(
+    call: exp.Expr, text: SplicedText, names: Names, placeholders: Placeholders
+) -> Iterator[Edit]:
+    """Drop NULLS FIRST from the window of `row_number` if its column has no NULLs.
+
+    DuckDB finds the first rows of each partition without sorting, but only for one key with NULLS
+    LAST. NULLS FIRST is the default for DESC in PostgreSQL, and for ASC in MySQL.
+    """
+    window, select = call.parent, call.parent_select
+    order = window.args.get("order") if isinstance(window, exp.Window) else None
+    if order is None or len(order.expressions) != 1 or select is None or select.args.get("group"):
+        return
+    (ordered,) = order.expressions
+    column = names.bindings.find(unparenthesized(ordered.this))
+    whole, key = editable_span(ordered, text), span_of(ordered.this)
+    if not (ordered.args.get("nulls_first") and column and whole and key):
+        return
+    members = names.bindings.scopes[id(select)].members
+    origins = next((one.origins(column[1]) for one in members if one.source is column[0]), ())
+    if len(origins) == 1 and not origins[0].paddings:
+        scan, stored = names.at(origins[0].place)
+        nulls = placeholders.from_statistics(scan, partial(_nulls_first, stored))
+        direction = " DESC" if ordered.args.get("desc") else ""
+        yield Edit(start=key[1], end=whole[1], replacement=direction + nulls)
+
+
+def _nulls_first(column: Column, scan: Scan) -> str:
+    # The statistics of a cold shard come from the source, so they might be wrong.
+    if scan.route.cold is ColdPolicy.REFUSE and column in scan.route.columns:
+        nulls = bounds_of(scan.route, scan.route.columns.index(column)).nulls
+        if not any(nulls >> shard & 1 for shard in scan.shards):
+            return ""
+    return " NULLS FIRST"
+
+
+class _Element(NamedTuple):
+    """An expression such as `list(x ORDER BY x)[CAST(0.95 * count(x) AS BIGINT)]`."""
+
+    span: tuple[int, int]
+    rows: str
+    """The SQL after the name of the aggregate: its argument without ORDER BY, and its FILTER."""
+    is_descending: bool
+    position: str
+    fraction: float
+    """An estimate of the share of the list that precedes the element."""
+
+
+def _selection_edits(select: exp.Select, text: SplicedText, names: Names) -> list[Edit]:
+    """Sort only the end of a list if `select` reads only elements near that end.
+
+    As in Floyd and Rivest's selection algorithm, a sample gives a pivot that almost certainly
+    precedes those elements.
+    """
+    group = select.args.get("group")
+    if select.args.get("distinct") or (group and group.args.get("all")):
+        return []
+    later = clauses_of(select, "having", "qualify", "windows", "order")
+    edits, costs = [], dict[str, float]()
+    for part in (*map(bare, select.expressions), *later):
+        lists = [one for one in calls_in(part) if called(function_of(one)) in {"array_agg", "list"}]
+        if not lists:
+            continue
+        elements = [found for one in lists if (found := _element(one, text, names))]
+        is_one_list = len({(one.rows, one.is_descending) for one in elements}) == 1
+        span = editable_span(part, text) if _can_be_lambda(part) else None
+        if span is None or len(elements) < len(lists) or not is_one_list:
+            return []  # DuckDB sorts the whole list anyway.
+        cost = _FILTER_COST + 1 - min(one.fraction for one in elements)
+        costs[elements[0].rows] = costs.get(elements[0].rows, 0) + cost
+        edits.append(Edit(start=span[0], end=span[1], replacement=_selection(span, elements, text)))
+    return edits if all(cost < 1 - _FILTER_COST for cost in costs.values()) else []
+
+
+def _can_be_lambda(part: exp.Expr) -> bool:
+    """Return whether `part` is a named result column that is computed from aggregates only."""
+    return isinstance(part.parent, exp.Alias) and not (
+        part.find(*_NOT_IN_LAMBDA)
+        or any(map(returns_rows, part.walk()))
+        or any(isinstance(node, exp.Column) for node in calls_and_columns(part))
+        or any(node.name.lower().startswith("accel:") for node in part.find_all(exp.Identifier))
+    )
+
+
+def _element(call: exp.Expr, text: SplicedText, names: Names) -> _Element | None:
+    found = percentile_of(call, names.type_of)
+    if found is None or found.row is None or not found.accepts(names.type_of(found.value)):
+        return None
+    nodes = found.whole, found.value, found.row, without_filter(call), call
+    spans, fraction = [*filter(None, map(span_of, nodes))], _fraction(found.row)
+    if len(spans) < len(nodes) or fraction is None:
+        return None
+    whole, value, row, function, filtered = spans
+    rows = f"({text.cut(*value)}){text.cut(function[1], filtered[1])}"
+    return _Element(whole, rows, found.is_descending, f"({text.cut(*row)})", fraction)
+
+
+def _fraction(position: exp.Expr) -> float | None:
+    """Estimate the fraction of a count that `position` is, or return None if it might fail.
+
+    The rewrite evaluates each position, even in a branch of a CASE that is not taken.
+    """
+    numbers, counts, pending = [], 0, [position]
+    while pending:
+        node = pending.pop()
+        if is_fixed_number(node) and _is_fraction(node.name):
+            numbers.append(float(node.name))
+        elif called(function_of(node)) == "count":
+            counts += 1
+        elif type(node) is exp.Cast and declared_type(node.to) in {BIGINT, DOUBLE}:
+            pending.append(node.this)
+        elif isinstance(node, _ARITHMETIC):
+            pending += node.iter_expressions()
+        else:
+            return None
+    return min(numbers, default=1) if counts == 1 else None
+
+
+def _is_fraction(digits: str) -> bool:
+    return len(digits) <= _MAX_DIGITS and digits.replace(".", "").isdecimal() and float(digits) <= 1
+
+
+def _selection(span: tuple[int, int], elements: Sequence[_Element], text: SplicedText) -> str:
+    """Return the expression in `span` with its `elements` taken from the end of their list.
+
+    The expression becomes a lambda, because DuckDB would repeat the work in each branch of a CASE.
+    """
+    _, rows, is_descending, *_ = elements[0]
+    values, count = f"list{rows}", f"count{rows}"
+    order, follows = ("DESC", "<=") if is_descending else ("ASC", ">=")
+    first = f"least({', '.join(dict.fromkeys(one.position for one in elements))})"
+    common = {"values": values, "order": order, "first": first}
+    pivot = _PIVOT.format(stride=_STRIDE, **common)
+    skipped = f"({count} - list_count({_NAME}))"
+    edits = [
+        Edit(start=one.span[0], end=one.span[1], replacement=f"{_NAME}[{one.position} - {skipped}]")
+        for one in elements
+    ]
+    suffix = _SUFFIX.format(pivot=pivot, count=count, follows=follows, **common)
+    return f"invoke(lambda {_NAME}: ({text.cut(*span, edits)}), {suffix})"
