@@ -165,7 +165,7 @@ class _Advisor:
             own = {
                 place.column: self._values(place) or math.inf
                 for place in self._key_candidates()
-                if self._routes[place.table].dataset_id == route.dataset_id
+                if self._dataset_of(place) == route.dataset_id
             }
             keys = [
                 (Distribution(column=column.name, buckets=count, family=family), own[n])
@@ -205,9 +205,12 @@ class _Advisor:
         key = self._names.bindings.find(unparenthesized(node))
         return key[0].columns[key[1]].copy_of if key else ()
 
+    def _dataset_of(self, place: Place) -> DatasetId:
+        return self._names.at(place)[0].route.dataset_id
+
     def _values(self, place: Place, share: float = _HIGH) -> float:
         """Estimate the number of a column's distinct values, or return 0 if it is unknown."""
-        route = self._routes[place.table]
+        route = self._datasets[self._dataset_of(place)]
         values = route.distinct_values[place.column] if route.distinct_values else 0
         largest = max((one.rows or 1 for one in route.shards), default=1)
         is_growing = values > max(_FEW_VALUES, share * largest)

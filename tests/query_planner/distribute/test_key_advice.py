@@ -52,6 +52,14 @@ CASES: Final = {
         "events": BY_VISIT,
         "pages": "spread=everywhere",
     },
+    "WITH e AS (FROM events), p AS (FROM pages) "
+    "SELECT count(DISTINCT visit) FROM p JOIN p AS q USING (page) JOIN e USING (page)": {
+        "events": BY_VISIT,
+        "pages": "spread=everywhere",
+    },
+    "WITH n AS (SELECT count(DISTINCT visit) AS n FROM events) SELECT * FROM n, n AS m": {
+        "events": BY_VISIT
+    },
     "SELECT n, count(*) FROM (SELECT visit v, count(*) n FROM events GROUP BY v) GROUP BY n": {
         "events": BY_VISIT
     },
