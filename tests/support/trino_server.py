@@ -103,7 +103,7 @@ class TrinoServer:
         self.uri = f"trino://127.0.0.1:{port}/lake/{self.schema}"
         self.tls_uri = f"trino+tls://127.0.0.1:{tls_port}/lake/{self.schema}"
         wait_until(self._is_ready, _START_SECONDS)
-        self.execute(f"CREATE SCHEMA {self.schema}")
+        self.execute("DROP TABLE probe")
 
     def _start(self) -> str:
         java = _PLACE / "lib/jvm/bin/java"
@@ -118,8 +118,11 @@ class TrinoServer:
         return json.dumps([process.pid, process.port, tls.port, f"{process.directory}/ca.pem"])
 
     def _is_ready(self) -> bool:
+        """Return whether a node can scan the catalog. Trino accepts other queries before that."""
         try:
-            return bool(self.execute("SELECT 1 FROM system.runtime.nodes, UNNEST(sequence(1, 2))"))
+            self.execute(f"CREATE SCHEMA IF NOT EXISTS {self.schema}")
+            self.execute("CREATE TABLE IF NOT EXISTS probe AS SELECT 1 AS n")
+            return bool(self.execute("SELECT n FROM probe"))
         except FallbackError:
             return False
 
