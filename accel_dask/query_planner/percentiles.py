@@ -20,7 +20,7 @@ from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.nodes import has_only, unparenthesized
-from accel_dask.sql.tree import called, parameter_of, span_of
+from accel_dask.sql.tree import called, is_fixed_number, span_of
 from accel_dask.sql.types import DATE, DOUBLE, FLOAT, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 
 _SORT_COST: Final = 4
@@ -207,7 +207,7 @@ def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percen
         return None
     if is_list and (element := _subscript(call)):
         whole, index = element
-        is_fixed = index.is_int and isinstance(index, exp.Literal) and parameter_of(index) is None
+        is_fixed = is_fixed_number(index) and index.is_int
         if is_fixed and 1 <= (number := int(index.name)) <= len(fractions):
             call, fractions, is_list = whole, [fractions[number - 1]], False
     return Percentile(call, value, is_descending, is_continuous, tuple(fractions), is_list)
@@ -219,7 +219,7 @@ def _fraction(node: exp.Expr, is_continuous: bool) -> str:
     # DuckDB chooses the row of `quantile_disc` by another formula if the fraction is a DOUBLE.
     if is_continuous and type(node) is exp.Cast and declared_type(node.to) == DOUBLE:
         node = unparenthesized(node.this)
-    if not isinstance(node, exp.Literal) or node.is_string or parameter_of(node) is not None:
+    if not is_fixed_number(node):
         return ""
     digits = node.name.lower()
     plain = digits.replace("e-", "", 1).replace("e", "", 1) if is_continuous else digits

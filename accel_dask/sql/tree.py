@@ -290,3 +290,8 @@ def parameter_of(node: exp.Expr) -> int | None:
     A parameter is a literal that has a marker in place of its value; see `parameterized`.
     """
     return marker_index(node.this) if type(node) is exp.Literal else None
+
+
+def is_fixed_number(node: exp.Expr) -> bool:
+    """Return whether `node` is a number that is the same in every run of the statement."""
+    return isinstance(node, exp.Literal) and not node.is_string and parameter_of(node) is None

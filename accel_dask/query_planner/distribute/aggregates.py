@@ -24,7 +24,7 @@ from accel_dask.sql.calls import (
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.nodes import own_nodes, unparenthesized
-from accel_dask.sql.tree import called, parameter_of
+from accel_dask.sql.tree import called, is_fixed_number
 from accel_dask.sql.types import TIMESTAMP, UNKNOWN, Kind, Type
 
 
@@ -76,11 +76,6 @@ def _signature(row: Function, kind: Type, arguments: list[exp.Expr]) -> str:
     digits = ", ".join(one.name for one in numbers)
     types = f"[{quoted_text(state.name)}, '{row.constant}{'[]' * is_list}']"
     return f"{types}, [NULL, {f'[{digits}]' if is_list else digits}]"
-
-
-def is_fixed_number(node: exp.Expr) -> bool:
-    """Return whether `node` is a number that is the same in every run of the statement."""
-    return isinstance(node, exp.Literal) and not node.is_string and parameter_of(node) is None
 
 
 def added_count(call: exp.Expr, has_values_apart: Callable[[exp.Expr], bool]) -> Aggregate | None:

@@ -13,7 +13,6 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.query_planner.distribute.aggregates import is_fixed_number
 from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.percentiles import percentile_of
@@ -31,7 +30,7 @@ from accel_dask.sql.calls import (
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, called, span_of
+from accel_dask.sql.tree import Edit, called, is_fixed_number, span_of
 from accel_dask.sql.types import BIGINT, DOUBLE
 
 _STRIDE: Final = 61

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.query_planner.distribute.aggregates import is_fixed_number
 from accel_dask.query_planner.distribute.blocks import Block
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
@@ -36,7 +35,7 @@ from accel_dask.sql.calls import (
     without_filter,
 )
 from accel_dask.sql.nodes import bare, clauses_of, conjuncts_of, own_nodes, unparenthesized
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import called, is_fixed_number
 from accel_dask.sql.types import DOUBLE, Kind
 
 

@@ -276,7 +276,7 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
         from_clause=hash((SqlTemplate.parse(text.cut(start, from_end)).pieces[::2], *tables)),
         rest=SqlTemplate.parse(text.text[:start] + text.text[end:]),
         columns={n: [column.name for column in own] for n, (_, own) in enumerate(columns)},
-        key_columns=frozenset(_key_columns(phases.key_nodes, scope, names, run)),
+        key_columns=frozenset(_key_columns(phases.key_nodes, scope, names, run, placeholders)),
         keys=tuple(map(placeholders.template, phases.keys.values())),
         grouped=len(grouping),
         partials=tuple(map(placeholders.template, phases.partials.values())),
@@ -336,9 +336,8 @@ def _order(
 
 
 def _key_columns(
-    keys: Sequence[exp.Expr], scope: SelectScope, names: Names, run: Run
+    keys: Sequence[exp.Expr], scope: SelectScope, names: Names, run: Run, placeholders: Placeholders
 ) -> Iterator[KeyColumn]:
-    numbers = {id(scan): number for number, scan in enumerate(names.scans.values())}
     for node in (node for key in keys for node in key.find_all(exp.Column)):
         found = names.bindings.find(node)
         origins = found[0].columns[found[1]].origins if found else ()
@@ -346,7 +345,7 @@ def _key_columns(
             yield KeyColumn(-1, node.name)
             continue
         scan, column = names.at(origins[0].place)
-        dataset = run.datasets[table := numbers[id(scan)]]
+        dataset = run.datasets[table := placeholders.index(scan)]
         known = [one.name for one in dataset.route.columns]
         grains = grains_of(column.type) if column.name in known else ()
 
