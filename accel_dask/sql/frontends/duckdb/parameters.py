@@ -352,6 +352,19 @@ def _may_repeat_subquery(select: exp.Select) -> bool:
     )
 
 
+def _condition_around(node: exp.Expr) -> exp.Expr | None:
+    """Return the TRY or searched CASE that tests `node`, if it is itself a condition of WHERE."""
+    wrapper = node.parent
+    if wrapper and wrapper.arg_key == "ifs" and node.arg_key == "this":
+        wrapper = wrapper.parent if wrapper.parent and wrapper.parent.this is None else None
+    elif not isinstance(wrapper, exp.Try):
+        return None
+    outer = wrapper and wrapper.parent
+    while isinstance(outer, _CONNECTIVES):
+        outer = outer.parent
+    return wrapper if isinstance(outer, exp.Where) else None
+
+
 def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
     """Return whether only conditions and subqueries are around `node`, in one of `_CLAUSES`.
 
@@ -367,6 +380,8 @@ def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
                 return False
         elif isinstance(parent, _CONDITIONS):
             has_condition = True
+        elif has_condition and (wrapper := _condition_around(node)):
+            parent = wrapper
         elif not isinstance(parent, _AROUND_SELECTS) or not has_condition:
             return False
         node = parent

@@ -81,6 +81,21 @@ def test_filling_in_values_equals_parsing(sql: str) -> None:
             assert observed(compiled, values) == observed(parsed(statement))
 
 
+@pytest.mark.parametrize(
+    ("condition", "is_parameter"),
+    [
+        ("CASE WHEN a IN ({}, 9) THEN false ELSE true END", True),
+        ("b AND NOT TRY(a > {})", True),
+        ("CASE WHEN a > {} THEN b END = c", False),  # A rollup can store this CASE.
+        ("CASE a WHEN {} THEN true END", False),
+        ("CASE WHEN b THEN {} END", False),
+    ],
+)
+def test_values_inside_a_case_or_try_condition(condition: str, is_parameter: bool) -> None:
+    sql = f"SELECT a FROM t WHERE {condition}"
+    assert fits(sql.format(1), sql.format(2)) == is_parameter
+
+
 def test_only_values_of_conditions_may_differ() -> None:
     sql = (
         "SELECT a + 1 FROM t WHERE d BETWEEN DATE '1994-01-01' AND DATE '1994-01-01' + 29 LIMIT 10"
