@@ -17,7 +17,12 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from sqlglot import exp
 
-from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
+from accel_dask.model.datasets.time_grains import (
+    GRAIN_SECONDS,
+    UNIFORM_GRAINS,
+    bucket_bounds,
+    serves,
+)
 from accel_dask.model.names import folded
 from accel_dask.query_planner.prune.bounds import bounds_of, value_range
 from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
@@ -30,18 +35,21 @@ from accel_dask.sql.constants import (
     TIME_TYPES,
     TIMES,
     Evaluator,
+    constant_of,
     conversion_of,
     evaluator,
     is_constant,
     is_plain_type,
+    is_whole_string,
     ranges_for,
     truncated,
 )
 from accel_dask.sql.nodes import conjuncts_of, has_only, names_in
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
+from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import DATE, Type
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
@@ -114,7 +122,7 @@ class TimeUses:
 
     def is_compared(self, column: exp.Column) -> bool:
         """Return whether `column` is compared with the start or end of a period."""
-        return bool(self._limits_of(column)) or _is_aligned_with_today(column, "day")
+        return bool(self._limits_of(column)) or self._is_split_at_midnight(column)
 
     def limits(self, name: str) -> tuple[Limit, ...]:
         """Return the constants that the SELECT compares the time column `name` with."""
@@ -139,7 +147,26 @@ class TimeUses:
             times = era(self._scan, self._index(column.name))
             is_column = partial(self._is_column, column.name)
             self._proofs[key] = BucketProof(grain, self._names, is_column, times)
-        return _is_aligned_with_today(column, grain) or self._proofs[key].covers(column)
+        is_aligned = grain in UNIFORM_GRAINS and self._is_split_at_midnight(column)
+        return is_aligned or self._proofs[key].covers(column)
+
+    def _is_split_at_midnight(self, column: exp.Column) -> bool:
+        """Return whether `column` is compared as in `ts >= day` or `ts < day`.
+
+        The day can come from the clock, a subquery or a joined table, and need not be known.
+        """
+        parent = column.parent
+        if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
+            limit = parent.expression
+        elif isinstance(parent, exp.LTE | exp.GT) and parent.expression is column:
+            limit = parent.this
+        else:
+            return False
+        # A comparison within one row makes a smaller rollup if it is stored as an expression.
+        table, _ = self._key(column.name)
+        parts = limit.walk(prune=lambda node: isinstance(node, exp.Query))
+        is_own = any(key and key[0] == table for key in map(self._scope.resolve, parts))
+        return not is_own and _is_midnight(limit, self._names)
 
     def _index(self, name: str) -> int:
         return [folded(column.name) for column in self._scan.route.columns].index(folded(name))
@@ -302,21 +329,20 @@ def _keeps_time(node: exp.Expr) -> bool:
     return zone.upper() == "UTC" or isinstance(node, exp.Paren)
 
 
-def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
-    """Return whether `column` is compared with today's date, plus or minus some whole days.
-
-    Such a time is always on a bucket boundary if the grain is a day or less.
-    """
-    parent = column.parent
-    if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
-        limit = parent.expression.unnest()
-    elif isinstance(parent, exp.LTE | exp.GT) and parent.expression is column:
-        limit = parent.this.unnest()
-    else:
-        return False
-    if isinstance(limit, exp.Sub | exp.Add) and _is_days(limit.expression):
-        limit = limit.this
-    return grain in UNIFORM_GRAINS and isinstance(limit, exp.CurrentDate) and has_only(limit)
+def _is_midnight(node: exp.Expr, names: Names) -> bool:
+    """Return whether every finite value of `node` is the start of a day in UTC."""
+    while names.type_of(node) != DATE:
+        is_shifted = isinstance(node, exp.Add | exp.Sub) and _is_days(node.expression)
+        is_cast = isinstance(node, exp.Cast) and is_plain_type(node.to, TIME_TYPES)
+        if is_shifted or is_cast or isinstance(node, exp.Paren | exp.Subquery | exp.Alias):
+            node = node.this
+        elif isinstance(node, exp.Select) and len(node.expressions) == 1:
+            node = node.expressions[0]
+        else:
+            is_truncated = isinstance(node, exp.DateTrunc | exp.TimestampTrunc)
+            unit = unit_of(node) if is_truncated and has_only(node, "this", "unit") else ""
+            return unit in GRAIN_SECONDS and serves("day", unit)
+    return True
 
 
 def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
@@ -336,13 +362,12 @@ def era(scan: Scan, column: int) -> TimeRange | None:
 
 
 def _is_days(node: exp.Expr) -> bool:
-    if isinstance(node, exp.Interval):  # DuckDB drops the fraction of a number before the unit.
-        return (
-            node.text("unit").upper() in {"DAY", "DAYS", "WEEK", "WEEKS"}
-            and not node.args.get("fraction_in_string")
-            and isinstance(node.this, exp.Literal)
-        )
-    return isinstance(node, exp.Literal) and not node.is_string  # DuckDB adds only whole days.
+    """Return whether `node` is an interval of whole days or months."""
+    if (known := constant_of(node)) is not None:
+        return known.kind == "interval" and int(known.value) % DAY_MICROSECONDS == 0
+    # DuckDB drops the fraction of a number before the unit, so any value will do.
+    has_unit = isinstance(node, exp.Interval) and not is_whole_string(node)
+    return has_unit and unit_of(node).removesuffix("s") in {"day", "week"}
 
 
 def _bucket(at: int, grain: str) -> tuple[int, int]:

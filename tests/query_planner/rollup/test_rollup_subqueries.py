@@ -175,3 +175,35 @@ def test_shared_cte_without_a_rollup_is_read_once(gateway: PlanningGateway) -> N
     assert "none for acme.sales: daily: note is not a dimension of the rollup" in plan.rollups
     needed = requirements_of(sql, gateway.world.context)
     assert [len(one.requirement.dimensions) for one in needed] == [2, 1]
+
+
+LAST = "(SELECT max(sold) - 11 FROM sales)"
+
+
+@pytest.mark.parametrize(
+    ("rest", "reads_rollup"),
+    [
+        (f"WHERE started >= {LAST}", True),
+        (f"WHERE {LAST} - 1 > started", True),
+        (f"WHERE started < {LAST}::TIMESTAMPTZ + INTERVAL '1 day'", True),
+        (f"WHERE started < {LAST} + INTERVAL 1.01 DAY", True),
+        (f"WHERE started < {LAST} + INTERVAL '1.01' DAY", True),
+        ("WHERE started >= (SELECT date_trunc('day', max(started)) AS d FROM requests)", True),
+        ("JOIN (SELECT DISTINCT sold FROM sales) d ON started >= sold AND started < sold + 7", True),
+        (f"WHERE started > {LAST}", False),
+        (f"WHERE {LAST} >= started", False),
+        (f"WHERE started < {LAST} + INTERVAL '1.01 days'", False),
+        (f"WHERE started < {LAST} + INTERVAL '1 day 5 minutes'", False),
+        (f"WHERE started < {LAST} + TIME '10:30'", False),
+        ("WHERE started >= (SELECT date_trunc('minute', max(started)) FROM requests)", False),
+        ("WHERE started >= (SELECT max(started) - INTERVAL 1 DAY FROM requests)", False),
+    ],
+)  # fmt: skip
+def test_period_from_a_subquery_or_join_reads_a_rollup_if_it_has_whole_days(
+    gateway: PlanningGateway, rest: str, reads_rollup: bool
+) -> None:
+    sql = f"SELECT service, count(*) AS n FROM requests {rest} GROUP BY 1 ORDER BY 1"
+    plan, expected = gateway.plan(sql), gateway.world.expected(sql)
+    assert expected.rows
+    assert gateway.world.run(plan) == expected
+    assert any(one.startswith("hourly of") for one in plan.rollups) == reads_rollup
